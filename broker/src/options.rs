@@ -92,9 +92,9 @@ impl BrokerOptions {
         let implied = LOCAL_RETENTION.into_iter().filter(|_| self.tier.is_some());
         let implied = implied.map(|(key, value)| (key.to_owned(), value.to_owned()));
         let defaults = BrokerConfig::default();
-        // A producer state takes about 256 bytes, so each of these gets a sixteenth to an eighth.
+        // A producer state takes about 256 bytes. With four times as many active ones, they get an eighth.
         let fitted = [
-            ("loggos.producer.states.max", defaults.loggos_producer_states_max, 2048),
+            ("loggos.producer.states.max", defaults.loggos_producer_states_max, 256 * 5 * 8),
             ("log.cleaner.dedupe.buffer.size", defaults.log_cleaner_dedupe_buffer_size, 16),
         ];
         let fitted = fitted.into_iter().filter_map(|(key, default, divisor)| {

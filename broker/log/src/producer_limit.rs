@@ -106,6 +106,9 @@ pub fn limit_producers(logs: &[(Arc<Log>, Offset)], limit: usize, now: Timestamp
     }
     let cutoffs = [(others, limit), (active, limit.saturating_mul(ACTIVE_FACTOR))]
         .map(|(mut ranks, limit)| (ranks.len() > limit).then(|| *ranks.select_nth_unstable(limit).1));
+    if cutoffs.iter().all(Option::is_none) {
+        return census;
+    }
     let is_excess = |rank: &Rank| cutoffs[usize::from(rank.is_active)].is_some_and(|cutoff| *rank >= cutoff);
     for (index, (log, _)) in logs.iter().enumerate() {
         let mut writer = log.writer.lock();
