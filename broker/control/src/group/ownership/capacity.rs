@@ -26,11 +26,12 @@ impl Group {
     /// Its position in the order of eviction, if it is stored and empty.
     pub(super) fn usage(&self, id: &GroupId) -> Option<Usage> {
         let since = self.head.empty_since.filter(|_| self.nodes.exist() && self.machine.is_empty())?;
-        let (mut last_used, mut has_pending) = (since, false);
+        let (mut last_used, mut has_pending) = ((!self.is_empty_since_assumed).then_some(since), false);
         self.committed.for_each(|_, record| {
-            last_used = last_used.max(record.timestamp);
+            last_used = last_used.max(Some(record.timestamp));
             has_pending |= !record.pending().is_empty();
         });
+        let last_used = last_used.unwrap_or(since);
         let must_stay =
             has_pending || self.in_use_until > Instant::now() || id.as_str().starts_with(INTERNAL_PREFIX);
         // A share group has no committed offsets, so it is never evicted.

@@ -63,6 +63,8 @@ pub struct Group {
     pub(crate) guards: CommitGuards,
     /// The group's stored record, with the time when it became empty.
     pub(crate) head: HeadRecord,
+    /// Whether that time is only the time of the claim, as after an import or a restore.
+    pub(super) is_empty_since_assumed: bool,
     /// When the members that delay a rebalance are logged next.
     pub report_at: Option<Instant>,
     pub(crate) activity: Activity,
@@ -347,6 +349,7 @@ impl Groups {
             tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
             ErrorCode::UNKNOWN_SERVER_ERROR
         };
+        let mut is_empty_since_assumed = false;
         let (machine, head) = if head.is_empty() {
             let machine = Machine::new(&config);
             let head = machine.head();
@@ -355,6 +358,7 @@ impl Groups {
             let mut head = HeadRecord::from_bytes(&head).map_err(malformed)?;
             // An imported group has no such time, and its members need one retention period to return.
             if nodes.members().is_empty() {
+                is_empty_since_assumed = head.empty_since.is_none();
                 head.empty_since
                     .get_or_insert_with(|| summary.map_or_else(clock::now, |summary| summary.empty_since));
             }
@@ -385,6 +389,7 @@ impl Groups {
             committed,
             guards: CommitGuards::default(),
             head,
+            is_empty_since_assumed,
             report_at: None,
             activity: Activity::default(),
             shares: None,
@@ -494,6 +499,7 @@ impl Groups {
         let may_restart = is_empty && group.head.empty_since.is_none() && group.loaded_at.elapsed() > IN_USE;
         let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
         group.head = change.head;
+        group.is_empty_since_assumed = false;
         group.in_use_until = group.in_use_until.max(Instant::now() + grace);
         Ok(())
     }
