@@ -53,10 +53,10 @@ impl Topics {
         changed.cloned().collect()
     }
 
-    /// Those that were deleted, even if another has their name now.
-    pub(super) fn deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
+    /// Those that were created, deleted or both.
+    pub(super) fn created_or_deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
         let mut changed = self.changed_since(earlier);
-        changed.retain(|name| earlier.id(name).is_some_and(|id| self.id(name) != Some(id)));
+        changed.retain(|name| earlier.id(name) != self.id(name));
         changed
     }
 

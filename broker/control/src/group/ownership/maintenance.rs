@@ -46,7 +46,7 @@ impl Groups {
             }
             let topics = self.topics();
             let is_current = Arc::ptr_eq(&topics, &last_topics)
-                || self.refresh(self.affected(&topics.deleted_since(&last_topics))).await;
+                || self.refresh(self.affected(&topics.created_or_deleted_since(&last_topics))).await;
             if is_current {
                 last_topics = topics;
             }
@@ -80,19 +80,19 @@ impl Groups {
     }
 
     /// The groups that a change of topics affects: the loaded ones whose partitions the broker assigns, and
-    /// all with offsets in a deleted topic.
-    fn affected(&self, deleted: &BTreeSet<TopicName>) -> Vec<GroupId> {
+    /// all with offsets in a deleted or created topic. A purge skips a recreated topic until the view has it.
+    fn affected(&self, topics: &BTreeSet<TopicName>) -> Vec<GroupId> {
         let is_spared = |group: &Group| {
             group.machine.kind() == Kind::Classic
-                && (deleted.is_empty() || group.committed.is_idle())
-                && !deleted.iter().any(|topic| group.committed.has_topic(topic))
+                && (topics.is_empty() || group.committed.is_idle())
+                && !topics.iter().any(|topic| group.committed.has_topic(topic))
         };
         // Under this lock, no group is missed while it is loaded or unloaded.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_spared)));
-        loaded.map(|(id, _)| id.clone()).chain(self.inventory.lock().readers(deleted)).collect()
+        loaded.map(|(id, _)| id.clone()).chain(self.inventory.lock().readers(topics)).collect()
     }
 
     /// Loads groups and brings them in line with the topics. Returns false if it must be retried.
@@ -125,7 +125,7 @@ impl Groups {
             if !known {
                 match self.store.session().get(&path::topic(&topic)).await {
                     Ok(None) => {}
-                    Err(error) if error.retriable() => return false,
+                    Err(error) if !error.is_permanent() => return false,
                     _ => continue,
                 }
             }
