@@ -15,6 +15,8 @@ use crate::group::record::Kind;
 
 /// How many of the most recently used empty groups have their lag sampled.
 const SAMPLED_EMPTY_MAX: usize = 1000;
+/// How many of those may be unloaded streams groups, which each sample reads from the registry.
+const SAMPLED_STREAMS_MAX: usize = 32;
 /// With more unloaded groups, the registry is listed for member-run groups only this often.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -101,7 +103,10 @@ impl Groups {
         ids.extend(self.slots.lock().keys().cloned());
         let inventory = self.inventory.lock();
         ids.retain(|id| inventory.get(id).is_none());
-        ids.extend(inventory.by_usage.iter().rev().take(SAMPLED_EMPTY_MAX).map(|(_, id)| id.clone()));
+        let recent = inventory.by_usage.iter().rev().take(SAMPLED_EMPTY_MAX).map(|(_, id)| id.clone());
+        let (streams, others): (Vec<GroupId>, Vec<GroupId>) =
+            recent.partition(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Streams));
+        ids.extend(streams.into_iter().take(SAMPLED_STREAMS_MAX).chain(others));
         Ok(ids.into_iter().filter(|id| self.coordinates(id)).collect())
     }
 }
