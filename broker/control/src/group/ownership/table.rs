@@ -489,9 +489,17 @@ impl Groups {
         }
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
-        self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
+        let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
         let _changing = committed.changing.lock().await;
-        self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
+        match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
+            // A retry succeeds after the upgrade, so the member must not get a fatal error.
+            Err(error) if !is_supported && error.is_permanent() => {
+                return Err(RegistryError::Other {
+                    reason: "not all brokers can read a split member".into(),
+                });
+            }
+            written => written?,
+        }
         unconfirmed.confirm();
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
@@ -504,30 +512,31 @@ impl Groups {
         Ok(())
     }
 
-    /// Lets the change's large members be split, if all brokers can read that.
+    /// Lets the change's large members be split, if all brokers can read that. Returns false if not.
     async fn allow_large_members(
         &self,
         nodes: &mut GroupNodes,
         change: &GroupChange,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<bool, RegistryError> {
         if !change
             .members
             .iter()
             .any(|(id, value)| value.as_ref().is_some_and(|value| nodes.needs_pieces(id, value)))
         {
-            return Ok(());
+            return Ok(true);
         }
         let supported = match &self.admin {
             Some(admin) => admin.require(Feature::LargeMembers).await,
             None => Ok(()),
         };
+        let is_supported = supported.is_ok();
         match supported {
             Ok(()) => nodes.allow_pieces(),
             Err(FeatureError::Registry(error)) => return Err(error),
             // It may just fit into one node; otherwise the session rejects it.
             Err(error) => tracing::warn!(%error, "a group's large member can't be split"),
         }
-        Ok(())
+        Ok(is_supported)
     }
 
     /// Deletes a group that has neither members nor commits in flight.
