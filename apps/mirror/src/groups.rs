@@ -13,6 +13,19 @@ use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId, Offset, Top
 const HAS_MEMBERS: [ErrorCode; 3] =
     [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::ILLEGAL_GENERATION, ErrorCode::REBALANCE_IN_PROGRESS];
 
+/// The outcome of copying a group's offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupCopy {
+    /// It has none in the mirrored partitions.
+    NoOffsets,
+    /// The target already had an offset for each partition.
+    Updated,
+    /// The target got additional offsets, for which it may have evicted another group.
+    Added,
+    /// It has members in the target, and keeps its own offsets.
+    HasMembers,
+}
+
 #[derive(Clone, Debug)]
 pub struct Groups(Admin);
 
@@ -63,24 +76,42 @@ impl Groups {
     }
 
     /// Copies a group's offsets to `target`, never beyond a copy's end and never backwards. `copies` has the
-    /// name and the end of each source partition's copy. Returns `false` if it has members there.
+    /// name and the end of each source partition's copy.
     #[boxed]
     pub async fn mirror(
         &self,
         group: &str,
         target: &Self,
         copies: &BTreeMap<TopicPartition, (TopicPartition, Offset)>,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<GroupCopy, ClientError> {
         let mut offsets = CommittedOffsets::new();
         for (source_tp, OffsetAndMetadata { offset, metadata }) in self.committed(group).await? {
             if let Some((copy, end)) = copies.get(&source_tp) {
                 offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(*end), metadata });
             }
         }
-        if !offsets.is_empty() {
-            let known = target.committed(group).await?;
-            offsets.retain(|copy, new| known.get(copy).is_none_or(|known| known.offset < new.offset));
+        if offsets.is_empty() {
+            return Ok(GroupCopy::NoOffsets);
         }
-        target.commit_unless_active(group, &offsets).await
+        let known = target.committed(group).await?;
+        offsets.retain(|copy, new| known.get(copy).is_none_or(|known| known.offset < new.offset));
+        if !target.commit_unless_active(group, &offsets).await? {
+            return Ok(GroupCopy::HasMembers);
+        }
+        let is_known = offsets.keys().all(|copy| known.contains_key(copy));
+        Ok(if is_known { GroupCopy::Updated } else { GroupCopy::Added })
+    }
+
+    /// Fails if a group that was copied to this cluster has no offsets any more.
+    #[boxed]
+    pub async fn verify_copy(&self, group: &str) -> Result<(), ClientError> {
+        if self.committed(group).await?.is_empty() {
+            return Err(ClientError::Refused {
+                what: "reading its copied offsets back".to_owned(),
+                code: ErrorCode::GROUP_ID_NOT_FOUND,
+                message: Some("evicted or deleted; check the target's loggos.group.offsets.max".to_owned()),
+            });
+        }
+        Ok(())
     }
 }

@@ -50,7 +50,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::error::MirrorError;
-pub use self::groups::Groups;
+pub use self::groups::{GroupCopy, Groups};
 pub use self::offsets::list_offsets;
 pub use self::plan::{Selection, SelectionError, whole};
 use self::recreated::OnRecreated;

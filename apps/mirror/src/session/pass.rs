@@ -17,7 +17,7 @@ use super::{REFRESH, Session};
 use crate::compare::Pair;
 use crate::copier::PartitionCopy;
 use crate::error::{SourceError, Trouble};
-use crate::groups::Groups;
+use crate::groups::{GroupCopy, Groups};
 use crate::origin::{Checked, Origin};
 use crate::partition::Partition;
 use crate::recreated::OnRecreated;
@@ -386,13 +386,26 @@ impl Session<'_> {
         for group in &groups {
             mirrors.push(from.mirror(group, &to, &ends));
         }
-        for (group, outcome) in groups.iter().zip(concurrently(mirrors).await) {
+        let outcomes = concurrently(mirrors).await;
+        // Only new offsets make the target evict groups, and a failed commit may have stored some.
+        let may_evict = outcomes.iter().any(|outcome| matches!(outcome, Ok(GroupCopy::Added) | Err(_)));
+        let (mut copied, mut checks) = (Vec::new(), Vec::new());
+        for (group, outcome) in groups.iter().zip(outcomes) {
             match outcome {
-                Ok(true) => {}
-                Ok(false) => self.warn_once(format!(
+                Ok(GroupCopy::Added | GroupCopy::Updated) if may_evict => {
+                    copied.push(group);
+                    checks.push(to.verify_copy(group));
+                }
+                Ok(GroupCopy::Added | GroupCopy::Updated | GroupCopy::NoOffsets) => {}
+                Ok(GroupCopy::HasMembers) => self.warn_once(format!(
                     "left behind: the offsets of group {group}, which has members in the target"
                 )),
                 Err(error) => drop(self.group_errors.insert(group.clone(), error)),
+            }
+        }
+        for (group, outcome) in copied.into_iter().zip(concurrently(checks).await) {
+            if let Err(error) = outcome {
+                self.group_errors.insert(group.clone(), error);
             }
         }
         Ok(())
