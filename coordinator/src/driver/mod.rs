@@ -105,6 +105,8 @@ pub(crate) enum Input {
     },
     /// A later frame.
     Request { connection: ConnectionId, arrival: Arrival },
+    /// A frame waits for the budget, and so do the pings behind it.
+    Queued { connection: ConnectionId },
     /// The socket is closed.
     Closed { connection: ConnectionId },
     /// A four-letter word.
@@ -302,6 +304,7 @@ impl Driver {
             Input::Request { connection, arrival } => {
                 self.clients.on_request(&self.replica, connection, arrival)
             }
+            Input::Queued { connection } => self.clients.on_queued(&self.replica, connection),
             Input::Closed { connection } => self.clients.on_closed(connection),
             // The caller may have stopped waiting.
             Input::Word { word, response } => drop(response.send(self.report(word))),

@@ -38,6 +38,8 @@ const WORD_DEADLINE: Duration = Duration::from_secs(2);
 const READ_DEADLINE: Duration = Duration::from_secs(60);
 /// Frames up to this length, such as pings, need no permit however many are outstanding.
 const TINY_BYTES: usize = 128;
+/// How often a request that waits for the budget renews its session.
+const QUEUED_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A client's small frames need no permit while it has fewer requests outstanding.
 const SMALL_OUTSTANDING: usize = 8;
 
@@ -244,6 +246,18 @@ struct RequestReader<'a> {
 }
 
 impl RequestReader<'_> {
+    /// Runs until the driver ends. While others wait, a sender that stalls is disconnected, so this keeps no
+    /// dead client's session for long.
+    async fn report_queued(&self) {
+        loop {
+            tokio::time::sleep(QUEUED_REPORT_INTERVAL).await;
+            let queued = Input::Queued { connection: self.connection };
+            if Budget::of_process().has_waiters() && self.pings.send(queued).await.is_err() {
+                return;
+            }
+        }
+    }
+
     async fn receive(&self, read: &Stream, frames: &mut FrameReader) -> Result<(), End> {
         let Self { connection, outbox, .. } = *self;
         loop {
@@ -256,6 +270,7 @@ impl RequestReader<'_> {
                 let (frame, permit) = tokio::select! {
                     biased;
                     frame = frames.frame(read, len, needs_permit.then_some(Lane::Coordinator)) => frame?,
+                    () = self.report_queued() => return Ok(()),
                     () = outbox.ended() => return Ok(()),
                 };
                 let (header, request) =

@@ -35,11 +35,19 @@ pub enum Lane {
     ShortProduce,
     /// Likewise, because a session's pings wait behind its request.
     ShortCoordinator,
+    /// The reader moves the requests of a slow link here, so that they wait only for each other.
+    SlowProduce,
 }
 
 impl Lane {
-    const ALL: [Self; 5] =
-        [Self::Produce, Self::Broker, Self::Coordinator, Self::ShortProduce, Self::ShortCoordinator];
+    const ALL: [Self; 6] = [
+        Self::Produce,
+        Self::Broker,
+        Self::Coordinator,
+        Self::ShortProduce,
+        Self::ShortCoordinator,
+        Self::SlowProduce,
+    ];
 
     pub(crate) const fn for_length(self, len: usize) -> Self {
         match self {
@@ -172,7 +180,7 @@ impl Budget {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_waiters(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         self.state.lock().waiting.iter().flatten().any(|(_, sender)| !sender.is_closed())
     }
 
@@ -271,7 +279,7 @@ mod tests {
                 let of = |lane| held.iter().filter(|one| one.lane == lane).map(|one| one.bytes).sum::<usize>();
                 let used: usize = Lane::ALL.map(Some).map(of).iter().sum();
                 prop_assert_eq!(budget.state.lock().total(), used + of(None));
-                prop_assert!(of(None) <= 400 && used <= 800 + 4 * 100 + 5 * 300);
+                prop_assert!(of(None) <= 400 && used <= 800 + (Lane::ALL.len() - 1) * 100 + Lane::ALL.len() * 300);
                 prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && used + of(None) >= 800));
             }
         }

@@ -24,6 +24,8 @@ const FIRST_READ_BYTES: usize = 32 << 10;
 const LARGE_BYTES: usize = 64 << 10;
 /// A frame keeps pace if it would be complete in this time.
 const PACE: Duration = Duration::from_secs(2);
+/// A link is slow if a frame has waited so long for its bytes.
+const SLOW: Duration = Duration::from_millis(500);
 /// While others wait for the budget, a frame that holds some may pause for so long, and take so long in all.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,11 +71,20 @@ pub struct FrameReader {
     /// How long a frame may pause while nobody waits for the budget.
     idle_timeout: Duration,
     acknowledges: bool,
+    /// How long the latest frame with a permit has waited for its bytes.
+    waited: Duration,
 }
 
 impl FrameReader {
     pub fn new(budget: &'static Budget, idle_timeout: Duration) -> Self {
-        Self { budget, bytes: BytesMut::new(), large: None, idle_timeout, acknowledges: false }
+        Self {
+            budget,
+            bytes: BytesMut::new(),
+            large: None,
+            idle_timeout,
+            acknowledges: false,
+            waited: Duration::ZERO,
+        }
     }
 
     /// Acknowledges a partial frame at once, because a client with Nagle's algorithm holds the rest back.
@@ -120,6 +131,9 @@ impl FrameReader {
         lane: Option<Lane>,
     ) -> io::Result<(Bytes, Option<Permit>)> {
         let mut permit = self.acquire(lane, len).await;
+        if lane.is_some() {
+            self.waited = Duration::ZERO;
+        }
         if self.filled() < len && !self.read_body(stream, len)? {
             // Boxed, so that a connection's task doesn't carry its state.
             permit = Box::pin(self.await_body(stream, len, lane, permit)).await?;
@@ -128,7 +142,11 @@ impl FrameReader {
     }
 
     async fn acquire(&self, lane: Option<Lane>, len: usize) -> Option<Permit> {
-        Some(self.budget.acquire(lane?.for_length(len), len).await)
+        let lane = match lane? {
+            Lane::Produce if self.waited > SLOW => Lane::SlowProduce,
+            lane => lane.for_length(len),
+        };
+        Some(self.budget.acquire(lane, len).await)
     }
 
     async fn await_body(
@@ -156,7 +174,9 @@ impl FrameReader {
             }
             self.acknowledge(stream);
             let check_at = if now < earned { earned } else { now + STALL_CHECK };
-            let Ok(readable) = timeout_at(check_at, stream.readable()).await else { continue };
+            let readable = timeout_at(check_at, stream.readable()).await;
+            self.waited += now.elapsed();
+            let Ok(readable) = readable else { continue };
             readable?;
             if let Some(_parked) = parked.take() {
                 let queued_at = Instant::now();
@@ -318,6 +338,15 @@ mod tests {
             let short: Vec<_> = (0..100).map(|_| acquire(4 << 10)).collect();
             assert_eq!(short.iter().flatten().count(), expected);
         }
+    }
+
+    #[test]
+    fn slow_links_wait_only_for_each_other() {
+        use futures::FutureExt;
+        let fast = FrameReader::new(budget(1 << 20), Duration::MAX);
+        let slow = FrameReader { waited: PACE, ..FrameReader::new(fast.budget, Duration::MAX) };
+        let acquire = |reader: &FrameReader| reader.acquire(Some(Lane::Produce), 1 << 20).now_or_never();
+        assert_eq!([&slow, &slow, &fast].map(acquire).map(|permit| permit.is_some()), [true, false, true]);
     }
 
     #[tokio::test]

@@ -20,6 +20,15 @@ use crate::watches::ConnectionId;
 use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
 
 impl Clients {
+    /// Keeps the session of a client from which this server isn't reading.
+    pub fn on_queued(&mut self, replica: &Replica, connection: ConnectionId) {
+        let Some(client) = self.connections.get(&connection) else { return };
+        self.heard.insert(connection);
+        if matches!(client.stage, Stage::Open) && client.login.keeps_session_alive(replica) {
+            self.outputs.push_back(Output::Touch(client.session));
+        }
+    }
+
     pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         self.heard.insert(connection);
