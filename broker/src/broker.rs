@@ -231,6 +231,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         metadata: metadata.clone(),
         validation: Arc::clone(&validation),
         departed: Arc::default(),
+        consumer_sessions: Default::default(),
         far_followers: crate::api::FarFollowers::default(),
         registry: registry.clone(),
         admin: admin.clone(),

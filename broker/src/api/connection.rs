@@ -13,7 +13,7 @@ use super::departed::KnownSilences;
 use super::early_batches::EarlyBatches;
 use super::fetch_backlog::Backlog;
 use super::fetch_pipeline::FetchPipeline;
-use super::fetch_session::FetchSessions;
+use super::fetch_session_cache::FetchSessions;
 use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
 use crate::group::ClientConnection;

@@ -10,7 +10,7 @@ use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::RequestHeader;
 use loggos_registry::Registry;
 
-use super::{Connection, DepartedBrokers, FarFollowers};
+use super::{Connection, ConsumerSessions, DepartedBrokers, FarFollowers};
 use crate::config::{Configs, keys};
 use crate::controller::{Admin, AdminError, Entity};
 use crate::dialer::Dialer;
@@ -35,6 +35,7 @@ pub struct Context {
     pub trust: loggos_trust::Trust,
     pub metadata: Metadata,
     pub departed: Arc<DepartedBrokers>,
+    pub consumer_sessions: ConsumerSessions,
     pub far_followers: FarFollowers,
     pub registry: Registry,
     pub admin: Admin,

@@ -1,4 +1,7 @@
 //! Reads a fetch session's partitions as slices of segment files, and waits for more data.
+//!
+//! A partition is read again for as long as its fetch offset is below what the reader may see. Only one that
+//! has caught up waits for a notification.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +9,7 @@ use std::time::Duration;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
@@ -27,7 +30,7 @@ const COLD_POLL: Duration = Duration::from_secs(1);
 const COLD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// What decides the content of a response.
-pub(super) struct Limits {
+pub(super) struct Limits<'a> {
     /// The most partitions with records.
     pub max_slices: usize,
     pub max_bytes: usize,
@@ -37,7 +40,7 @@ pub(super) struct Limits {
     pub origin: FetchOrigin,
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
-    pub rack: Option<String>,
+    pub rack: Option<&'a str>,
     /// Whether a new high watermark ends a follower's wait, because its own consumers wait for that.
     pub sends_high_watermark: bool,
     /// Whether the response has every partition, or only those that changed.
@@ -45,7 +48,15 @@ pub(super) struct Limits {
     pub avoids_empty_pairs: bool,
     /// Whether the client is throttled, and so gets no records.
     pub is_over_quota: bool,
-    pub access: Access,
+    pub access: &'a Access,
+}
+
+/// What the read of one partition has found.
+struct PartitionRead {
+    result: FetchResult,
+    /// Whether the fetch offset is below what the reader may see.
+    is_behind: bool,
+    waits_for_tier: bool,
 }
 
 /// The records that a response has so far.
@@ -57,7 +68,7 @@ struct Size {
     is_pending: bool,
 }
 
-impl Limits {
+impl Limits<'_> {
     /// Whether another partition with records fits into a response. Those that don't come first in the next.
     const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
         slices < self.max_slices && bytes < self.enough_bytes
@@ -74,8 +85,9 @@ pub(super) fn look_up(context: &Context, session: &mut Session, requested: Fetch
 pub(super) async fn collect(
     context: &Context,
     session: &mut Session,
-    limits: &Limits,
-    (deadline, overtaken): (Instant, impl Future<Output = ()>),
+    limits: &Limits<'_>,
+    deadline: Instant,
+    overtaken: impl Future<Output = ()>,
 ) -> BTreeMap<PartitionKey, FetchResult> {
     let mut overtaken = std::pin::pin!(overtaken);
     let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
@@ -130,13 +142,13 @@ const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Offset) {
 fn read_due(
     context: &Context,
     session: &mut Session,
-    limits: &Limits,
+    limits: &Limits<'_>,
     results: &mut BTreeMap<PartitionKey, FetchResult>,
     Size { bytes, slices, is_pending }: &mut Size,
 ) -> bool {
     session.take_moved();
     let mut must_respond = false;
-    let is_follower = matches!(limits.origin, FetchOrigin::Follower(..));
+    let mut skipped = Vec::new();
     let mut due = session.take_due();
     while let Some(key) =
         limits.has_slot(*bytes, *slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
@@ -159,29 +171,14 @@ fn read_due(
         }
         let has_slot = limits.has_slot(*bytes, *slices);
         let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
-        let throttled = match (limits.origin, &cached.partition) {
-            (FetchOrigin::Follower(follower, _), Some(partition)) => {
-                partition.is_throttled_for(context.me, follower)
-            }
-            _ => false,
-        };
-        // A consumer's response has at least one batch, however large. A follower gets one of each partition,
-        // so that busy partitions can't keep the others out of sync.
-        let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
-        let budget =
-            if throttled && !context.table.may_send_throttled() { (0, false) } else { (left, at_least_one) };
-        let ((mut result, transactions), waits_for_tier) = read(context, cached, budget, limits);
-        *is_pending |= waits_for_tier;
-        if throttled {
-            context.table.sent_throttled(result.records.as_ref().map_or(0, LogSlice::len));
-        }
-        if let (Some(rack), Some(partition)) = (&limits.rack, &cached.partition)
-            && result.error.is_none()
-            && cached.requested.offset >= partition.log().log_start()
-            && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
+        let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = match limits.origin
         {
-            (result.preferred, result.records) = (Some(replica), None);
-        }
+            FetchOrigin::Follower(follower, _) => {
+                read_for_follower(context, cached, follower, left, *bytes == 0, limits)
+            }
+            _ => read_for_consumer(context, cached, left, *bytes == 0, limits),
+        };
+        *is_pending |= waits_for_tier;
         // The tier's error waits for the deadline, because clients repeat the fetch at once.
         must_respond |= !result.error.is_none() && !waits_for_tier;
         must_respond |= result.diverging.is_some() || result.preferred.is_some();
@@ -197,18 +194,61 @@ fn read_due(
         if has_slot && *bytes >= limits.enough_bytes {
             session.filled_by = Some(key.clone());
         }
-        if !has_slot {
+        // After an error it is unknown what the reader may see.
+        if len > 0 || !result.error.is_none() {
+            session.due.insert(key.clone());
+        } else if is_behind && has_slot {
+            skipped.push(key.clone());
+        } else if is_behind {
             session.defer(&key);
-        } else if len > 0 || budget.0 == 0 || waits_for_tier {
-            // The partition may have more records.
-            session.due.insert(key.clone());
-        }
-        if !result.error.is_none() {
-            session.due.insert(key.clone());
         }
         results.insert(key, (result, transactions));
     }
+    session.defer_first(&skipped);
     must_respond
+}
+
+/// A consumer's response has at least one batch, however large, unless a nearer replica can serve it.
+fn read_for_consumer(
+    context: &Context,
+    cached: &CachedPartition,
+    left: usize,
+    is_first: bool,
+    limits: &Limits<'_>,
+) -> PartitionRead {
+    let mut read = read(context, cached, (left, is_first && !limits.is_over_quota), limits);
+    let (result, _) = &mut read.result;
+    if let (Some(rack), Some(partition)) = (limits.rack, &cached.partition)
+        && result.error.is_none()
+        && cached.requested.offset >= partition.log().log_start()
+        && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
+    {
+        (result.preferred, result.records) = (Some(replica), None);
+    }
+    read
+}
+
+/// A follower gets a batch of each partition, so that busy partitions can't keep the others out of sync.
+fn read_for_follower(
+    context: &Context,
+    cached: &CachedPartition,
+    follower: BrokerId,
+    left: usize,
+    is_first: bool,
+    limits: &Limits<'_>,
+) -> PartitionRead {
+    let is_throttled =
+        cached.partition.as_ref().is_some_and(|partition| partition.is_throttled_for(context.me, follower));
+    let budget = if is_throttled && !context.table.may_send_throttled() {
+        (0, false)
+    } else {
+        (left, is_first || left > 0)
+    };
+    let read = read(context, cached, budget, limits);
+    if is_throttled {
+        context.table.sent_throttled(read.result.0.records.as_ref().map_or(0, LogSlice::len));
+    }
+    read
 }
 
 pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> FetchResult {
@@ -226,22 +266,22 @@ pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> Fetch
     (result, Transactions { last_stable_offset: none, aborted: None })
 }
 
-/// Reads one partition, and returns whether it waits for the tier.
+/// Reads one partition.
 fn read(
     context: &Context,
     CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
     (left, at_least_one): (usize, bool),
-    limits: &Limits,
-) -> (FetchResult, bool) {
+    limits: &Limits<'_>,
+) -> PartitionRead {
     let (mut result, mut transactions) = without_records(requested.partition, ErrorCode::NONE);
     if !may_read(context, requested, partition.as_deref(), limits) {
         result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        return ((result, transactions), false);
+        return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
     }
     let Some(partition) = partition else {
         let absent = context.absent(requested.topic(), requested.partition);
         (result.error, result.leader) = (absent.code, absent.leader);
-        return ((result, transactions), false);
+        return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
     };
     let read_request = partition::ReadRequest {
         offset: requested.offset,
@@ -252,15 +292,25 @@ fn read(
         at_least_one,
         origin: limits.origin,
         read_committed: limits.read_committed,
-    };
-    let is_consumer = matches!(limits.origin, FetchOrigin::Consumer | FetchOrigin::RackConsumer);
-    let read = context.tier.cold().read(partition, read_request.at(*cursor), requested.current_leader_epoch);
+    }
+    .at(*cursor);
+    let is_consumer = limits.origin.is_consumer();
+    let read = context.tier.cold().read(partition, read_request, requested.current_leader_epoch);
     let waits_for_tier = match &read {
         Ok(read) => read.is_pending,
         Err(code) => {
             *code == ErrorCode::KAFKA_STORAGE_ERROR && requested.offset < partition.log().log_start()
         }
     };
+    let is_behind = read.as_ref().is_ok_and(|read| {
+        let visible_end = match (is_consumer, limits.read_committed) {
+            (true, true) => read.last_stable_offset,
+            (true, false) => read.high_watermark,
+            (false, _) => partition.log().log_end(),
+        };
+        // A reader whose log diverges may see nothing until it has truncated.
+        read.diverging.is_none() && read_request.offset < visible_end
+    });
     match read {
         Ok(read) => {
             result.high_watermark = read.high_watermark;
@@ -291,7 +341,7 @@ fn read(
             }
         }
     }
-    ((result, transactions), waits_for_tier)
+    PartitionRead { result: (result, transactions), is_behind, waits_for_tier }
 }
 
 /// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
@@ -315,7 +365,7 @@ fn may_read(
     context: &Context,
     requested: &FetchPartition,
     partition: Option<&Partition>,
-    limits: &Limits,
+    limits: &Limits<'_>,
 ) -> bool {
     let allows = |topic: &TopicName| limits.access.allows(Read, Resource::topic(topic.as_str()));
     match (limits.origin, partition) {
@@ -323,7 +373,7 @@ fn may_read(
             limits.access.allows(ClusterAction, Resource::CLUSTER)
         }
         (_, Some(partition)) => allows(partition.topic()),
-        _ if requested.topic_id == TopicId::NONE => allows(&requested.topic),
+        _ if !requested.by_id => allows(&requested.topic),
         _ => offsets_topic::listed_by_id(&context.metadata.view(), requested.topic_id)
             .is_none_or(|topic| allows(&topic.name)),
     }
@@ -333,11 +383,11 @@ fn may_read(
 pub(super) async fn verify_slices(
     context: &Context,
     session: &Session,
-    limits: &Limits,
+    limits: &Limits<'_>,
     backlog: &Backlog,
     results: &mut BTreeMap<PartitionKey, FetchResult>,
 ) -> Result<(), Outcome> {
-    let is_consumer = matches!(limits.origin, FetchOrigin::Consumer | FetchOrigin::RackConsumer);
+    let is_consumer = limits.origin.is_consumer();
     let is_ready = |(result, _): &mut FetchResult| {
         let is_checked = |slice: &mut LogSlice| if is_consumer { slice.trim() } else { slice.is_checked() };
         result.error.is_none() && result.records.as_mut().is_none_or(is_checked)
@@ -374,7 +424,7 @@ pub(super) async fn verify_slices(
 async fn verify_slice(
     context: &Context,
     cached: &CachedPartition,
-    limits: &Limits,
+    limits: &Limits<'_>,
     (result, transactions): &mut FetchResult,
 ) -> Result<(), Outcome> {
     let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
@@ -383,7 +433,7 @@ async fn verify_slice(
         // The batch may be intact, after corruption that its lookup could not pass.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
-        (*result, *transactions) = read(context, cached, (1, true), limits).0;
+        (*result, *transactions) = read(context, cached, (1, true), limits).result;
     }
     let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
     let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));

@@ -1,5 +1,4 @@
-//! Fetch sessions (KIP-227): a client names its partitions once, and afterwards only those that changed. A
-//! session ends with its connection, and a client that reconnects creates another, as after any error.
+//! Fetch sessions (KIP-227): a client names its partitions once, and afterwards only those that changed.
 //!
 //! Partitions notify their sessions of new data, so a request's cost depends only on the partitions that
 //! changed.
@@ -10,16 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use loggos_protocol::kafka::ErrorCode;
-use tokio::sync::Mutex;
 
 use super::replicas::Topic;
 use crate::partition::Partition;
 use crate::partition::pipelining::Cursor;
 use crate::partition::waiters::FetchWatch;
-
-/// The most sessions per connection. Clients use one.
-const SESSIONS_MAX: usize = 4;
 
 /// How often a follower's last fetch offsets are applied again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,6 +24,8 @@ const RECHECK_BATCH: usize = 500;
 pub(super) struct FetchPartition {
     pub topic: TopicName,
     pub topic_id: TopicId,
+    /// Whether the request names the topic by its id.
+    pub by_id: bool,
     pub partition: PartitionId,
     pub offset: Offset,
     pub max_bytes: usize,
@@ -41,7 +37,7 @@ pub(super) struct FetchPartition {
 impl FetchPartition {
     /// The topic as the client names it.
     pub(super) fn topic(&self) -> Topic<'_> {
-        if self.topic_id == TopicId::NONE { Topic::Name(&self.topic) } else { Topic::Id(self.topic_id) }
+        if self.by_id { Topic::Id(self.topic_id) } else { Topic::Name(&self.topic) }
     }
 }
 
@@ -69,7 +65,7 @@ pub(super) struct Session {
     next_token: u32,
     /// The partitions to read next.
     pub due: BTreeSet<PartitionKey>,
-    /// Partitions that didn't fit into a response, the longest waiting first.
+    /// Partitions that are behind and got no records, the longest waiting first.
     deferred: VecDeque<PartitionKey>,
     /// Where the next round of reads starts. It wraps around.
     round_start: Bound<PartitionKey>,
@@ -226,6 +222,13 @@ impl Session {
         }
     }
 
+    /// Puts partitions back at the head of that queue, because an oversized batch is sent only as the first.
+    pub(super) fn defer_first(&mut self, keys: &[PartitionKey]) {
+        let others = self.deferred.len();
+        keys.iter().for_each(|key| self.defer(key));
+        self.deferred.rotate_left(others);
+    }
+
     pub(super) fn next_deferred(&mut self) -> Option<PartitionKey> {
         let key = self.deferred.pop_front()?;
         if let Some(cached) = self.partitions.get_mut(&key) {
@@ -243,53 +246,6 @@ impl Session {
     }
 }
 
-#[derive(Default)]
-pub(super) struct FetchSessions {
-    open: Mutex<Vec<Arc<Mutex<Session>>>>,
-}
-
-impl FetchSessions {
-    /// Creates a session, and evicts the oldest if there are too many.
-    pub(super) async fn create(&self, id: i32) -> Arc<Mutex<Session>> {
-        let session = Arc::new(Mutex::new(Session::new(id)));
-        let mut open = self.open.lock().await;
-        if open.len() == SESSIONS_MAX {
-            open.remove(0);
-        }
-        open.push(Arc::clone(&session));
-        session
-    }
-
-    /// Finds the session of an incremental fetch, and advances its epoch.
-    pub(super) async fn resume(&self, id: i32, epoch: i32) -> Result<Arc<Mutex<Session>>, ErrorCode> {
-        let open = self.open.lock().await.clone();
-        for session in open {
-            let mut held = session.lock().await;
-            if held.id != id {
-                continue;
-            }
-            if held.epoch != epoch {
-                return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
-            }
-            held.epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
-            drop(held);
-            return Ok(session);
-        }
-        Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)
-    }
-
-    pub(super) async fn end(&self, id: i32) {
-        let mut open = self.open.lock().await;
-        let mut kept = Vec::with_capacity(open.len());
-        for session in open.drain(..) {
-            if session.lock().await.id != id {
-                kept.push(session);
-            }
-        }
-        *open = kept;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,6 +259,7 @@ mod tests {
         let requested = FetchPartition {
             topic: TopicName::new("t"),
             topic_id: TopicId::NONE,
+            by_id: false,
             partition: PartitionId::new(0),
             offset: Offset::new(7),
             max_bytes: 1,

@@ -16,7 +16,7 @@ use loggos_protocol::quota::QuotaType;
 use loggos_share::Acknowledgements;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::fetch::MAX_WAIT;
+use super::fetch_request::MAX_WAIT;
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};

@@ -47,6 +47,12 @@ pub enum FetchOrigin {
     Follower(BrokerId, loggos_protocol::ids::BrokerEpoch),
 }
 
+impl FetchOrigin {
+    pub const fn is_consumer(self) -> bool {
+        matches!(self, Self::Consumer | Self::RackConsumer)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
     pub offset: Offset,

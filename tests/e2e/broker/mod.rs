@@ -13,6 +13,7 @@ mod disk_faults;
 #[cfg(feature = "librdkafka-tests")]
 mod disk_full;
 mod fetch_fairness;
+mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
 mod newer_formats;

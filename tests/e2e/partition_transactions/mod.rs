@@ -2,7 +2,7 @@
 //! read them.
 
 mod clients;
-mod producer;
+pub mod producer;
 mod readers;
 mod replicas;
 mod requests;

@@ -1,0 +1,80 @@
+//! A consumer's fetch, with its quota or its pacing. A broker that repairs its log reads in the same way.
+
+use std::convert::identity;
+use std::future::pending;
+
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::TopicId;
+use loggos_protocol::quota::QuotaType;
+
+use super::fetch_read::{collect, keep_whole_batches, look_up, verify_slices};
+use super::fetch_request::{Fetch, count_traffic};
+use super::fetch_session::Session;
+use super::{Outcome, Progress, READ_COMMITTED, RequestContext, stale_clients, throttling};
+use crate::log::LogSlice;
+use crate::offsets_topic;
+
+/// The last version of kafka-go's reader, which can't parse two empty batches in a row.
+const KAFKA_GO: i16 = 10;
+
+pub(super) fn begin(fetch: Fetch) -> Progress {
+    Progress::pending(async move {
+        let outcome = handle(&fetch).await.unwrap_or_else(identity);
+        throttling::stamp_fetch(&fetch.context.throttle, &fetch.context.header, outcome)
+    })
+}
+
+async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
+    let (context, arrived, wait) = (&fetch.context, fetch.arrived, fetch.max_wait());
+    let RequestContext { connection, throttle, .. } = context;
+    let mut session = fetch.session().await?;
+    let read_committed = fetch.body.isolation_level == READ_COMMITTED;
+    connection.client.fetches(arrived.into_std(), read_committed, session.due_positions());
+    if reads_offsets_topic(context, &session) {
+        context.offsets_topic.note_reader().await;
+        session.absent().into_iter().for_each(|requested| look_up(context, &mut session, requested));
+    }
+
+    let allowance = throttling::fetch_allowance(throttle).await;
+    let mut limits = fetch.limits(fetch.max_bytes().min(allowance.unwrap_or(0)));
+    limits.is_over_quota = allowance.is_none();
+    limits.avoids_empty_pairs = context.version() <= KAFKA_GO;
+    // A closing consumer names no partition.
+    if limits.is_over_quota || session.partitions.is_empty() {
+        limits.min_bytes = 0;
+    }
+    let has_quota = throttle.limit(QuotaType::Fetch).is_some();
+    // A quota paces its client already.
+    let is_paced = fetch.origin.is_consumer() && !has_quota;
+    if is_paced {
+        let enough_bytes = connection.backlog.begin(&mut session, limits.max_bytes, arrived, wait).await;
+        limits.enough_bytes = enough_bytes.max(limits.min_bytes);
+    }
+
+    let mut results = collect(context, &mut session, &limits, arrived + wait, pending()).await;
+    verify_slices(context, &session, &limits, &connection.backlog, &mut results).await?;
+    stale_clients::fail_one_partition(context, &mut session, &mut results);
+    if has_quota {
+        throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut results) as f64);
+    } else if is_paced {
+        let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
+        connection.backlog.finish(&mut session, slices.map(LogSlice::len).sum());
+    }
+    count_traffic(&session, &results);
+    Ok(fetch.respond(&session, results))
+}
+
+/// Whether the session has `__consumer_offsets`, and the client may read it.
+fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
+    use offsets_topic::{ID, NAME, PARTITION, TOPIC};
+    let key = match session.partitions.first_key_value() {
+        None => return false,
+        Some(((_, TopicId::NONE, _), _)) => (NAME.clone(), TopicId::NONE, PARTITION),
+        Some(((no_name, ..), _)) => {
+            let id = context.metadata.view().topics.get(&*NAME).map_or(ID, |topic| topic.id);
+            (no_name.clone(), id, PARTITION)
+        }
+    };
+    session.partitions.contains_key(&key) && context.access.allows(Read, Resource::topic(TOPIC))
+}

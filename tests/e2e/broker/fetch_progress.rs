@@ -1,0 +1,153 @@
+//! A consumer that keeps fetching in its session gets every record, without another append.
+
+use std::collections::BTreeMap;
+
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, eventually};
+use loggos_protocol::batch::split;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use crate::partition_transactions::producer::{Producer, TOPIC, await_stable_offset};
+use crate::support::random::seeded;
+use crate::tiering::fixture::{EAGER, Tiered};
+
+const PLAIN: [&str; 4] = ["a", "b", "c", "d"];
+const TIERED: [&str; 2] = ["cold", "colder"];
+const CASES: usize = 40;
+
+type Offsets = BTreeMap<String, i64>;
+
+/// A fetch session on partition 0 of each topic. Like Java's, it names only the offsets that have changed.
+struct Consumer {
+    client: Client,
+    request: FetchRequest,
+    partition_max_bytes: i32,
+    offsets: Offsets,
+    changed: Vec<String>,
+}
+
+impl Consumer {
+    fn new(server: &Server, offsets: Offsets, request: FetchRequest, partition_max_bytes: i32) -> Self {
+        let (client, changed) = (Client::connect(server), offsets.keys().cloned().collect());
+        Self { client, request: request.with_session_epoch(0), partition_max_bytes, offsets, changed }
+    }
+
+    fn fetch(&mut self) -> FetchResponse {
+        let topics = self.changed.drain(..).map(|topic| {
+            let partition = FetchPartition::default()
+                .with_fetch_offset(self.offsets[&topic])
+                .with_partition_max_bytes(self.partition_max_bytes);
+            FetchTopic::default().with_topic(name(&topic)).with_partitions(vec![partition])
+        });
+        self.request.topics = topics.collect();
+        let response = self.client.call(12, &self.request);
+        assert_eq!(response.error_code, 0);
+        self.request.session_id = response.session_id;
+        self.request.session_epoch += 1;
+        response
+    }
+
+    /// Fetches, and advances past the whole batches. Returns whether there were any.
+    fn poll(&mut self) -> bool {
+        for mut topic in self.fetch().responses {
+            let records = topic.partitions.remove(0).records.unwrap_or_default();
+            let offset = self.offsets.get_mut(topic.topic.as_str()).expect("a requested topic");
+            let before = *offset;
+            for batch in split(records).map_while(Result::ok) {
+                assert_eq!(batch.header.base_offset.raw(), *offset, "{topic:?}");
+                *offset = batch.header.next_offset().raw();
+            }
+            self.changed.extend((*offset > before).then(|| topic.topic.to_string()));
+        }
+        !self.changed.is_empty()
+    }
+}
+
+/// From 1 byte to 64 KiB, with each magnitude as likely.
+fn size(random: &mut SmallRng) -> i32 {
+    let magnitude = 1 << random.random_range(0..16);
+    random.random_range(magnitude..magnitude * 2)
+}
+
+#[test]
+fn every_record_arrives_with_any_limits_isolation_level_quota_rack_and_tier() {
+    let mut random = seeded("fetch progress");
+    let tiered = Tiered::lone(&["--rack", "here", "--set", "quota.window.num=1"]);
+    let (server, brokers) = (&tiered.servers[0], Brokers::new(&tiered.bootstrap()));
+    let mut ends = Offsets::new();
+    for topic in PLAIN.into_iter().chain(TIERED).chain([TOPIC]) {
+        if TIERED.contains(&topic) {
+            tiered.create(topic, "");
+        } else {
+            brokers.create(topic, 1, 1, &[]);
+        }
+        for _ in 0..6 {
+            let batch = batch_of([vec![7; size(&mut random) as usize]]);
+            ends.insert(topic.to_owned(), brokers.produce(topic, 0, &batch) + 1);
+        }
+    }
+    Producer::new(server, "open").send("aborted").end(false).send("committed").end(true).send("open");
+    let high_watermark = brokers.list_offset(TOPIC, 0, -1);
+    await_stable_offset(server, high_watermark - 1);
+    TIERED.into_iter().for_each(|topic| tiered.wait_until_evicted(topic));
+
+    for case in 0..CASES {
+        if case == CASES * 3 / 4 {
+            tiered.cli("quota set * --consume 400KB/s");
+        }
+        let request = FetchRequest::default()
+            .with_max_bytes(size(&mut random))
+            .with_min_bytes(size(&mut random) - 1)
+            .with_max_wait_ms(random.random_range(0..3))
+            .with_isolation_level(random.random_range(0..2))
+            .with_rack_id(["", "here", "there"][random.random_range(0..3)].into());
+        ends.insert(TOPIC.to_owned(), high_watermark - i64::from(request.isolation_level));
+        let starts = ends.iter().map(|(topic, end)| (topic.clone(), random.random_range(0..=*end))).collect();
+        let mut consumer = Consumer::new(server, starts, request, size(&mut random));
+        eventually(&format!("case {case} reads all: {:?}", consumer.request), || {
+            while consumer.poll() {}
+            consumer.offsets == ends
+        });
+    }
+}
+
+#[test]
+fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
+    let leader = Server::start(&[&EAGER[..], &["--broker-id", "1", "--rack", "far"]].concat());
+    let coordinator = leader.addresses().coordinator.expect("a combined server").to_string();
+    let follower = Server::start(
+        &[&EAGER[..], &["--coordinator", &coordinator, "--broker-id", "2", "--rack", "near"]].concat(),
+    );
+    Client::connect(&leader).create("t", &[1, 2], &[("min.insync.replicas", "1")]);
+    Brokers::new(&leader.bootstrap()).produce("t", 0, &batch_of(["record"]));
+    let request = FetchRequest::default().with_rack_id("near".into());
+    let mut consumer = Consumer::new(&leader, [("t".to_owned(), 0)].into(), request, 1000);
+    for _ in 0..3 {
+        eventually("the follower is named", || {
+            consumer.fetch().responses.iter().any(|topic| topic.partitions[0].preferred_read_replica.0 == 2)
+        });
+    }
+    drop(follower);
+    eventually("the leader serves", || consumer.poll());
+}
+
+#[test]
+fn a_session_goes_on_over_another_connection_and_ends_with_the_last() {
+    let server = Server::start(&[]);
+    let mut consumer = Consumer::new(&server, [("t".to_owned(), 0)].into(), FetchRequest::default(), 1000);
+    let id = consumer.fetch().session_id;
+    let first = std::mem::replace(&mut consumer.client, Client::connect(&server));
+    assert_eq!(consumer.fetch().session_id, id);
+    drop(first);
+    assert_eq!(consumer.fetch().session_id, id);
+    drop(consumer.client);
+    eventually("the session ends", || {
+        Client::connect(&server).call(12, &consumer.request).error_code
+            == ErrorCode::FETCH_SESSION_ID_NOT_FOUND.raw()
+    });
+}
