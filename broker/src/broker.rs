@@ -533,7 +533,11 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
 
 async fn expire(table: Arc<Table>) {
     loop {
-        tokio::time::sleep(table.configs().log_retention_check_interval).await;
+        let configs = table.configs();
+        tokio::time::sleep(
+            configs.log_retention_check_interval.min(configs.producer_id_expiration_check_interval),
+        )
+        .await;
         let table_for_task = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table_for_task.expire()).await;
     }

@@ -59,10 +59,12 @@ pub(super) async fn handle(
         let group = DescribedGroup::default().with_authorized_operations(authorized);
         let found = context.groups.describe(&GroupId::new(id.0.as_str())).await;
         let described = match found {
+            _ if id.is_empty() => group.with_error_code(ErrorCode::INVALID_GROUP_ID.raw()),
             Ok(found) => match found.machine {
                 Machine::Consumer(state) => describe(group, &state, context.version()),
                 _ => {
-                    let message = format!("Group {} is not a consumer group.", id.0);
+                    let why = if found.exists { "is not a consumer group" } else { "not found" };
+                    let message = format!("Group {} {why}.", id.0);
                     group
                         .with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw())
                         .with_error_message(Some(names::text(&message)))
@@ -96,8 +98,8 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
         .with_client_id(names::text(&profile.client_id))
         .with_client_host(names::text(&profile.client_host))
         .with_subscribed_topic_names(profile.names.iter().map(names::wire_topic).collect())
-        .with_subscribed_topic_regex(names::optional(profile.regex.clone()))
-        .with_assignment(assignment(&member.assigned, state.topics()))
+        .with_subscribed_topic_regex(Some(names::text(profile.regex.as_deref().unwrap_or_default())))
+        .with_assignment(assignment(&member.holds().copied().collect(), state.topics()))
         .with_target_assignment(assignment(&target, state.topics()));
     if version < MEMBER_TYPES {
         return described;

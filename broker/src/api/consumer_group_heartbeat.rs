@@ -42,6 +42,9 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
+    if let Err(code) = check_enabled(context, "consumer") {
+        return ConsumerGroupHeartbeatResponse::default().with_error_code(code.raw());
+    }
     let group = GroupId::new(request.group_id.0.as_str());
     if let Err(message) = check(&request, context.version()) {
         return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
@@ -57,11 +60,31 @@ pub(super) async fn handle(
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
             failure((code, message))
         }
+        Ok(Reply::NotUpgraded(why)) => {
+            let message = format!("Cannot upgrade classic group {group} to consumer group because {why}");
+            context.log_error_with(
+                ErrorCode::GROUP_ID_NOT_FOUND,
+                format_args!("a member of group {:?}", group.as_str()),
+                why,
+            );
+            failure((ErrorCode::GROUP_ID_NOT_FOUND, message))
+        }
         Ok(_) => {
             failure((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned()))
         }
         Err(code) => failure((code, error_message(code))),
     }
+}
+
+/// Checks that `group.coordinator.rebalance.protocols` has a protocol.
+pub(super) fn check_enabled(context: &RequestContext, protocol: &str) -> Result<(), ErrorCode> {
+    let configs = context.table.configs();
+    if configs.group_coordinator_rebalance_protocols.iter().any(|name| name.eq_ignore_ascii_case(protocol)) {
+        return Ok(());
+    }
+    let (code, remedy) = (ErrorCode::UNSUPPORTED_VERSION, "add it to group.coordinator.rebalance.protocols");
+    context.log_error_with(code, format_args!("the group protocol {protocol}"), remedy);
+    Err(code)
 }
 
 pub(super) fn error_message(code: ErrorCode) -> String {

@@ -50,6 +50,9 @@ pub(super) async fn handle(
     let mut groups = Vec::with_capacity(request.group_ids.len());
     for id in request.group_ids {
         let group = match context.groups.describe(&GroupId::new(id.as_str())).await {
+            _ if id.is_empty() => {
+                DescribedGroup::default().with_error_code(ErrorCode::INVALID_GROUP_ID.raw())
+            }
             Ok(GroupSnapshot { machine: Machine::Streams(state), .. }) => {
                 state.describe().with_authorized_operations(authorized)
             }

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::streams_group::TopicInfo;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
-use super::consumer_group_heartbeat::error_message;
+use super::consumer_group_heartbeat::{check_enabled, error_message};
 use super::guard::{Check, Denial, Verdict};
 use super::metadata::is_internal;
 use super::{RequestContext, names};
@@ -44,6 +44,9 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: StreamsGroupHeartbeatRequest,
 ) -> StreamsGroupHeartbeatResponse {
+    if let Err(code) = check_enabled(context, "streams") {
+        return StreamsGroupHeartbeatResponse::default().with_error_code(code.raw());
+    }
     let group = GroupId::new(request.group_id.as_str());
     match heartbeat(context, &group, request).await {
         Ok(StreamsReply { mut response, missing_topics }) => {
@@ -72,6 +75,7 @@ async fn heartbeat(
         let message = format!("A topology may not use the internal topic {topic}.");
         return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, message));
     }
+    let member = request.member_id.clone();
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), Groups::now())?);
     context
         .admin
@@ -80,6 +84,9 @@ async fn heartbeat(
         .map_err(FeatureError::unavailable)
         .map_err(|error| (error.code, error.message))?;
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
+        Ok(Reply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
+            Err((code, format!("Member {member} is not a member of group {group}.")))
+        }
         Ok(Reply::StreamsHeartbeat(reply)) => reply,
         Ok(_) => Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned())),
         Err(code) => Err((code, error_message(code))),
@@ -108,7 +115,11 @@ async fn create_topics(
     context.log_error_with(code, format_args!("creating the internal topic {name}"), &message);
     let mut statuses = response.status.iter_mut().flatten();
     if let Some(status) = statuses.find(|status| status.status_code == MISSING_INTERNAL_TOPICS) {
-        status.status_detail = format!("{}; creating {name} failed: {message}", status.status_detail).into();
+        let detail = &status.status_detail;
+        status.status_detail = match code {
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED => format!("{detail}; {message}").into(),
+            _ => format!("{detail}; creating {name} failed: {message}").into(),
+        };
     }
 }
 
@@ -120,7 +131,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             access.report(API, &access.ruling(Create, resource));
         }
         if !access.allows(Create, resource) {
-            let message = "The client may not create this topic.";
+            let message = format!("Unauthorized to CREATE on topics {name}.");
             return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
         }
         let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };

@@ -15,7 +15,7 @@ async fn internal_topics_need_the_members_right_to_create_them() {
     let join = Member::new("app", "a", vec![subtopology("0", "input", Some("app-changelog"))]).request;
     fixture.allow("reader", "read group, describe topic").await;
     let response = call(&fixture.login("reader").await, 0, &join).await;
-    assert!(format!("{:?}", response.status).contains("may not create"), "{response:?}");
+    assert!(format!("{:?}", response.status).contains("Unauthorized to CREATE"), "{response:?}");
     assert!(!fixture.output("topic list").contains("app-changelog"));
 
     fixture.allow("creator", "read group, describe topic, create topic").await;

@@ -446,7 +446,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
                 "ConsumerGroupHeartbeat {version}: {:?}",
                 response.error_message
             );
-            assert_eq!(response.member_epoch, i32::from(version) + 1, "ConsumerGroupHeartbeat {version}");
+            assert_eq!(response.member_epoch, i32::from(version) + 2, "ConsumerGroupHeartbeat {version}");
             let given = response.assignment.expect("an assignment").topic_partitions;
             // The first member revokes its partition once the second has joined.
             assert_eq!(given.len(), usize::from(version == 0), "ConsumerGroupHeartbeat {version}");
@@ -459,7 +459,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
         },
         |version, response| {
             let known = &response.groups[0];
-            assert_eq!((known.error_code, known.group_epoch), (0, 2), "ConsumerGroupDescribe {version}");
+            assert_eq!((known.error_code, known.group_epoch), (0, 3), "ConsumerGroupDescribe {version}");
             assert_eq!((known.assignor_name.as_str(), known.members.len()), ("uniform", 2));
             assert_eq!((response.groups[1].error_code, response.groups[2].error_code), (69, 69));
         },
@@ -467,7 +467,7 @@ fn groups(client: &mut Client, id: [u8; 16]) {
     let topology = vec![loggos_harness::streams::subtopology("0", "swept", None)];
     client.sweep(
         |_| loggos_harness::streams::Member::new("tasks", "me", topology.clone()).request,
-        |_, response| assert_eq!((response.error_code, response.member_epoch), (0, 1)),
+        |_, response| assert_eq!((response.error_code, response.member_epoch), (0, 2)),
     );
     client.sweep(
         |_| StreamsGroupDescribeRequest::default().with_group_ids(vec![group("tasks"), group("assigned")]),

@@ -174,7 +174,7 @@ fn consumer_groups_return_kafka_s_error_codes() {
     loggos_ok(&["topic", "create", "there", "--partitions", "3", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
     let joined = client.call(1, &beat("me", 0));
-    assert_eq!((joined.error_code, joined.member_epoch), (0, 1));
+    assert_eq!((joined.error_code, joined.member_epoch), (0, 2));
     assert_eq!(joined.assignment.expect("given").topic_partitions[0].partitions, vec![0, 1, 2]);
     let mut code = |request: ConsumerGroupHeartbeatRequest| client.call(1, &request).error_code;
     assert_eq!(code(beat("you", 0)), 81, "the group is full");
@@ -185,14 +185,14 @@ fn consumer_groups_return_kafka_s_error_codes() {
     assert_eq!(code(beat("me", 0).with_server_assignor(Some(text("best")))), 112, "no such assignor");
     assert_eq!(code(beat("me", 0).with_subscribed_topic_regex(Some(text("(")))), 128, "not an expression");
     assert_eq!(code(beat("me", 0).with_topic_partitions(None)), 42, "it doesn't say that it has nothing");
-    assert_eq!(commit(&mut client, "c", ("me", 1), "", "there"), 0);
-    assert_eq!(commit(&mut client, "c", ("me", 1), &"0".repeat(5000), "there"), 12, "too long a note");
-    assert_eq!(commit(&mut client, "c", ("me", 1), "", "nowhere"), 3, "no such topic");
+    assert_eq!(commit(&mut client, "c", ("me", 2), "", "there"), 0);
+    assert_eq!(commit(&mut client, "c", ("me", 2), &"0".repeat(5000), "there"), 12, "too long a note");
+    assert_eq!(commit(&mut client, "c", ("me", 2), "", "nowhere"), 3, "no such topic");
     assert_eq!(commit(&mut client, "c", ("me", 0), "", "there"), 113, "an old epoch");
     assert_eq!(commit(&mut client, "c", ("you", 1), "", "there"), 25, "nobody of that id");
     // Its topic is deleted: the member gets an empty assignment, and the group goes on.
     loggos_ok(&["topic", "delete", "there", "--bootstrap", &server.bootstrap()]);
-    let mut epoch = 1;
+    let mut epoch = 2;
     eventually("it has nothing to read", || {
         let response = client.call(1, &beat("me", epoch));
         assert_eq!(response.error_code, 0);
@@ -224,15 +224,15 @@ fn a_commit_that_crosses_a_heartbeat_counts_for_the_partitions_held_since() {
         loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
     }
     let mut client = Client::connect(&server);
-    assert_eq!(client.call(1, &beat("me", 0)).member_epoch, 1);
-    let both = beat("me", 1).with_subscribed_topic_names(Some(vec![name("there"), name("later")]));
-    assert_eq!(client.call(1, &both).member_epoch, 2);
-    let mut request = commit_of("c", ("me", 1), (7, ""), "there");
-    request.topics.extend(commit_of("c", ("me", 1), (9, ""), "later").topics);
+    assert_eq!(client.call(1, &beat("me", 0)).member_epoch, 2);
+    let both = beat("me", 2).with_subscribed_topic_names(Some(vec![name("there"), name("later")]));
+    assert_eq!(client.call(1, &both).member_epoch, 3);
+    let mut request = commit_of("c", ("me", 2), (7, ""), "there");
+    request.topics.extend(commit_of("c", ("me", 2), (9, ""), "later").topics);
     let response = client.call(9, &request);
     assert_eq!((code(&response), response.topics[1].partitions[0].error_code), (0, 113));
     assert_eq!(committed(&mut client, "c"), 7);
-    assert_eq!(commit(&mut client, "c", ("me", 3), "", "there"), 113, "an epoch that is still to come");
+    assert_eq!(commit(&mut client, "c", ("me", 4), "", "there"), 113, "an epoch that is still to come");
 }
 
 #[test]

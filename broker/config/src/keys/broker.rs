@@ -8,7 +8,7 @@ use super::group::GroupConfig;
 use super::topic::TopicConfig;
 use crate::sources::ConfigSources;
 use crate::typed::choice;
-use crate::value::Kind::{Boolean, Double, HostCounts, Int, Long, OneOf, OneOfIgnoreCase, Text};
+use crate::value::Kind::{Boolean, Double, HostCounts, Int, List, Long, OneOf, OneOfIgnoreCase, Text};
 use crate::value::{ANY, at_least, between};
 
 configs! {
@@ -47,6 +47,9 @@ configs! {
         /// Which groups change their protocol while they are in use.
         group_consumer_migration_policy: MigrationPolicy =
             ("group.consumer.migration.policy", OneOfIgnoreCase(MigrationPolicy::NAMES), "bidirectional");
+        /// Groups may use the protocols `consumer` and `streams` only if they are listed.
+        group_coordinator_rebalance_protocols: Vec<String> =
+            ("group.coordinator.rebalance.protocols", List(&[]), "classic,consumer,streams").read_only();
         /// How long an empty group waits for more members.
         group_initial_rebalance_delay: Duration = ("group.initial.rebalance.delay.ms", Int(at_least(0)), "0");
         /// The longest session timeout that a member may request.
@@ -146,6 +149,9 @@ configs! {
             ("offsets.retention.check.interval.ms", Long(at_least(1)), "600000");
         /// How long offsets outlive their group's last member.
         offsets_retention_minutes: i64 = ("offsets.retention.minutes", Int(at_least(1)), "10080");
+        /// Idle producers expire with the retention check, which runs at least this often.
+        producer_id_expiration_check_interval: Duration =
+            ("producer.id.expiration.check.interval.ms", Int(at_least(1)), "600000");
         /// How long an idle producer's sequence is remembered.
         producer_id_expiration_ms: i64 = ("producer.id.expiration.ms", Int(at_least(1)), "86400000");
         /// Memory for the requests of both ports; -1 is 32 MiB, and at most an eighth of the memory limit.

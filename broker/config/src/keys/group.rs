@@ -14,7 +14,8 @@ configs! {
     pub struct GroupConfig in GROUP_KEYS of "groups" {
         /// Stored only; the assignment is computed whenever it changes.
         consumer_assignment_interval: Duration =
-            ("consumer.assignment.interval.ms", Int(at_least(0)), "1000");
+            ("consumer.assignment.interval.ms", Int(at_least(0)), "1000")
+            broker("group.consumer.assignment.interval.ms");
         /// Heartbeat interval in a KIP-848 group.
         consumer_heartbeat_interval: Duration = ("consumer.heartbeat.interval.ms", Int(POSITIVE), "5000")
             broker("group.consumer.heartbeat.interval.ms");
@@ -32,7 +33,8 @@ configs! {
         /// The delay before a record's second delivery. It doubles with each further one.
         loggos_share_retry_backoff: Duration = ("loggos.share.retry.backoff.ms", Int(at_least(0)), "0");
         /// Stored only; the assignment is computed whenever it changes.
-        share_assignment_interval: Duration = ("share.assignment.interval.ms", Int(at_least(0)), "1000");
+        share_assignment_interval: Duration = ("share.assignment.interval.ms", Int(at_least(0)), "1000")
+            broker("group.share.assignment.interval.ms");
         /// Where a share group starts: latest, earliest, or by_duration:PT1H with an ISO 8601 duration.
         share_auto_offset_reset: OffsetReset = ("share.auto.offset.reset", Kind::OffsetReset, "latest");
         /// How often a record is delivered at most.
@@ -56,7 +58,8 @@ configs! {
         share_session_timeout: Duration = ("share.session.timeout.ms", Int(POSITIVE), "45000")
             broker("group.share.session.timeout.ms");
         /// Stored only; the assignment is computed whenever it changes.
-        streams_assignment_interval: Duration = ("streams.assignment.interval.ms", Int(at_least(0)), "1000");
+        streams_assignment_interval: Duration = ("streams.assignment.interval.ms", Int(at_least(0)), "1000")
+            broker("group.streams.assignment.interval.ms");
         /// Heartbeat interval in a streams group.
         streams_heartbeat_interval: Duration = ("streams.heartbeat.interval.ms", Int(POSITIVE), "5000")
             broker("group.streams.heartbeat.interval.ms");

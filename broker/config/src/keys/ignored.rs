@@ -20,7 +20,6 @@ const STOP: &str = "Stored only; a stop always transfers leadership.";
 const PURGATORY: &str = "Stored only; there is no purgatory to purge.";
 const VERSIONS: &str = "Stored only; there is one format, and ApiVersions says what is served.";
 const TIERS: &str = "Stored only; tiered storage sizes its own threads, caches and timeouts.";
-const ASSIGNMENTS: &str = "Stored only; a group's assignment is computed whenever it changes.";
 const METRICS: &str = "Stored only; metrics are served on the HTTP port.";
 const KERBEROS: &str = "Stored only; no listener can offer Kerberos.";
 const LOGINS: &str = "Stored only; brokers need no token from an identity provider.";
@@ -33,12 +32,9 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("delete.records.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("fetch.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("follower.fetch.last.tiered.offset.enable", Boolean, TIERS),
-    Key::new("group.consumer.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("group.coordinator.background.threads", Int(at_least(1)), THREADS),
     Key::new("group.coordinator.cached.buffer.max.bytes", Int(at_least(524_288)), BUFFERS),
     Key::new("group.coordinator.threads", Int(at_least(1)), THREADS),
-    Key::new("group.share.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
-    Key::new("group.streams.assignment.interval.ms", Int(at_least(0)), ASSIGNMENTS),
     Key::new("inter.broker.protocol.version", Text, VERSIONS),
     Key::new("log.cleaner.io.buffer.load.factor", Double, COMPACTION),
     Key::new("log.cleaner.io.buffer.size", Int(at_least(0)), COMPACTION),

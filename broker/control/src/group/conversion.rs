@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions, Subscription};
 use loggos_protocol::kafka::error_code::ErrorCode;
@@ -13,36 +14,44 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 use super::assignor::{PartitionSet, Topics};
 use super::classic::member::Member;
 use super::classic::state::{Phase, State};
-use super::config::{ConsumerLimits, Limits};
+use super::config::{ConsumerLimits, GroupConfig, Limits, Migration};
 use super::consumer::member::{ClassicSide, ConsumerMember, Profile, Progress};
 use super::consumer::state::ConsumerState;
 use super::event::{
     Action, Caller, Join, Joined, LEAVING_STATIC, MemberIdentity, MemberInfo, Reply, RequestId, Sync,
+    UpgradeError,
 };
 use super::record::CONSUMER;
 
+/// A standard assignor, whose user data is only a member's previous assignment.
+const COOPERATIVE_STICKY: &str = "cooperative-sticky";
+/// The versions of an assignment up to this one have the same fields.
+const ASSIGNMENT_VERSION_MAX: i16 = 3;
+
 impl ConsumerState {
-    pub(super) fn classic_join(&mut self, now: Instant, join: Join, limits: &Limits) -> Reply {
-        let requested_id = join.member.clone();
-        let rejected = |code: ErrorCode| Reply::NotJoined(code, requested_id.clone());
+    pub(super) fn classic_join(&mut self, now: Instant, join: Join, config: &GroupConfig) -> Reply {
+        let rejected = |code: ErrorCode| Reply::NotJoined(code, Some(MemberId::from("")));
+        let limits = &config.classic;
         let timeout = join.info.session_timeout;
         if timeout < limits.session_min || timeout > limits.session_max {
             return rejected(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
-        let Some(subscription) = subscription_of(&join.info).filter(|_| join.protocol_type == CONSUMER)
-        else {
-            return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
-        };
         let current_id =
             join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
+        if !self.admits_classic(&join, current_id.as_ref().or(join.member.as_ref()), config.migration) {
+            return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        }
+        if join.member.is_none() && join.info.instance.is_none() && join.require_known_member_id {
+            return Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id));
+        }
+        let Some(subscription) = subscription_of(&join.info) else {
+            return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        };
         let id = match (&join.member, current_id) {
             (None, Some(old)) => {
                 // In the classic protocol, a new member always fences the current owner of its instance id.
                 self.replace(now, &old, &join.new_member_id);
                 join.new_member_id.clone()
-            }
-            (None, None) if join.require_known_member_id && join.info.instance.is_none() => {
-                return Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id));
             }
             (None, None) => join.new_member_id.clone(),
             (Some(id), Some(current_id)) if *id != current_id => {
@@ -81,8 +90,23 @@ impl ConsumerState {
             protocol_type: CONSUMER.to_owned(),
             protocol: protocol_of(member),
             members: Vec::new(),
-            skip_assignment: join.supports_skipping_assignment,
+            skip_assignment: false,
         })
+    }
+
+    /// The classic members must share a strategy, or the group could not become a classic one again.
+    fn admits_classic(&self, join: &Join, id: Option<&MemberId>, migration: Migration) -> bool {
+        let is_rejoining =
+            id.and_then(|id| self.members.get(id)).is_some_and(|member| member.classic.is_some());
+        let is_shared = |name: &str| {
+            self.members()
+                .filter_map(|member| member.classic.as_ref())
+                .all(|classic| classic.protocols.iter().any(|offered| offered.name == name))
+        };
+        let is_migrating = migration.upgrade || migration.downgrade;
+        join.protocol_type == CONSUMER
+            && (is_rejoining
+                || is_migrating && join.info.protocols.iter().any(|offered| is_shared(&offered.name)))
     }
 
     pub(super) fn classic_sync(&mut self, now: Instant, sync: &Sync) -> Reply {
@@ -103,12 +127,7 @@ impl ConsumerState {
             classic.sync_deadline = None;
         }
         member.touch(now);
-        let assigned = by_topic_name(&member.assigned, &self.topics);
-        Reply::Synced(
-            CONSUMER.to_owned(),
-            protocol_of(member),
-            consumer_protocol::write_assignment(&assigned),
-        )
+        Reply::Synced(CONSUMER.to_owned(), protocol_of(member), classic_assignment(member, &self.topics))
     }
 
     /// Handles a classic member's Heartbeat, which makes it rejoin if it has partitions to revoke or to take.
@@ -181,8 +200,7 @@ impl ConsumerState {
             let classic = current.classic.as_ref()?;
             let info = current.profile.info(classic.protocols.clone());
             let mut member = Member::new(current.id.clone(), info, now);
-            member.assignment =
-                consumer_protocol::write_assignment(&by_topic_name(&current.assigned, &self.topics));
+            member.assignment = classic_assignment(current, &self.topics);
             if let Some(instance) = &member.info.instance {
                 state.static_members.insert(instance.clone(), member.id.clone());
             }
@@ -247,11 +265,37 @@ impl ConsumerState {
     }
 }
 
-/// Whether a classic group can become a consumer group.
-pub(super) fn can_upgrade(state: &State) -> bool {
-    state.phase() == Phase::Empty
-        || (state.protocol_type() == Some(CONSUMER)
-            && state.members().all(|member| subscription_of(&member.info).is_some()))
+/// Checks that a classic group can become a consumer group.
+pub(super) fn check_upgrade(state: &State, migration: Migration) -> Result<(), UpgradeError> {
+    let is_consumer = |member: &Member| subscription_of(&member.info).is_some();
+    if state.phase() == Phase::Empty {
+        Ok(())
+    } else if !migration.upgrade {
+        Err(UpgradeError::Disabled)
+    } else if state.protocol_type() != Some(CONSUMER) || !state.members().all(is_consumer) {
+        Err(UpgradeError::NotConsumers)
+    } else if state.protocol() != Some(COOPERATIVE_STICKY) && state.members().any(has_user_data) {
+        Err(UpgradeError::CustomAssignor)
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a member's assignment has more than the partitions, which are all that a consumer group keeps.
+fn has_user_data(member: &Member) -> bool {
+    consumer_protocol::assignment(&member.assignment).is_some_and(|partitions| {
+        consumer_protocol::write_assignment(&partitions).len() < member.assignment.len()
+    })
+}
+
+/// A classic member's assignment, in the version of its subscription.
+fn classic_assignment(member: &ConsumerMember, topics: &Topics) -> Bytes {
+    let offered = member.classic.as_ref().and_then(|classic| classic.protocols.first());
+    let version =
+        offered.and_then(|offered| offered.metadata.first_chunk().copied()).map_or(0, i16::from_be_bytes);
+    let mut bytes = consumer_protocol::write_assignment(&by_topic_name(&member.assigned, topics)).to_vec();
+    bytes[..size_of::<i16>()].copy_from_slice(&version.min(ASSIGNMENT_VERSION_MAX).to_be_bytes());
+    bytes.into()
 }
 
 fn subscription_of(info: &MemberInfo) -> Option<Subscription> {

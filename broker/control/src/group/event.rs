@@ -19,6 +19,13 @@ pub const JOINING: i32 = 0;
 pub const LEAVING: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
 pub const LEAVING_STATIC: i32 = -2;
+/// A new group's epoch. It differs from [`JOINING`], since a member without topics is given it.
+pub(super) const INITIAL_EPOCH: i32 = 1;
+
+/// The epoch of a group's next assignment. As in Kafka, the first has epoch 2.
+pub(super) fn next_epoch(epoch: i32) -> i32 {
+    epoch.max(INITIAL_EPOCH).checked_add(1).unwrap_or(INITIAL_EPOCH)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
@@ -192,6 +199,8 @@ pub enum Reply {
     Joined(Joined),
     /// To JoinGroup: an error, with the id that the member should use.
     NotJoined(ErrorCode, Option<MemberId>),
+    /// The classic group stays one, and so refuses a ConsumerGroupHeartbeat.
+    NotUpgraded(UpgradeError),
     /// To SyncGroup: protocol type, protocol name, assignment.
     Synced(String, String, Bytes),
     /// To SyncGroup: an error.
@@ -280,4 +289,28 @@ pub type Rejection = (ErrorCode, String);
 
 pub(super) fn unknown(member: &MemberId) -> Rejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
+}
+
+/// The rejection of a member whose epoch isn't the `known` one.
+pub(super) fn fenced(group_type: &str, epoch: i32, known: i32) -> Rejection {
+    let relation = if epoch > known { "greater" } else { "smaller" };
+    let message = format!(
+        "The {group_type} group member has a {relation} member epoch ({epoch}) than the one known by the \
+         group coordinator ({known}). The member must abandon all its partitions and rejoin."
+    );
+    (ErrorCode::FENCED_MEMBER_EPOCH, message)
+}
+
+/// Why a classic group with members can't become a consumer group, in Kafka's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UpgradeError {
+    #[error("online upgrade is disabled.")]
+    Disabled,
+    #[error("the group does not use the consumer embedded protocol.")]
+    NotConsumers,
+    #[error(
+        "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+         assignor before re-attempting the upgrade."
+    )]
+    CustomAssignor,
 }

@@ -14,8 +14,8 @@ use super::config::GroupConfig;
 use super::consumer;
 use super::consumer::member::ConsumerMember;
 use super::consumer::state::ConsumerState;
-use super::conversion::{by_topic_name, can_upgrade};
-use super::event::{Action, Caller, Event, Reply};
+use super::conversion::{by_topic_name, check_upgrade};
+use super::event::{Action, Caller, Event, INITIAL_EPOCH, JOINING, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 use super::share::state::{SHARE, ShareState};
 use super::streams::{STREAMS, StreamsState};
@@ -52,17 +52,16 @@ impl Machine {
 
     /// Handles one event, and appends the resulting actions.
     pub fn step(&mut self, now: Instant, config: &GroupConfig, event: Event, actions: &mut Vec<Action>) {
+        if let (Self::Classic(state), Event::ConsumerHeartbeat(beat, request)) = (&*self, &event)
+            && beat.epoch == JOINING
+            && let Err(error) = check_upgrade(state, config.migration)
+        {
+            return actions.push(Action::Reply(*request, Reply::NotUpgraded(error)));
+        }
         self.convert(now, config, &event, actions);
         match self {
             Self::Streams(state) => state.step(now, config, event, actions),
-            Self::Classic(state) => match event {
-                Event::ConsumerHeartbeat(beat, request) if beat.epoch == 0 => {
-                    let message = "The group's members follow the classic protocol.".to_owned();
-                    let rejection = (ErrorCode::GROUP_ID_NOT_FOUND, message);
-                    actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(rejection))));
-                }
-                event => state.step(now, event, actions),
-            },
+            Self::Classic(state) => state.step(now, event, actions),
             Self::Share(state) => state.step(now, event, actions),
             Self::Consumer(state) => {
                 let mut replies = Vec::new();
@@ -86,11 +85,7 @@ impl Machine {
     /// Converts the group if a joining member uses the other protocol.
     fn convert(&mut self, now: Instant, config: &GroupConfig, event: &Event, actions: &mut Vec<Action>) {
         match (&mut *self, event) {
-            (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == 0 => {
-                let is_allowed = state.phase() == Phase::Empty || config.migration.upgrade;
-                if !is_allowed || !can_upgrade(state) {
-                    return;
-                }
+            (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == JOINING => {
                 let (limits, topics) = (config.consumer.clone(), Arc::clone(&config.topics));
                 if let Some(group) = ConsumerState::upgraded(state, limits, topics, now, actions) {
                     *self = Self::Consumer(group);
@@ -177,7 +172,7 @@ impl Machine {
     pub fn is_untouched(&self) -> bool {
         match self {
             Self::Classic(state) => state.is_untouched(),
-            Self::Consumer(state) => state.epoch() == 0 && state.members().next().is_none(),
+            Self::Consumer(state) => state.epoch() == INITIAL_EPOCH && state.members().next().is_none(),
             Self::Share(_) | Self::Streams(_) => false,
         }
     }
@@ -297,7 +292,7 @@ fn consumer_step(
         Event::ConsumerHeartbeat(beat, request) => state.heartbeat(now, beat, request, replies),
         Event::Topics(topics) => state.set_topics(topics),
         Event::Join(join, request) => {
-            replies.push(Action::Reply(request, state.classic_join(now, join, &config.classic)));
+            replies.push(Action::Reply(request, state.classic_join(now, join, config)));
         }
         Event::Sync(sync, request) => {
             replies.push(Action::Reply(request, state.classic_sync(now, &sync)));

@@ -12,8 +12,9 @@ use super::state::{ConsumerState, matching};
 use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{
     Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, Rejection, Reply, RequestId,
-    unknown,
+    fenced, next_epoch, unknown,
 };
+use crate::group::record::CONSUMER;
 
 impl ConsumerState {
     /// Handles a heartbeat. A new member's response waits for other new members.
@@ -52,6 +53,8 @@ impl ConsumerState {
         let Some(new_members) = self.new_members.take_due(now) else { return };
         let present = new_members.keys().filter(|id| self.members.contains_key(*id));
         self.dirty.extend(present.cloned());
+        // Each join counts as an epoch, as in Kafka, though only the last gets an assignment.
+        self.epoch = (1..new_members.len()).fold(self.epoch, |epoch, _| next_epoch(epoch));
         self.bump_epoch();
         for (id, request) in new_members {
             let is_active = self.members.contains_key(&id);
@@ -74,7 +77,9 @@ impl ConsumerState {
     ) -> Result<(MemberId, bool), Rejection> {
         let assignor = match &beat.assignor {
             Some(name) => Some(Assignor::from_name(name).ok_or_else(|| {
-                (ErrorCode::UNSUPPORTED_ASSIGNOR, format!("There is no assignor '{name}': uniform, range."))
+                let message =
+                    format!("ServerAssignor {name} is not supported. Supported assignors: uniform, range.");
+                (ErrorCode::UNSUPPORTED_ASSIGNOR, message)
             })?),
             None => None,
         };
@@ -170,9 +175,7 @@ impl ConsumerState {
         if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
             return Ok(beat.member.clone());
         }
-        let message =
-            format!("The member is in epoch {}, not {}; it must join anew.", member.epoch, beat.epoch);
-        Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+        Err(fenced(CONSUMER, beat.epoch, member.epoch))
     }
 
     fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
@@ -235,11 +238,12 @@ impl ConsumerState {
             return false;
         }
         self.dirty.insert(id.clone());
-        let is_resubscribed = profile.names != before.names
-            || profile.regex != before.regex
-            || profile.assignor != before.assignor;
-        let new = !self.target.contains_key(id);
-        is_resubscribed || new
+        let matched = |profile: &Profile| {
+            self.patterns.get(profile.regex.as_ref()?).filter(|topics| !topics.is_empty())
+        };
+        profile.names != before.names
+            || matched(profile) != matched(&before)
+            || profile.assignor != before.assignor
     }
 
     /// Records which topics of its pattern a member may describe. Returns whether the subscription changed.

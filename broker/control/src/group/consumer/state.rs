@@ -16,7 +16,7 @@ use super::member::{ConsumerMember, Progress};
 use super::new_members::NewMembers;
 use crate::group::assignor::{Assignor, PartitionSet, Subscriber, TopicIdPartition, Topics};
 use crate::group::config::ConsumerLimits;
-use crate::group::event::Caller;
+use crate::group::event::{Caller, INITIAL_EPOCH, next_epoch};
 
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ impl ConsumerState {
     pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<Topics>) -> Self {
         Self {
             limits,
-            epoch,
+            epoch: epoch.max(INITIAL_EPOCH),
             members: BTreeMap::new(),
             static_members: BTreeMap::new(),
             target: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl ConsumerState {
 
     /// Bumps the group epoch and computes a new target assignment.
     pub(crate) fn bump_epoch(&mut self) {
-        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.epoch = next_epoch(self.epoch);
         self.is_dirty = true;
         let target = self.compute_target();
         for (id, assignment) in &target {

@@ -13,7 +13,9 @@ use crate::group::assignor::{PartitionSet, Subscriber, Topics};
 use crate::group::config::ConsumerLimits;
 use crate::group::consumer::member::Profile;
 use crate::group::consumer::record::{from_stored, to_stored};
-use crate::group::event::{Action, Event, HeartbeatReply, JOINING, LEAVING, MemberInfo, Rejection, unknown};
+use crate::group::event::{
+    Action, Event, HeartbeatReply, JOINING, LEAVING, MemberInfo, Rejection, fenced, next_epoch, unknown,
+};
 use crate::group::record::{Change, ConsumerPart, HeadRecord, Kind, MemberRecord};
 
 /// The protocol type of share groups.
@@ -152,11 +154,7 @@ impl ShareState {
             Some(member)
                 if ![JOINING, LEAVING, member.epoch, member.previous_epoch].contains(&beat.epoch) =>
             {
-                let message = format!(
-                    "The member is in epoch {}, not {}; it must join anew.",
-                    member.epoch, beat.epoch
-                );
-                Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+                Err(fenced(SHARE, beat.epoch, member.epoch))
             }
             _ => Ok(()),
         }
@@ -208,7 +206,7 @@ impl ShareState {
     }
 
     fn bump_epoch(&mut self) {
-        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.epoch = next_epoch(self.epoch);
         self.reassign();
     }
 

@@ -8,13 +8,14 @@ use loggos_protocol::kafka::messages::streams_group::{Status, TopicInfo};
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
+use super::STREAMS;
 use super::assignor::{Role, TaskId, Tasks};
 use super::layout::NotReady;
 use super::member::{StreamsMember, StreamsPart};
 use super::state::StreamsState;
 use super::topology::Topology;
 use crate::group::config::GroupConfig;
-use crate::group::event::{JOINING, LEAVING, MemberInfo, Rejection, unknown};
+use crate::group::event::{JOINING, LEAVING, MemberInfo, Rejection, fenced, unknown};
 
 const STALE_TOPOLOGY: i8 = 0;
 const MISSING_SOURCE_TOPICS: i8 = 1;
@@ -243,8 +244,7 @@ impl StreamsState {
         if epoch == stored.epoch || is_lost_response {
             return Ok(());
         }
-        let message = format!("The member is in epoch {}, not {epoch}; it must join anew.", stored.epoch);
-        Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
+        Err(fenced(STREAMS, epoch, stored.epoch))
     }
 
     fn statuses(&self, member: &StreamsMember) -> Vec<Status> {
@@ -255,7 +255,7 @@ impl StreamsState {
         let delayed = self.delayed_until.map(|_| {
             (
                 ASSIGNMENT_DELAYED,
-                "The group waits for more members: streams.initial.rebalance.delay.ms.".to_owned(),
+                "Assignment delayed due to the configured initial rebalance delay.".to_owned(),
             )
         });
         let not_ready = self.layout.as_ref().err().map(|reason| {

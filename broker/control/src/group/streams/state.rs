@@ -18,7 +18,7 @@ use super::topology::{Topology, inputs};
 use crate::group::TopicNamePartition;
 use crate::group::assignor::Topics;
 use crate::group::config::GroupConfig;
-use crate::group::event::{Action, Caller, Event, MemberInfo, Reply};
+use crate::group::event::{Action, Caller, Event, MemberInfo, Reply, next_epoch};
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
 
 #[derive(Clone, Debug)]
@@ -166,7 +166,7 @@ impl StreamsState {
 
     /// Bumps the group epoch and computes a new target assignment.
     pub(super) fn bump_epoch(&mut self) {
-        self.epoch = self.epoch.wrapping_add(1).max(1);
+        self.epoch = next_epoch(self.epoch);
         self.is_dirty = true;
         self.assign();
     }

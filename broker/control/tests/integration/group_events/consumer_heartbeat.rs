@@ -7,23 +7,23 @@ use super::group::*;
 #[test]
 fn a_partition_is_given_only_after_its_owner_has_released_it() {
     let mut group = Group::consumer(heartbeat("a", 0, &[]));
-    assert_eq!(group.admit(heartbeat("b", 0, &[])), ["persist Consumer 2 +a +b", "#1 b epoch 2 []"]);
+    assert_eq!(group.admit(heartbeat("b", 0, &[])), ["persist Consumer 3 +a +b", "#1 b epoch 3 []"]);
     assert_eq!(
-        group.request(Event::ConsumerHeartbeat, heartbeat("a", 1, &[0, 1])),
-        ["persist Consumer 2 +a", "#2 a epoch 1 [0]"]
+        group.request(Event::ConsumerHeartbeat, heartbeat("a", 2, &[0, 1])),
+        ["persist Consumer 3 +a", "#2 a epoch 2 [0]"]
     );
-    assert_eq!(group.request(Event::ConsumerHeartbeat, heartbeat("b", 2, &[])), ["#3 b epoch 2"]);
+    assert_eq!(group.request(Event::ConsumerHeartbeat, heartbeat("b", 3, &[])), ["#3 b epoch 3"]);
     assert_eq!(
-        group.request(Event::ConsumerHeartbeat, heartbeat("a", 1, &[0])),
-        ["persist Consumer 2 +a", "#4 a epoch 2"]
+        group.request(Event::ConsumerHeartbeat, heartbeat("a", 2, &[0])),
+        ["persist Consumer 3 +a", "#4 a epoch 3"]
     );
     assert_eq!(
-        group.request(Event::ConsumerHeartbeat, heartbeat("b", 2, &[])),
-        ["persist Consumer 2 +b", "#5 b epoch 2 [1]"]
+        group.request(Event::ConsumerHeartbeat, heartbeat("b", 3, &[])),
+        ["persist Consumer 3 +b", "#5 b epoch 3 [1]"]
     );
     assert_eq!(
         group.request(Event::ConsumerHeartbeat, heartbeat("b", -1, &[])),
-        ["persist Consumer 3 +a -b", "#6 b epoch -1"]
+        ["persist Consumer 4 +a -b", "#6 b epoch -1"]
     );
 }
 
@@ -31,22 +31,22 @@ fn a_partition_is_given_only_after_its_owner_has_released_it() {
 fn a_static_member_that_stops_releases_what_it_was_revoking() {
     let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
     group.admit(heartbeat("b", 0, &[]));
-    group.request(Event::ConsumerHeartbeat, static_heartbeat("a", 1, &[0, 1]));
+    group.request(Event::ConsumerHeartbeat, static_heartbeat("a", 2, &[0, 1]));
     assert_eq!(
         group.request(Event::ConsumerHeartbeat, static_heartbeat("c", 0, &[])),
         ["#3 UNRELEASED_INSTANCE_ID"]
     );
     assert_eq!(
         group.request(Event::ConsumerHeartbeat, static_heartbeat("a", -2, &[])),
-        ["persist Consumer 2 +a", "#4 a epoch -2"]
+        ["persist Consumer 3 +a", "#4 a epoch -2"]
     );
     assert_eq!(
-        group.request(Event::ConsumerHeartbeat, heartbeat("b", 2, &[])),
-        ["persist Consumer 2 +b", "#5 b epoch 2 [1]"]
+        group.request(Event::ConsumerHeartbeat, heartbeat("b", 3, &[])),
+        ["persist Consumer 3 +b", "#5 b epoch 3 [1]"]
     );
     assert_eq!(
         group.request(Event::ConsumerHeartbeat, static_heartbeat("c", 0, &[])),
-        ["persist Consumer 2 -a +c", "#6 c epoch 2 [0]"]
+        ["persist Consumer 3 -a +c", "#6 c epoch 3 [0]"]
     );
 }
 
@@ -55,5 +55,37 @@ fn a_pattern_may_be_quoted() {
     let mut group = Group::new();
     let quoted =
         ConsumerHeartbeat { names: None, regex: Some(r"\Qt\E.*".to_owned()), ..heartbeat("a", 0, &[]) };
-    assert_eq!(group.admit(quoted), ["persist Consumer 1 +a", "#1 a epoch 1 [0, 1]"]);
+    assert_eq!(group.admit(quoted), ["persist Consumer 2 +a", "#1 a epoch 2 [0, 1]"]);
+}
+
+#[test]
+fn a_first_member_without_topics_gets_an_epoch_in_which_it_can_subscribe() {
+    for regex in [None, Some("later-.*".to_owned())] {
+        let mut group = Group::new();
+        let first = ConsumerHeartbeat { names: Some([].into()), regex, ..heartbeat("a", 0, &[]) };
+        assert_eq!(
+            group.request(Event::ConsumerHeartbeat, first),
+            ["persist Consumer 1 +a", "#1 a epoch 1 []"]
+        );
+        assert_eq!(
+            group.request(Event::ConsumerHeartbeat, heartbeat("a", 1, &[])),
+            ["persist Consumer 2 +a", "#2 a epoch 2 [0, 1]"]
+        );
+    }
+}
+
+#[test]
+fn a_group_is_not_upgraded_if_its_assignor_s_data_would_be_lost() {
+    let (without_data, with_data) = ("\0\0\0\0\0\0\0\0\0\0", "\0\0\0\0\0\0\0\0\0\x01x");
+    for (strategy, assignment, outcome) in [
+        ("custom", with_data, "#3 NotUpgraded(CustomAssignor)"),
+        ("custom", without_data, "persist Consumer 2 +a"),
+        ("cooperative-sticky", with_data, "persist Consumer 2 +a"),
+    ] {
+        let (mut group, mut first) = (Group::new(), join("a"));
+        strategy.clone_into(&mut first.info.protocols[0].name);
+        group.request(Event::Join, first);
+        group.request(Event::Sync, sync("a", 1, &[("a", assignment)]));
+        assert_eq!(group.request(Event::ConsumerHeartbeat, heartbeat("b", 0, &[])), [outcome]);
+    }
 }

@@ -19,7 +19,7 @@ pub const REBALANCE: Duration = Duration::from_secs(20);
 pub struct Group {
     pub machine: Machine,
     pub now: Instant,
-    config: GroupConfig,
+    pub config: GroupConfig,
     requests: u64,
 }
 
@@ -50,7 +50,7 @@ impl Group {
         Self { requests: 0, ..group }
     }
 
-    /// A stable consumer group of one member in epoch 1.
+    /// A stable consumer group of one member in epoch 2.
     pub fn consumer(first: ConsumerHeartbeat) -> Self {
         let mut group = Self::new();
         group.admit(first);

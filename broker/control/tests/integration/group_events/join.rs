@@ -62,6 +62,17 @@ fn a_classic_member_takes_the_instance_id_of_a_crashed_member_of_the_consumer_pr
     let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
     assert_eq!(
         group.request(Event::Join, static_join("b")),
-        ["persist Classic 1 rebalancing -a +b", "#1 b joined consumer 1, leader '', keeps 0"]
+        ["persist Classic 2 rebalancing -a +b", "#1 b joined consumer 2, leader '', assigns 0"]
     );
+}
+
+#[test]
+fn a_consumer_group_admits_a_classic_member_with_a_shared_strategy_while_migration_is_on() {
+    let (mut group, mut other) = (Group::consumer(heartbeat("a", 0, &[])), join("c"));
+    group.request(Event::Join, join("b"));
+    "other".clone_into(&mut other.info.protocols[0].name);
+    assert_eq!(group.request(Event::Join, other), ["#2 INCONSISTENT_GROUP_PROTOCOL"]);
+    (group.config.migration.upgrade, group.config.migration.downgrade) = (false, false);
+    assert_eq!(group.request(Event::Join, join("c")), ["#3 INCONSISTENT_GROUP_PROTOCOL"]);
+    assert_eq!(group.request(Event::Join, rejoin("b"))[1], "#4 b joined consumer 3, leader '', assigns 0");
 }

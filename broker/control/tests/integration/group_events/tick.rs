@@ -12,7 +12,7 @@ fn a_member_is_removed_when_its_session_expires() {
     assert_eq!(classic.after(SESSION / 2), NOTHING);
     assert_eq!(classic.after(SESSION / 2), ["persist Classic 2 -a"]);
     assert_eq!(consumer.after(SESSION / 2), NOTHING);
-    assert_eq!(consumer.after(SESSION / 2), ["persist Consumer 2 -a"]);
+    assert_eq!(consumer.after(SESSION / 2), ["persist Consumer 3 -a"]);
 }
 
 #[test]

@@ -8,10 +8,10 @@ use super::group::*;
 fn new_partitions_begin_an_epoch_of_a_consumer_group() {
     let mut group = Group::consumer(heartbeat("a", 0, &[]));
     assert_eq!(group.step(Event::Topics(topics(2))), NOTHING);
-    assert_eq!(group.step(Event::Topics(topics(3))), ["persist Consumer 2 +a"]);
+    assert_eq!(group.step(Event::Topics(topics(3))), ["persist Consumer 3 +a"]);
     assert_eq!(
-        group.request(Event::ConsumerHeartbeat, heartbeat("a", 1, &[0, 1])),
-        ["persist Consumer 2 +a", "#1 a epoch 2 [0, 1, 2]"]
+        group.request(Event::ConsumerHeartbeat, heartbeat("a", 2, &[0, 1])),
+        ["persist Consumer 3 +a", "#1 a epoch 3 [0, 1, 2]"]
     );
 }
 

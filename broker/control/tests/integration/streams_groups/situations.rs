@@ -126,12 +126,12 @@ fn a_member_that_never_revokes_is_removed_at_its_rebalance_timeout() {
     let all = active(&group.heartbeat(join("a", &topology)).expect("it joins"));
     assert_eq!(group.heartbeat(join("b", &topology)).expect("it joins").response.heartbeat_interval_ms, 500);
     for _ in 0..2 {
-        assert_eq!(active(&group.heartbeat(report("a", 1, &all, &Tasks::new())).expect("a member")).len(), 1);
-        assert_eq!(group.heartbeat(beat("b", 2)).expect("a member").response.active_tasks, None);
+        assert_eq!(active(&group.heartbeat(report("a", 2, &all, &Tasks::new())).expect("a member")).len(), 1);
+        assert_eq!(group.heartbeat(beat("b", 3)).expect("a member").response.active_tasks, None);
         group.advance(Duration::from_secs(30));
     }
-    assert_eq!(group.heartbeat(beat("a", 1)), Err(ErrorCode::UNKNOWN_MEMBER_ID));
-    assert_eq!(active(&group.heartbeat(beat("b", 2)).expect("a member")), all);
+    assert_eq!(group.heartbeat(beat("a", 2)), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+    assert_eq!(active(&group.heartbeat(beat("b", 3)).expect("a member")), all);
     assert_eq!(group.heartbeat(beat("b", 9)), Err(ErrorCode::FENCED_MEMBER_EPOCH));
 }
 
@@ -142,7 +142,7 @@ fn a_shutdown_is_relayed_until_the_group_is_empty() {
         group.heartbeat(join(member, &topology)).expect("it joins");
     }
     group.heartbeat(beat("a", -1).with_shutdown_application(true)).expect("it leaves");
-    assert_eq!(statuses(&group.heartbeat(beat("b", 2)).expect("a member")), [4]);
+    assert_eq!(statuses(&group.heartbeat(beat("b", 3)).expect("a member")), [4]);
     group.heartbeat(beat("b", -1).with_shutdown_application(true)).expect("it leaves");
     assert!(statuses(&group.heartbeat(join("c", &topology)).expect("it joins")).is_empty());
 }
@@ -156,7 +156,7 @@ fn endpoints_are_sent_when_they_change_and_not_after_a_failover() {
     let map = first.partitions_by_user_endpoint.clone().expect("endpoints");
     let partitions: Vec<_> = map[0].active_partitions.iter().map(|topic| topic.partitions.clone()).collect();
     assert_eq!((&map[0].user_endpoint, partitions), (&endpoint, vec![vec![0, 1, 2], vec![0]]));
-    let again = beat("a", 1).with_endpoint_information_epoch(first.endpoint_information_epoch);
+    let again = beat("a", 2).with_endpoint_information_epoch(first.endpoint_information_epoch);
     group.fail_over();
     assert_eq!(group.heartbeat(again.clone()).expect("a member").response.partitions_by_user_endpoint, None);
     group.set_topics(&[("t", 4), ("u", 1)]);
