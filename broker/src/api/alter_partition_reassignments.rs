@@ -118,7 +118,7 @@ fn targets(
         let before = known.map(|known| known.replicas.len() - known.adding.len());
         match (&target, before) {
             (Some(target), Some(before)) if !may_resize && target.len() != before => {
-                let message = format!("The replication factor is changed from {before} to {}.", target.len());
+                let message = format!("The replication factor is changed from {before} to {}", target.len());
                 errors.insert(id, Err(AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)));
             }
             _ => {

@@ -1,5 +1,6 @@
 //! ApiVersions: the served keys and versions (KIP-35, KIP-511), and the enabled features (KIP-584).
 
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
@@ -10,12 +11,16 @@ pub(super) use super::guard::allow;
 use super::{RequestContext, names};
 use crate::features::{Feature, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 
-/// The first version with features.
+/// The first version with features, and with the client's name.
 const FEATURES: i16 = 3;
 /// The feature by which clients and tools detect KIP-848's groups.
 const GROUP_VERSION: &str = "group.version";
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
+    let is_unnamed = request.client_software_name.is_empty() || request.client_software_version.is_empty();
+    if context.version() >= FEATURES && is_unnamed {
+        return ApiVersionsResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
+    }
     context.connection.client.set_software(&request.client_software_name, &request.client_software_version);
     context.departed.subscribe(&request.client_software_name, &context.connection.knows_silent);
     let offered = super::served().filter(|api| super::telemetry::is_offered(context, &request, api.key));

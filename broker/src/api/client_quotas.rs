@@ -32,7 +32,7 @@ const EPSILON: f64 = 1e-6;
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidQuota {
-    #[error(transparent)]
+    #[error("Invalid quota entity combination: {0}")]
     Entity(#[from] InvalidEntity),
     #[error("{0:.100} is not an IP address")]
     Ip(String),
@@ -100,7 +100,8 @@ fn validate_filter(components: &[ComponentData]) -> Result<(), AdminError> {
             return Err(invalid_request(format!("invalid match for {entity_type}")));
         }
         if !types.insert(entity_type) || types.contains(IP) && types.len() > 1 {
-            return Err(invalid_request("a filter has each entity type once, and ip only alone"));
+            let message = "Invalid entity filter component combination: each type once, and ip only alone";
+            return Err(invalid_request(message));
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! DeleteTopics, by name or by id (KIP-516).
 
-use loggos_protocol::acl::Operation::Delete;
+use loggos_protocol::acl::Operation::{Delete, Describe};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
@@ -20,11 +21,11 @@ pub(super) fn guard(
         DeletableTopicResult::default().with_error_code(denial.code).with_error_message(denial.message)
     };
     let mut denied = take_denied(&mut request.topic_names, |name| {
-        Some(failed(check.deny_topic_and_cluster(Delete, name)?).with_name(Some(name.clone())))
+        Some(failed(deny_by_name(check, name)?).with_name(Some(name.clone())))
     });
     denied.extend(take_denied(&mut request.topics, |topic| {
         let denial = match (&topic.name, check.topic_name(topic.topic_id)) {
-            (Some(name), _) => check.deny_topic_and_cluster(Delete, name)?,
+            (Some(name), _) => deny_by_name(check, name)?,
             // The message would reveal the name.
             (None, Some(name)) => {
                 Denial { message: None, ..check.deny_topic_and_cluster(Delete, name.as_str())? }
@@ -34,6 +35,18 @@ pub(super) fn guard(
         Some(failed(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
     }));
     Verdict::append(denied, |response| &mut response.responses)
+}
+
+/// A client that may describe a topic learns that it is missing.
+fn deny_by_name(check: &mut Check<'_>, name: &messages::TopicName) -> Option<Denial> {
+    let denial = check.deny_topic_and_cluster(Delete, name)?;
+    let is_missing = check.access.allows(Describe, Resource::topic(name))
+        && offsets_topic::listed(&check.context.metadata.view(), &names::topic(name)).is_none();
+    Some(if is_missing {
+        Denial { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw(), message: None }
+    } else {
+        denial
+    })
 }
 
 impl Audited for DeleteTopicsRequest {

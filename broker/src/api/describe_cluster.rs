@@ -2,6 +2,7 @@
 //! those of tiered storage.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::facts::{self, Query};
@@ -98,16 +99,17 @@ fn describe(context: &RequestContext, request: DescribeClusterRequest) -> Descri
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
             .with_error_message(Some(names::text("Only broker endpoints are supported.")));
     }
-    let brokers = view
-        .brokers
-        .iter()
-        .filter_map(|(id, broker)| context.advertised(context.connection.local, *id, broker))
-        .map(|endpoint| {
-            DescribeClusterBroker::default()
-                .with_broker_id(endpoint.id)
-                .with_host(endpoint.host)
-                .with_port(endpoint.port)
-                .with_rack(endpoint.rack)
-        });
+    let departed = context.departed.missing_from(&view, Instant::now());
+    let fenced =
+        departed.iter().filter(|_| request.include_fenced_brokers).map(|(id, broker, _)| (id, broker));
+    let brokers = view.brokers.iter().chain(fenced).filter_map(|(id, broker)| {
+        let endpoint = context.advertised(context.connection.local, *id, broker)?;
+        let described = DescribeClusterBroker::default()
+            .with_broker_id(endpoint.id)
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack);
+        Some(described.with_is_fenced(!view.brokers.contains_key(id)))
+    });
     response.with_brokers(brokers.collect())
 }

@@ -17,7 +17,7 @@ use crate::config::{
     OPTION_KEYS, STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive,
     keys, scope,
 };
-use crate::controller::AdminError;
+use crate::controller::{AdminError, check_topic_name};
 use crate::listeners::ListenerSpec;
 use crate::listeners::address::shown;
 use crate::offsets_topic;
@@ -94,6 +94,7 @@ fn describe(
     let invalid = |message: String| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
     match resource.resource_type {
         TOPIC => {
+            check_topic_name(name)?;
             let view = context.metadata.view();
             let topic = TopicName::new(name);
             let found = offsets_topic::listed(&view, &topic).ok_or_else(|| no_topic(&topic))?;
@@ -127,7 +128,8 @@ fn describe(
                 OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
             let listeners =
                 of_listeners(&sources.startup).chain(of_prefixed(&sources.broker, Source::Broker));
-            Ok(BROKER_KEYS.iter().map(entry).chain(known).chain(listeners).collect())
+            let own = BROKER_KEYS.iter().map(entry).filter(|entry| !entry.is_unset_throttle());
+            Ok(own.chain(known).chain(listeners).collect())
         }
         GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
@@ -159,6 +161,7 @@ fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
             .iter_mut()
             .filter(|one| one.source != Source::Default)
             .for_each(|one| one.source = Source::Subscription);
+        candidates.truncate(1);
         ConfigEntry::of_broker(key, candidates)
     };
     crate::client_metrics::subscription::KEYS.iter().map(entry).collect()
@@ -249,6 +252,16 @@ impl ConfigEntry {
         }
     }
 
+    /// Tools take any rate that is listed for a throttle.
+    fn is_unset_throttle(&self) -> bool {
+        let rates = [
+            keys::broker::leader_replication_throttled_rate,
+            keys::broker::follower_replication_throttled_rate,
+        ];
+        rates.iter().any(|rate| rate.name == self.name)
+            && self.synonyms.iter().all(|synonym| synonym.source == Source::Default)
+    }
+
     fn result(self, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
         let source = self.synonyms.first().map_or(Source::Default, |first| first.source);
         let is_secret = is_sensitive(self.key.name);
@@ -268,9 +281,7 @@ impl ConfigEntry {
             });
             result.synonyms = synonyms.collect();
         }
-        if request.include_documentation {
-            result.documentation = Some(names::text(self.key.doc));
-        }
+        result.documentation = request.include_documentation.then(|| names::text(self.key.doc));
         result
     }
 }

@@ -53,11 +53,13 @@ pub(super) fn handle(
 }
 
 fn describe(id: ProducerId, state: &ProducerState) -> describe_producers_response::ProducerState {
+    // Tools judge an open transaction's age by this time, so a producer's clock must not set it.
+    let last_batch = state.batches.back().filter(|_| state.transaction.is_none());
     describe_producers_response::ProducerState::default()
         .with_producer_id(id.raw().into())
         .with_producer_epoch(state.epoch.raw().into())
         .with_last_sequence(state.batches.back().map_or(-1, |batch| batch.last.raw()))
-        .with_last_timestamp(state.seen.raw())
+        .with_last_timestamp(last_batch.map_or(state.seen, |batch| batch.timestamp).raw())
         .with_coordinator_epoch(state.last_marker.map_or(-1, |marker| marker.coordinator_epoch))
         .with_current_txn_start_offset(state.first_offset().map_or(-1, Offset::raw))
 }

@@ -14,9 +14,8 @@ use loggos_registry::{Ensemble, EnsembleServer};
 
 use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
+use crate::controller::METADATA_TOPIC;
 
-/// The only valid topic, with partition 0.
-const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The first version with node addresses.
 const NODES: i16 = 2;
 

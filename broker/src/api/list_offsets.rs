@@ -11,6 +11,7 @@ use loggos_protocol::kafka::messages::list_offsets_response::{
 };
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
+use super::fetch_request::DEBUGGING_REPLICA;
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
 use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
@@ -53,6 +54,7 @@ pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> 
 pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let version = context.version();
     let read_committed = request.isolation_level == READ_COMMITTED;
+    let accepts_follower = request.replica_id.0 == DEBUGGING_REPLICA;
     if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
         context.offsets_topic.catch_up().await;
     }
@@ -70,7 +72,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
         })
         .collect();
     let look_up = move |cold: &ColdReads, partition: &Arc<Partition>, requested: &ListOffsetsPartition| {
-        list(cold, partition, requested, version, read_committed)
+        list(cold, partition, requested, version, read_committed, accepts_follower)
     };
     let mut results = cold_lookups::run(context, lookups, look_up).await.into_iter();
     let topics = request.topics.iter().map(|topic| {
@@ -98,17 +100,19 @@ fn list(
     requested: &ListOffsetsPartition,
     version: i16,
     read_committed: bool,
+    accepts_follower: bool,
 ) -> Result<Option<TimedOffset>, Unready> {
-    let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
-    let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
-    let epoch = check(partition, LeaderEpoch::new(requested.current_leader_epoch))?;
-    if !partition.knows_high_watermark() && !is_earliest {
-        // Right after an election, the high watermark may be too low (KIP-207).
-        let newer = version >= NOT_AVAILABLE;
-        return Err(
-            if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE }.into()
-        );
+    if matches!(
+        (requested.timestamp, version),
+        (MAX_TIMESTAMP, ..7) | (EARLIEST_LOCAL, ..8) | (LATEST_TIERED, ..9)
+    ) {
+        return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
+    let epoch = if accepts_follower && !partition.leads() {
+        partition.leader().1
+    } else {
+        check_leader(partition, requested, version)?
+    };
     let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
     let at = |offset, leader_epoch| TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch };
     // Without its epoch an offset is still of use, so that never waits for the store.
@@ -128,4 +132,21 @@ fn list(
         }
         time => cold.offset_at(partition, Timestamp::new(time), end),
     }
+}
+
+/// Checks that this replica leads and knows the requested offset. Returns its epoch.
+fn check_leader(
+    partition: &Partition,
+    requested: &ListOffsetsPartition,
+    version: i16,
+) -> Result<LeaderEpoch, ErrorCode> {
+    let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
+    let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
+    let epoch = check(partition, LeaderEpoch::new(requested.current_leader_epoch))?;
+    if !partition.knows_high_watermark() && !is_earliest {
+        // Right after an election, the high watermark may be too low (KIP-207).
+        let newer = version >= NOT_AVAILABLE;
+        return Err(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
+    }
+    Ok(epoch)
 }

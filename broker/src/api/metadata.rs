@@ -134,6 +134,9 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         topic.topic_authorized_operations =
             operations::if_requested(request.include_topic_authorized_operations, operations::TOPIC);
     }
+    if context.version() == 0 {
+        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(hide_offline_replicas);
+    }
     let listed = |id: BrokerId, broker: &BrokerView| {
         context.advertised(context.connection.local, id, broker).map(|endpoint| {
             MetadataResponseBroker::default()
@@ -162,6 +165,16 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
         ))
+}
+
+/// Clients of version 0 look up every replica among the live brokers.
+fn hide_offline_replicas(partition: &mut MetadataResponsePartition) {
+    let offline = std::mem::take(&mut partition.offline_replicas);
+    partition.replica_nodes.retain(|replica| !offline.contains(replica));
+    partition.isr_nodes.retain(|replica| !offline.contains(replica));
+    if partition.error_code == 0 && !offline.is_empty() {
+        partition.error_code = ErrorCode::REPLICA_NOT_AVAILABLE.raw();
+    }
 }
 
 /// Reports partitions as leaderless whose leader lacks the client's listener.

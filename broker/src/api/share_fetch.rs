@@ -126,7 +126,8 @@ async fn fetch(
         .unwrap_or(0)
         .min(allowance)
         .min(context.table.configs().fetch_max_bytes);
-    let mut budget = Budget::new(request.max_records, request.share_acquire_mode == RECORD_LIMIT, max_bytes);
+    let is_strict = request.share_acquire_mode == RECORD_LIMIT;
+    let mut budget = Budget::new(request.max_records, request.batch_size, is_strict, max_bytes);
     let (partitions, pending_deadline) =
         (session.partitions(), deadline.max(Instant::now() + PENDING_WAIT_MIN));
     let mut fetched = Fetched::new();

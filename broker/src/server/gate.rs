@@ -7,7 +7,8 @@ use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::put_frame;
 use loggos_protocol::kafka::messages::{
-    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+    ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    SaslHandshakeResponse,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, Request, StrBytes, encode_response};
 use loggos_trust::Mode;
@@ -165,6 +166,10 @@ impl<'a> Gate<'a> {
         match (key, self.login.permits(Instant::now)) {
             (ApiKey::SaslHandshake, _) => self.handshake(request).await,
             (ApiKey::SaslAuthenticate, _) => self.authenticate(request).await,
+            (ApiKey::ApiVersions, Err(failure)) if failure.code == ErrorCode::ILLEGAL_SASL_STATE => {
+                let response = ApiVersionsResponse::default().with_error_code(failure.code.raw());
+                Ok(self.fail(&failure, Some(encode_response(&request.header, &response)?)).await)
+            }
             (ApiKey::ApiVersions, _) => Ok(Verdict::Pass),
             (_, Err(failure)) => Ok(self.fail(&failure, None).await),
             (_, Ok(())) => {

@@ -26,6 +26,8 @@ const READS_MAX: usize = 128;
 /// What a response may still take.
 pub(crate) struct Budget {
     portion: Portion,
+    /// An acquired range of so many records takes no further batch.
+    batch_size: i64,
     max_bytes: usize,
     /// The bytes of the records so far.
     pub bytes: usize,
@@ -33,8 +35,15 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub const fn new(max_records: i32, is_strict: bool, max_bytes: usize) -> Self {
-        Self { portion: Portion::new(max_records as i64, is_strict), max_bytes, bytes: 0, reads: 0 }
+    pub const fn new(max_records: i32, batch_size: i32, is_strict: bool, max_bytes: usize) -> Self {
+        let batch_size = if is_strict || batch_size <= 0 { i64::MAX } else { batch_size as i64 };
+        Self {
+            portion: Portion::new(max_records as i64, is_strict),
+            batch_size,
+            max_bytes,
+            bytes: 0,
+            reads: 0,
+        }
     }
 
     pub const fn is_spent(&self) -> bool {
@@ -224,7 +233,14 @@ fn walk(
                 _ => pieces.push(Piece { bytes, excerpt }),
             }
         }
-        taken.into_iter().for_each(|range| range.append_to(acquired));
+        for range in taken {
+            match acquired.last() {
+                Some(last) if last.offsets.end - last.offsets.start >= budget.batch_size => {
+                    acquired.push(range)
+                }
+                _ => range.append_to(acquired),
+            }
+        }
         position = offsets.end;
         if next != Some(position) {
             return Ok(next);

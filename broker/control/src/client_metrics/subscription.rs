@@ -72,6 +72,8 @@ pub enum SubscriptionError {
     UnknownConfig(String),
     #[error(transparent)]
     Interval(#[from] InvalidValue),
+    #[error("Invalid value {0:.100} for configuration interval.ms: Not a number of type INT")]
+    NotANumber(String),
     #[error(
         "Illegal client matching pattern: {0}; expected NAME=REGEX, with one of {names}",
         names = ATTRIBUTES.map(|(name, _)| name).join(", ")
@@ -82,7 +84,7 @@ pub enum SubscriptionError {
 impl From<SubscriptionError> for AdminError {
     fn from(error: SubscriptionError) -> Self {
         let code = match error {
-            SubscriptionError::Pattern(_) => ErrorCode::INVALID_CONFIG,
+            SubscriptionError::Pattern(_) | SubscriptionError::NotANumber(_) => ErrorCode::INVALID_CONFIG,
             _ => ErrorCode::INVALID_REQUEST,
         };
         Self::new(code, error.to_string())
@@ -187,6 +189,9 @@ pub fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Con
             Change::Subtract(list) => without(list).collect(),
         };
         configs.insert(name.to_owned(), after.join(","));
+    }
+    if let Some(text) = configs.get(INTERVAL.name).filter(|text| text.parse::<i32>().is_err()) {
+        return Err(SubscriptionError::NotANumber(text.clone()));
     }
     parse(&configs).map(|_| configs)
 }

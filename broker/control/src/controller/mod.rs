@@ -51,6 +51,8 @@ pub use active::Controller;
 pub use moves::{Target, TopicPartition};
 pub use upgrade::FeatureError;
 
+/// The name by which Kafka's tools describe the quorum.
+pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
 /// The attempts at a write that conflicts with concurrent ones.
@@ -159,9 +161,10 @@ impl Admin {
     pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
-        if let Some(problem) = name_error(name) {
-            let message = format!("Topic name is invalid: {problem}");
-            return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
+        check_topic_name(name)?;
+        if name == METADATA_TOPIC {
+            let message = format!("Creation of internal topic {name} is prohibited.");
+            return Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
         }
         let is_reserved = name == offsets_topic::TOPIC && !spec.is_internal;
         if is_reserved || view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
@@ -273,7 +276,12 @@ impl Admin {
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
         let view = self.metadata.view();
-        let unknown = || AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "There is no such topic.");
+        let unknown = || {
+            AdminError::new(
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                "This server does not host this topic-partition.",
+            )
+        };
         let topic = view.topics.get(name).ok_or_else(unknown)?;
         schemas::check_unprotected(&topic.configs)?;
         let had = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
@@ -391,6 +399,15 @@ impl Admin {
         let exhausted = || AdminError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "there are no producer ids left");
         ids.next().map(ProducerId::new).ok_or_else(exhausted)
     }
+}
+
+/// Fails with Kafka's message for a name that no topic can have.
+pub fn check_topic_name(name: &str) -> Result<(), AdminError> {
+    if let Some(problem) = name_error(name) {
+        let message = format!("Topic name is invalid: {problem}");
+        return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
+    }
+    Ok(())
 }
 
 static NO_CONFIGS: Configs = Configs::new();
