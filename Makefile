@@ -125,6 +125,11 @@ interop: setup build
 	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
 
+# Apache Kafka's own integration tests. TESTS selects some by a regular expression.
+.PHONY: conformance
+conformance: build
+	tests/conformance/run "$$TESTS"
+
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
 # other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
 # for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions

@@ -340,6 +340,15 @@ fn paths_in_documents_exist() {
 }
 
 #[test]
+fn the_conformance_page_has_the_reasons_of_the_expected_failures() {
+    let [failures, page] = ["tests/conformance/expected_failures.txt", "docs/reference/conformance.md"]
+        .map(|path| std::fs::read_to_string(root().join(path)).expect("a file"));
+    let reasons = failures.lines().filter(|line| !line.is_empty() && !line.starts_with([' ', '#']));
+    let listed = page.lines().filter_map(|line| line.strip_prefix("- "));
+    assert_eq!(reasons.collect::<Vec<_>>(), listed.collect::<Vec<_>>());
+}
+
+#[test]
 fn the_rules_can_fail() {
     let (here, text) =
         (root().join("README.md"), "[a](docs) [b](nowhere.md#part) [c](https://loggos.invalid)");
