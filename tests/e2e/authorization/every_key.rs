@@ -428,7 +428,7 @@ async fn each_right_is_necessary_and_together_they_suffice() {
     }
     fixture.admin.create_acls(&all).await.expect("ACLs are created");
     join_all(users.into_iter().map(async |(user, key, version, lacking)| {
-        let target = if key == ApiKey::DeleteTopics { "other" } else { "real" };
+        let target = if key == ApiKey::DeleteTopics && lacking.is_none() { "other" } else { "real" };
         let response = send_request(&fixture.login(&user).await, key, version, target, id).await;
         assert!(
             response != CLOSED && is_denial(&response) == lacking.is_some(),
