@@ -20,6 +20,9 @@ use crate::group::event::Caller;
 use crate::group::ownership::table::Groups;
 use crate::metadata::TopicView;
 
+/// The first version for members of KIP-848 groups.
+const MEMBER_EPOCHS: i16 = 9;
+
 pub(super) fn guard(
     request: &mut OffsetCommitRequest,
     check: &mut Check<'_>,
@@ -57,7 +60,7 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
     let mut errors = PartitionErrors::new();
     let accepting = || {
         let offsets = valid_offsets(context, &request, &mut errors);
-        context.groups.accept_commit(&group, &caller, presence, offsets)
+        context.groups.accept_commit(&group, &caller, context.version() >= MEMBER_EPOCHS, presence, offsets)
     };
     let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
         Ok(accepted) => accepted.durable().await,

@@ -119,7 +119,8 @@ fn classic_groups_return_kafka_s_error_codes() {
     assert_eq!(commit(&mut client, "g", (&id, generation - 1), "", "there"), 22, "an old generation");
     assert_eq!(commit(&mut client, "g", ("stranger", generation), "", "there"), 25, "nobody of that id");
     assert_eq!(commit(&mut client, "g", ("", -1), "", "there"), 25, "others are in it");
-    assert_eq!(commit(&mut client, "none", ("stranger", 1), "", "there"), 22, "there is no such group");
+    assert_eq!(commit(&mut client, "none", ("stranger", 1), "", "there"), 69, "there is no such group");
+    assert_eq!(self::code(&client.call(8, &commit_of("none", ("stranger", 1), (1, ""), "there"))), 22);
     assert_eq!(client.heartbeat("g").error_code, 25);
     // Its topic is deleted: the group goes on, and commits for the topic are rejected.
     loggos_ok(&["topic", "delete", "there", "--bootstrap", &server.bootstrap()]);
@@ -232,6 +233,7 @@ fn a_commit_that_crosses_a_heartbeat_counts_for_the_partitions_held_since() {
     let response = client.call(9, &request);
     assert_eq!((code(&response), response.topics[1].partitions[0].error_code), (0, 113));
     assert_eq!(committed(&mut client, "c"), 7);
+    assert_eq!(code(&client.call(8, &request)), 35, "a version without member epochs");
     assert_eq!(commit(&mut client, "c", ("me", 4), "", "there"), 113, "an epoch that is still to come");
 }
 

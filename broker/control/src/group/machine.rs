@@ -230,6 +230,12 @@ impl Machine {
         }
     }
 
+    /// Whether a member sends ConsumerGroupHeartbeat.
+    pub fn uses_consumer_protocol(&self, id: &MemberId) -> bool {
+        let Self::Consumer(state) = self else { return false };
+        state.members.get(id).is_some_and(|member| member.classic.is_none())
+    }
+
     /// Whether a commit by `caller` is current.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         match self {

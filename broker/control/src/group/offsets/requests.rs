@@ -19,7 +19,7 @@ use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::member_run;
 use crate::group::ownership::table::{Groups, LockedGroup, code_of};
-use crate::group::record::{Change, Kind};
+use crate::group::record::{CONSUMER, Change, Kind};
 use crate::metadata::View;
 
 loggos_metrics::declare! {
@@ -72,7 +72,7 @@ impl Groups {
         connection: ClientConnection,
         offsets: Offsets,
     ) -> Result<Rejected, ErrorCode> {
-        self.accept_commit(id, caller, connection, offsets).await?.durable().await
+        self.accept_commit(id, caller, false, connection, offsets).await?.durable().await
     }
 
     /// The first half of [`Groups::commit`]: validates the commit and queues it.
@@ -81,6 +81,7 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
+        has_member_epochs: bool,
         connection: ClientConnection,
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
@@ -90,7 +91,7 @@ impl Groups {
                 Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
                 return Ok(AcceptedCommit { rejected, written: None });
             }
-            entered => entered?,
+            entered => check_version(entered?, caller, has_member_epochs)?,
         };
         let (mut group, mut changed) = check_commit(group, caller, offsets, &mut rejected)?;
         if group.committed.would_rewind(&changed) {
@@ -262,7 +263,11 @@ impl Groups {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
         let Some(subscribed) = group.machine.subscribed_topics() else {
-            return Err(ErrorCode::NON_EMPTY_GROUP);
+            // Consumers whose subscriptions can't be read may have any topic.
+            return match group.machine.protocol_type() {
+                Some(CONSUMER) => Ok(vec![Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC); partitions.len()]),
+                _ => Err(ErrorCode::NON_EMPTY_GROUP),
+            };
         };
         let outcomes: Vec<Result<(), ErrorCode>> =
             partitions
@@ -363,7 +368,7 @@ fn check_commit(
     mut offsets: Offsets,
     rejected: &mut Rejected,
 ) -> Result<(LockedGroup, Offsets), ErrorCode> {
-    if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
+    if is_member_of_missing(&group, caller) {
         return Err(ErrorCode::ILLEGAL_GENERATION);
     }
     match group.machine.may_commit(Instant::now(), caller) {
@@ -380,6 +385,25 @@ fn check_commit(
     }
     let changed = without_unchanged(&group.committed, offsets);
     Ok((group, changed))
+}
+
+/// The errors that depend on whether the request's version has the member epochs of KIP-848.
+fn check_version(
+    group: LockedGroup,
+    caller: &Caller,
+    has_member_epochs: bool,
+) -> Result<LockedGroup, ErrorCode> {
+    if has_member_epochs && is_member_of_missing(&group, caller) {
+        Err(ErrorCode::GROUP_ID_NOT_FOUND)
+    } else if !has_member_epochs && group.machine.uses_consumer_protocol(&caller.member) {
+        Err(ErrorCode::UNSUPPORTED_VERSION)
+    } else {
+        Ok(group)
+    }
+}
+
+fn is_member_of_missing(group: &LockedGroup, caller: &Caller) -> bool {
+    !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty()
 }
 
 /// The error for a failed change of a member-run group.
