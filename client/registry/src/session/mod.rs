@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lifecycle` | connects, resumes, replaces and closes sessions |
 //! | `established` | one session and its timeout |
+//! | `calls` | a request's deadline, retries and errors |
 //! | `servers` | parses and resolves the connection string |
 //! | `capabilities` | detects operations that an older ZooKeeper lacks |
 //! | `node`, `tree_watch` | nodes, operations and watches |
@@ -15,6 +16,7 @@
 //! An expired session is replaced by a new one. Owners of ephemeral nodes watch [`Session::generation`] and
 //! create them again. Every call has a deadline.
 
+mod calls;
 mod capabilities;
 mod ephemeral;
 mod established;
@@ -39,6 +41,7 @@ use tokio::sync::watch;
 use zookeeper_client as zk;
 
 use super::RegistryError;
+use calls::{CALL_DEADLINE, call, call_raw, error_of};
 use capabilities::{Capabilities, Capability};
 pub(crate) use established::Established;
 pub use node::{Done, Op, Znode};
@@ -48,11 +51,6 @@ pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
 
-/// The timeout of a call, which is longer than a failover of the ensemble.
-const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// The first backoff after a server has throttled a call. It doubles each time.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Concurrent reads, where each is a request of its own.
 const READS: usize = 64;
 
@@ -540,68 +538,5 @@ fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
         created: Zxid::new(stat.czxid),
         modified: Zxid::new(stat.mzxid),
         owner: stat.ephemeral_owner,
-    }
-}
-
-/// Sends a request and waits for its response. A throttled call had no effect and is retried here; otherwise
-/// a sequence of calls might never complete.
-async fn call<T, F: Future<Output = Result<T, zk::Error>>>(
-    work: impl FnMut() -> F,
-) -> Result<T, RegistryError> {
-    call_raw(work).await?.map_err(|error| error_of(&error))
-}
-
-/// As `call`, but keeps the client library's error.
-async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
-    // The client library sends a request when it is made, not when it is awaited.
-    mut work: impl FnMut() -> F,
-) -> Result<Result<T, zk::Error>, RegistryError> {
-    let attempts = async {
-        let mut pause = BUSY_PAUSE;
-        loop {
-            match work().await {
-                Err(zk::Error::Throttled) => tokio::time::sleep(pause).await,
-                result => return result,
-            }
-            pause = (pause * 2).min(BUSY_PAUSE_MAX);
-        }
-    };
-    tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)
-}
-
-impl RegistryError {
-    /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
-    pub fn is_permanent(&self) -> bool {
-        // The released enum has no variant for these, so their text identifies them.
-        let permanent = [
-            zk::Error::NoAuth,
-            zk::Error::QuotaExceeded,
-            zk::Error::InvalidAcl,
-            zk::Error::MarshallingError,
-            zk::Error::BadArguments(&""),
-        ];
-        match self.root() {
-            Self::Other { reason } => {
-                reason.contains(TOO_LARGE)
-                    || permanent.iter().any(|error| reason.starts_with(&error.to_string()))
-            }
-            other => matches!(other, Self::Malformed(_) | Self::Unsupported),
-        }
-    }
-}
-
-fn error_of(error: &zk::Error) -> RegistryError {
-    match error {
-        zk::Error::NoNode => RegistryError::Absent,
-        zk::Error::NodeExists => RegistryError::Exists,
-        zk::Error::BadVersion => RegistryError::Conflict,
-        zk::Error::NotEmpty => RegistryError::NotEmpty,
-        zk::Error::Unimplemented => RegistryError::Unsupported,
-        zk::Error::Throttled => RegistryError::Timeout,
-        zk::Error::SessionExpired | zk::Error::SessionMoved => RegistryError::Expired,
-        zk::Error::ConnectionLoss | zk::Error::Timeout | zk::Error::NoHosts => RegistryError::Lost,
-        // The library reports a reset or silent socket this way.
-        zk::Error::Custom(_) => RegistryError::Lost,
-        other => RegistryError::Other { reason: other.to_string() },
     }
 }

@@ -1,0 +1,77 @@
+//! One request to the ensemble: its deadline, its retries while throttled, and its errors.
+
+use std::time::Duration;
+
+use zookeeper_client as zk;
+
+use super::request_size::TOO_LARGE;
+use crate::RegistryError;
+
+/// The timeout of a call, which is longer than a failover of the ensemble.
+pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(15);
+/// The first backoff after a server has throttled a call. It doubles each time.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Sends a request and waits for its response. A throttled call had no effect and is retried here; otherwise
+/// a sequence of calls might never complete.
+pub(super) async fn call<T, F: Future<Output = Result<T, zk::Error>>>(
+    work: impl FnMut() -> F,
+) -> Result<T, RegistryError> {
+    call_raw(work).await?.map_err(|error| error_of(&error))
+}
+
+/// As `call`, but keeps the client library's error.
+pub(super) async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
+    // The client library sends a request when it is made, not when it is awaited.
+    mut work: impl FnMut() -> F,
+) -> Result<Result<T, zk::Error>, RegistryError> {
+    let attempts = async {
+        let mut pause = BUSY_PAUSE;
+        loop {
+            match work().await {
+                Err(zk::Error::Throttled) => tokio::time::sleep(pause).await,
+                result => return result,
+            }
+            pause = (pause * 2).min(BUSY_PAUSE_MAX);
+        }
+    };
+    tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)
+}
+
+impl RegistryError {
+    /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
+    pub fn is_permanent(&self) -> bool {
+        // The released enum has no variant for these, so their text identifies them.
+        let permanent = [
+            zk::Error::NoAuth,
+            zk::Error::QuotaExceeded,
+            zk::Error::InvalidAcl,
+            zk::Error::MarshallingError,
+            zk::Error::BadArguments(&""),
+        ];
+        match self.root() {
+            Self::Other { reason } => {
+                reason.contains(TOO_LARGE)
+                    || permanent.iter().any(|error| reason.starts_with(&error.to_string()))
+            }
+            other => matches!(other, Self::Malformed(_) | Self::Unsupported),
+        }
+    }
+}
+
+pub(super) fn error_of(error: &zk::Error) -> RegistryError {
+    match error {
+        zk::Error::NoNode => RegistryError::Absent,
+        zk::Error::NodeExists => RegistryError::Exists,
+        zk::Error::BadVersion => RegistryError::Conflict,
+        zk::Error::NotEmpty => RegistryError::NotEmpty,
+        zk::Error::Unimplemented => RegistryError::Unsupported,
+        zk::Error::Throttled => RegistryError::Timeout,
+        zk::Error::SessionExpired | zk::Error::SessionMoved => RegistryError::Expired,
+        zk::Error::ConnectionLoss | zk::Error::Timeout | zk::Error::NoHosts => RegistryError::Lost,
+        // The library reports a reset or silent socket this way.
+        zk::Error::Custom(_) => RegistryError::Lost,
+        other => RegistryError::Other { reason: other.to_string() },
+    }
+}
