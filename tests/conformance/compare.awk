@@ -9,6 +9,7 @@ NR == FNR {
   if ($0 ~ /^ /) expected[$1] = $2 == "sometimes" ? "sometimes" : "always"
   next
 }
+$1 == "ok" && result[$2] == "FAIL" { print "passed only alone: " $2 }
 $1 ~ /^(ok|FAIL|skip)$/ { result[$2] = $1 }
 $1 == "FAIL" && /a server panicked/ { report("panic", $2) }
 
