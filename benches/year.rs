@@ -34,7 +34,7 @@ const TOPIC: &str = "shared";
 const PARTITIONS: [i32; 4] = [0, 1, 2, 3];
 /// How many of the passing topics exist at once.
 const LIVE_TOPICS: u32 = 200;
-const SETTINGS: [(&str, &str); 8] = [
+const SETTINGS: [(&str, &str); 9] = [
     ("log.retention.ms", "20000"),
     ("log.roll.ms", "5000"),
     ("log.retention.check.interval.ms", "5000"),
@@ -43,6 +43,7 @@ const SETTINGS: [(&str, &str); 8] = [
     ("offsets.retention.check.interval.ms", "10000"),
     ("producer.id.expiration.ms", "30000"),
     ("loggos.transaction.ids.max", "2000"),
+    ("loggos.transaction.ids.min.idle.ms", "10000"),
 ];
 
 /// One use of a server, on new connections. Its number is unique in the year.
