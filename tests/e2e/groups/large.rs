@@ -98,7 +98,7 @@ fn interop_members_are_split_only_once_the_last_broker_is_upgraded() {
     assert_eq!(Client::connect(&old).call(3, &sync).error_code, 0);
 
     let sync = joined(&mut client, kept[0], 0, 900_000);
-    assert_eq!(client.call(3, &sync).error_code, -1);
+    assert_eq!(client.call(3, &sync).error_code, 15, "the member retries until the upgrade ends");
     combined.logs(&["broker 2 lacks it"]);
     combined.logs(&["a request of 1200", "exceeds the limit"]);
     assert!(!combined.log().contains("coordinator broke"));
