@@ -49,7 +49,7 @@ const SETTINGS: [(&str, &str); 9] = [
 /// One use of a server, on new connections. Its number is unique in the year.
 type Job = fn(&Broker, u32);
 /// Each job, with how many of it run in a second.
-const JOBS: [(Job, u32); 5] = [(traffic, 20), (topic, 5), (group, 50), (producer, 200), (transaction, 50)];
+const JOBS: [(Job, u32); 5] = [(traffic, 10), (topic, 2), (group, 12), (producer, 50), (transaction, 15)];
 
 #[derive(Parser)]
 struct Options {
