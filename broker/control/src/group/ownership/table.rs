@@ -494,6 +494,7 @@ impl Groups {
         match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
             // A retry succeeds after the upgrade, so the member must not get a fatal error.
             Err(error) if !is_supported && error.is_permanent() => {
+                tracing::warn!(%error, "a large member waits for the upgrade");
                 return Err(RegistryError::Other {
                     reason: "not all brokers can read a split member".into(),
                 });
