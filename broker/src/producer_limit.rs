@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use loggos_registry::clock;
 
-use crate::log::{ProducerCensus, limit_producers};
-use crate::partition::Table;
+use crate::log::{ProducerCensus, ReplicaProgress, limit_producers};
+use crate::partition::{Partition, Table};
 use crate::tasks;
 
 loggos_metrics::declare! {
@@ -42,6 +42,10 @@ pub(crate) async fn run(table: Arc<Table>) {
 }
 
 fn evict(table: &Table, limit: usize) -> ProducerCensus {
-    let logs: Vec<_> = table.all().iter().map(|one| (Arc::clone(one.log()), one.high_watermark())).collect();
+    let progress = |one: &Partition| ReplicaProgress {
+        high_watermark: one.high_watermark(),
+        is_in_sync: one.is_in_sync(),
+    };
+    let logs: Vec<_> = table.all().iter().map(|one| (Arc::clone(one.log()), progress(one))).collect();
     limit_producers(&logs, limit, clock::now())
 }

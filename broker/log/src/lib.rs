@@ -95,7 +95,7 @@ pub use integrity::Uncertain;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
-pub use producer_limit::{ProducerCensus, ProducerGrowth, limit_producers};
+pub use producer_limit::{ProducerCensus, ProducerGrowth, ReplicaProgress, limit_producers};
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,

@@ -58,6 +58,13 @@ pub struct ProducerCensus {
     pub has_evicted_recent: bool,
 }
 
+/// What a log's replica knows of its replication.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaProgress {
+    pub high_watermark: Offset,
+    pub is_in_sync: bool,
+}
+
 /// Among states that are equally active, the greater is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -71,15 +78,17 @@ struct Rank {
 
 impl Rank {
     /// `None` if the state must stay.
-    fn of(state: &ProducerState, log: usize, high_watermark: Offset, now: Timestamp) -> Option<Self> {
+    fn of(state: &ProducerState, log: usize, replica: ReplicaProgress, now: Timestamp) -> Option<Self> {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
         // A state from a clock that was ahead must not outlast all others.
         let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
         let (batch, marker) = (state.batches.back(), state.last_marker.map(|marker| marker.offset));
         let last_offset = marker.max(batch.map(|batch| batch.last_offset)).unwrap_or(Offset::ZERO);
         let must_stay = state.transaction.is_some()
-            || last_offset >= high_watermark
+            || last_offset >= replica.high_watermark
             || (marker.is_some() && idle_ms < MARKER_MS);
+        // A replica that catches up has just seen producers that are long gone, which must evict no live ones.
+        let idle_ms = if replica.is_in_sync { idle_ms } else { idle_ms.saturating_add(RETRY_MS) };
         let is_active = idle_ms < RETRY_MS && batch.is_some_and(|batch| batch.first.raw() > 0);
         (!must_stay).then_some(Self {
             is_active,
@@ -90,8 +99,8 @@ impl Rank {
     }
 }
 
-/// Evicts the states beyond `limit` from `logs`, each given with its high watermark.
-pub fn limit_producers(logs: &[(Arc<Log>, Offset)], limit: usize, now: Timestamp) -> ProducerCensus {
+/// Evicts the states beyond `limit` from `logs`.
+pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: Timestamp) -> ProducerCensus {
     let remaining = logs.iter().map(|(log, _)| log.producers().count()).sum();
     let mut census = ProducerCensus { remaining, ..ProducerCensus::default() };
     if remaining <= limit {
@@ -140,9 +149,20 @@ mod tests {
     use crate::{LastMarker, OpenTransaction};
 
     #[test]
+    fn a_state_that_a_lagging_replica_has_just_copied_goes_before_one_that_may_be_retried() {
+        let rank = |is_in_sync, idle_ms| {
+            let state = ProducerState { seen: Timestamp::new(0), ..ProducerState::default() };
+            let replica = ReplicaProgress { high_watermark: Offset::new(1), is_in_sync };
+            Rank::of(&state, 0, replica, Timestamp::new(idle_ms)).expect("it may be evicted")
+        };
+        assert!(rank(true, RETRY_MS - 1) < rank(false, 0) && rank(false, 0) < rank(true, RETRY_MS + 1));
+    }
+
+    #[test]
     fn an_open_transaction_and_a_fresh_or_unreplicated_marker_stay() {
         let rank = |state: &ProducerState, high_watermark, now| {
-            Rank::of(state, 0, Offset::new(high_watermark), Timestamp::new(now))
+            let replica = ReplicaProgress { high_watermark: Offset::new(high_watermark), is_in_sync: true };
+            Rank::of(state, 0, replica, Timestamp::new(now))
         };
         let (offset, seen) = (Offset::new(5), Timestamp::new(0));
         let last_marker = Some(LastMarker { offset, coordinator_epoch: 0, ended_earlier_epoch: false });
