@@ -217,5 +217,6 @@ async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Even
             WriteResult::Unknown
         }
     };
+    shared.needs_scan.store(true, Ordering::Relaxed);
     Event::Written(writes.into_iter().map(|write| write.id).collect(), result)
 }

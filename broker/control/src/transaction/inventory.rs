@@ -33,7 +33,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A change of the brokers is followed by a second scan, for what the former coordinator wrote before it
 /// noticed.
 const RESCAN_AFTER: Duration = Duration::from_secs(5);
-/// The time between scans otherwise.
+/// The time between scans otherwise, while transactions are written or unfinished.
 const SCAN_EVERY: Duration = Duration::from_secs(600);
 /// The longest time between scans while there are too many ids.
 const EVICT_EVERY: Duration = Duration::from_secs(60);
@@ -85,12 +85,17 @@ impl Transactions {
                     interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
             let has_changed = brokers != scanned_for;
+            let is_routine = !has_changed && interval == SCAN_EVERY;
             if (has_changed || scanned_at.elapsed() >= interval)
-                && self.admin.require(Feature::Transactions).await.is_ok()
-                && self.take_inventory().await.is_ok()
+                && (self.needs_scan.swap(false, Ordering::Relaxed) || !is_routine)
             {
-                interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };
-                (scanned_for, scanned_at) = (brokers.clone(), Instant::now());
+                let is_scanned = self.admin.require(Feature::Transactions).await.is_ok()
+                    && self.take_inventory().await.is_ok();
+                self.needs_scan.fetch_or(!is_scanned || !is_routine, Ordering::Relaxed);
+                if is_scanned {
+                    interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };
+                    (scanned_for, scanned_at) = (brokers.clone(), Instant::now());
+                }
             }
             self.metadata.wait_for(CHECK_EVERY, |view| broker_epochs(view) != brokers).await;
         }
@@ -125,6 +130,7 @@ impl Transactions {
         self.scan(Buckets::Own, &mut visit).await?;
         // Keeps the ids that were created during the scan.
         self.ids.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+        self.needs_scan.fetch_or(!unfinished.is_empty(), Ordering::Relaxed);
         for id in unfinished {
             self.commands.send(Command::Adopt(id)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         }

@@ -2,7 +2,7 @@
 //! requests to the `driver`.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -52,6 +52,8 @@ pub struct Transactions {
     pub(super) commands: mpsc::Sender<Command>,
     /// The ids in this broker's buckets: those of the last scan, and those created since.
     pub(super) ids: AtomicUsize,
+    /// Whether a scan may find something that the last one didn't settle.
+    pub(super) needs_scan: AtomicBool,
     forwarder: Forwarder,
 }
 
@@ -92,6 +94,7 @@ impl Transactions {
             peers,
             commands,
             ids: AtomicUsize::new(0),
+            needs_scan: AtomicBool::new(true),
         };
         (Arc::new(transactions), queue)
     }
