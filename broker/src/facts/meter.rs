@@ -35,6 +35,8 @@ pub(super) struct Meter {
     pub has_rates: bool,
     interval: BTreeMap<(TopicName, PartitionId), Traffic>,
     began: Instant,
+    /// The version of the metadata whose topics `totals` has.
+    version: u64,
 }
 
 impl Meter {
@@ -45,20 +47,29 @@ impl Meter {
             has_rates: false,
             interval: BTreeMap::new(),
             began: Instant::now(),
+            version: 0,
         }
     }
 
     /// Brings the totals up to date.
     pub(super) fn drain(&mut self, table: &Table) {
+        self.drain_traffic(table);
+        self.version = *table.applied().borrow();
         let before = std::mem::take(&mut self.totals.topics);
         for partition in table.all() {
-            let (name, traffic) = (partition.topic(), partition.traffic.drain());
+            let name = partition.topic();
             let carried = || TopicTotals { log_bytes: 0, ..before.get(name).copied().unwrap_or_default() };
-            let topic = self.totals.topics.entry(name.clone()).or_insert_with(carried);
-            topic.log_bytes += partition.log().size();
-            topic.traffic += traffic;
-            self.totals.traffic += traffic;
+            self.totals.topics.entry(name.clone()).or_insert_with(carried).log_bytes +=
+                partition.log().size();
+        }
+    }
+
+    fn drain_traffic(&mut self, table: &Table) {
+        for partition in table.all() {
+            let (name, traffic) = (partition.topic(), partition.traffic.drain());
             if traffic != Traffic::default() {
+                self.totals.topics.entry(name.clone()).or_default().traffic += traffic;
+                self.totals.traffic += traffic;
                 *self.interval.entry((name.clone(), partition.id())).or_default() += traffic;
             }
         }
@@ -66,7 +77,12 @@ impl Meter {
 
     /// Computes the rates, and begins the next interval.
     pub(super) fn end_interval(&mut self, table: &Table) {
-        self.drain(table);
+        let has_same_topics = self.version == *table.applied().borrow();
+        if has_same_topics {
+            self.drain_traffic(table)
+        } else {
+            self.drain(table)
+        }
         let seconds = std::mem::replace(&mut self.began, Instant::now()).elapsed().as_secs_f64().max(0.001);
         self.rates.clear();
         self.has_rates = true;
