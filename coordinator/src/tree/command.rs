@@ -211,7 +211,8 @@ impl Command {
             Self::Noop => out.put_u8(7),
             Self::Rewind => out.put_u8(8),
         }
-        out.into()
+        // The log keeps it in memory until the next snapshot.
+        out.into_boxed_slice().into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, TreeError> {

@@ -59,7 +59,7 @@ pub(super) struct Inventory {
     /// Whether it has all groups that the live brokers leave to this one.
     pub is_complete: bool,
     unloaded: BTreeMap<GroupId, Box<Summary>>,
-    by_retention: Deadlines<GroupId, Timestamp>,
+    by_retention: BTreeSet<(Timestamp, GroupId)>,
     /// The number of summaries with each topic.
     topics: BTreeMap<TopicName, usize>,
     offsets: usize,
@@ -88,7 +88,7 @@ impl Inventory {
             *entry.or_default() += 1;
         }
         self.offsets += summary.offsets;
-        self.by_retention.set(id, summary.retained_since());
+        self.by_retention.extend(summary.retained_since().map(|since| (since, id.clone())));
         assert!(
             self.unloaded.insert(id.clone(), Box::new(summary)).is_none(),
             "a loaded group has no summary"
@@ -106,7 +106,9 @@ impl Inventory {
             }
         }
         self.offsets -= summary.offsets;
-        self.by_retention.set(id, None);
+        if let Some(since) = summary.retained_since() {
+            self.by_retention.remove(&(since, id.clone()));
+        }
         Some(*summary)
     }
 
@@ -118,7 +120,7 @@ impl Inventory {
 
     /// The unloaded groups with an offset that has been unused since `oldest`, or with none at all.
     pub fn expired(&self, oldest: Timestamp) -> Vec<GroupId> {
-        self.by_retention.due(oldest).cloned().collect()
+        self.by_retention.iter().take_while(|(since, _)| *since <= oldest).map(|(_, id)| id.clone()).collect()
     }
 
     /// The unloaded groups with offsets in any of these topics.
