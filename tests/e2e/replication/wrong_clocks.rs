@@ -4,6 +4,7 @@ use std::fs;
 
 use loggos_harness::brokers::{Brokers, batch_of, now, produce_request};
 use loggos_harness::wire::Client;
+use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{Addresses, STEADY, Server, eventually, free_address, have, http_get, loggos, until};
 use loggos_protocol::kafka::messages::ProduceRequest;
 use tempfile::TempDir;
@@ -56,9 +57,10 @@ impl Machine {
     fn step(&self, ahead_seconds: i64) {
         self.set_clock(ahead_seconds);
         let gauge = format!("_clock_unconfirmed {}", u8::from(ahead_seconds != 0));
-        eventually("both gauges show the step", || {
+        let parts = 1 + usize::from(self.server.addresses().coordinator.is_some());
+        eventually("the gauges show the step", || {
             let metrics = http_get(self.server.addresses().http, "/metrics").1;
-            metrics.lines().filter(|line| line.ends_with(&gauge)).count() == 2
+            metrics.lines().filter(|line| line.ends_with(&gauge)).count() == parts
         });
     }
 
@@ -85,26 +87,22 @@ impl Machine {
     }
 }
 
-fn three() -> Vec<Machine> {
-    let peers = [(); 3].map(|()| free_address().to_string());
-    let machine = |(peer, id): (&String, &str)| {
-        let servers = peers.join(",");
-        Machine::new(&[
-            "--servers",
-            &servers,
-            "--peer-listen",
-            peer,
-            "--bulk-listen",
-            "127.0.0.1:0",
-            "--broker-id",
-            id,
-        ])
+/// Three servers, each with the flags for its index.
+fn three(flags: impl Fn(usize) -> String) -> Vec<Machine> {
+    let machine = |at: usize| {
+        let line = format!("--broker-id {} {}", at + 1, flags(at));
+        Machine::new(&Vec::from_iter(line.split_whitespace()))
     };
-    let mut machines: Vec<_> = peers.iter().zip(["1", "2", "3"]).map(machine).collect();
+    let mut machines: Vec<_> = (0..3).map(machine).collect();
     let logs: Vec<_> = machines.iter_mut().map(|machine| machine.server.spawn()).collect();
     machines.iter_mut().zip(logs).for_each(|(machine, log)| machine.server.wait_up(log));
-    machines.iter().for_each(|machine| machine.step(0));
     machines
+}
+
+fn ensemble(extra: &str) -> Vec<Machine> {
+    let peers = [(); 3].map(|()| free_address().to_string());
+    let servers = peers.join(",");
+    three(|at| format!("--servers {servers} --peer-listen {} --bulk-listen 127.0.0.1:0 {extra}", peers[at]))
 }
 
 /// Waits for a whole retention check on the leader of a topic that keeps no bytes.
@@ -120,7 +118,8 @@ fn one_wrong_clock_of_three_expires_nothing_and_is_reported() {
     if !have("faketime") {
         return;
     }
-    let machines = three();
+    let machines = ensemble("");
+    machines.iter().for_each(|machine| machine.step(0));
     let bootstrap = machines[0].server.bootstrap();
     let (brokers, mut client) = (Brokers::new(&bootstrap), Client::connect(&machines[0].server));
     client.create(
@@ -158,6 +157,40 @@ fn one_wrong_clock_of_three_expires_nothing_and_is_reported() {
     // The follower whose clock is true takes its log start from the leader.
     machines[..2].iter().for_each(|machine| machine.set_clock(DAY));
     eventually("the majority's time counts", || machines.iter().all(|machine| machine.bytes("shared") == 0));
+}
+
+#[test]
+fn brokers_on_zookeeper_outvote_their_leaders_clock() {
+    let Some(zookeeper) = ZooKeeper::start().filter(|_| have("faketime")) else { return };
+    let machines = three(|_| format!("--coordinator {}", zookeeper.address));
+    machines.iter().for_each(|machine| machine.step(0));
+    let leader = &machines[0];
+    let (brokers, mut client) = (Brokers::new(&leader.server.bootstrap()), Client::connect(&leader.server));
+    client.create("shared", &[1, 2, 3], &[("retention.ms", "3600000")]);
+    client.create("sized", &[1], &[("retention.bytes", "0")]);
+    brokers.produce("shared", 0, &batch_of(["first"]));
+    leader.step(DAY);
+    await_retention_check(&brokers, "sized");
+    assert_eq!(brokers.list_offset("shared", 0, -2), 0);
+    machines[1].set_clock(DAY);
+    eventually("the majority's time counts", || brokers.list_offset("shared", 0, -2) > 0);
+}
+
+#[test]
+fn a_secured_cluster_compares_its_clocks() {
+    if !have("faketime") {
+        return;
+    }
+    let machines = ensemble("--secure");
+    let doctor = format!("doctor {}", machines[0].server.as_server());
+    let reports = |words: &str| {
+        let output = loggos(&Vec::from_iter(doctor.split_whitespace()));
+        (String::from_utf8_lossy(&output.stdout).contains(words), output.status.success())
+    };
+    machines[1].set_clock(DAY);
+    eventually("only that clock is reported", || reports("confirms their clocks: 2") == (true, false));
+    machines[1].set_clock(0);
+    eventually("all clocks are confirmed", || reports("confirms their clocks") == (false, true));
 }
 
 #[test]
