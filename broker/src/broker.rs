@@ -11,7 +11,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_registry::Registry;
 use loggos_registry::clock;
-use loggos_storage::disk::{FsDisk, direct_write_fallbacks};
+use loggos_storage::disk::FsDisk;
 use loggos_trust::Trust;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
@@ -50,18 +50,6 @@ use crate::share::Shares;
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
-
-loggos_metrics::declare! {
-    PARTITIONS: Gauge(Count) = "loggos_broker_partitions", "Partitions of which this broker keeps a replica";
-    PARTITIONS_LED: Gauge(Count) = "loggos_broker_partitions_led", "Partitions that this broker leads";
-    LOG_BYTES: Gauge(Bytes) = "loggos_broker_log_bytes", "Bytes of all logs that this broker keeps";
-    REPLICA_LAG_RECORDS: Gauge(Count) = "loggos_replica_lag_records",
-        "Records that the slowest follower lacks, summed over the partitions led here";
-    JOURNAL_USED_RATIO: Gauge(Number) = "loggos_journal_used_ratio",
-        "The share of the commit journal that awaits a checkpoint; at 1, appends wait";
-    DIRECT_WRITE_FALLBACKS_TOTAL: Counter(Count) = "loggos_direct_write_fallbacks_total",
-        "Direct writes that had to go through the page cache";
-}
 
 /// How long startup waits for each of leader elections, open logs and the lease.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
@@ -258,7 +246,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     tasks.spawn("listeners", serving.map(|()| has_served.send(()).unwrap_or_default()));
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.spawn("audit-log", auditing.run(Arc::clone(&security)));
-    tasks.spawn("gauges", gauges(Arc::clone(&table)));
+    tasks.spawn("gauges", crate::gauges::run(Arc::clone(&table)));
     let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
     tasks.spawn("health", health::run(id, metadata.clone(), Arc::clone(&table), Arc::clone(&facts), sync));
     tracing::info!(broker = %id, %address, "broker started");
@@ -323,7 +311,14 @@ fn spawn_replicas(
         dialer: dialer.clone(),
     };
     tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
-    tasks.spawn("retention", expire(Arc::clone(table)));
+    tasks.spawn(
+        "retention",
+        repeat(Arc::clone(table), |configs| configs.log_retention_check_interval, Table::expire),
+    );
+    let interval = |configs: &BrokerConfig| {
+        configs.producer_id_expiration_check_interval.min(configs.log_retention_check_interval)
+    };
+    tasks.spawn("producer-expiry", repeat(Arc::clone(table), interval, Table::expire_producers));
     tasks.spawn("scrubber", crate::scrubber::run(Arc::clone(table)));
     tasks.spawn("repair", repairer.run());
     tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));
@@ -531,49 +526,11 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
     }
 }
 
-async fn expire(table: Arc<Table>) {
+/// Does `work`, which may wait for the disk, at a configured interval.
+async fn repeat(table: Arc<Table>, interval: fn(&BrokerConfig) -> Duration, work: fn(&Table)) {
     loop {
-        let configs = table.configs();
-        tokio::time::sleep(
-            configs.log_retention_check_interval.min(configs.producer_id_expiration_check_interval),
-        )
-        .await;
-        let table_for_task = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table_for_task.expire()).await;
+        tokio::time::sleep(interval(&table.configs())).await;
+        let table = Arc::clone(&table);
+        let _ = tasks::spawn_blocking(move || work(&table)).await;
     }
-}
-
-const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval per partition while no log and no role changes, and its limit.
-const GAUGES_IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
-
-async fn gauges(table: Arc<Table>) {
-    let (mut seen, mut due) = (None, Instant::now());
-    loop {
-        let state = (table.dir().disk_status().journal_end, *table.applied().borrow());
-        if seen.replace(state) != Some(state) || Instant::now() >= due {
-            let table = Arc::clone(&table);
-            // It visits every partition and segment.
-            due =
-                Instant::now() + tasks::spawn_blocking(move || set_gauges(&table)).await.unwrap_or_default();
-        }
-        tokio::time::sleep(GAUGES_INTERVAL).await;
-    }
-}
-
-/// Returns how long they may stand on an idle broker.
-fn set_gauges(table: &Table) -> Duration {
-    let partitions = table.all();
-    let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
-    let leading = partitions.iter().filter(|partition| partition.leads()).count();
-    PARTITIONS.set(partitions.len() as f64);
-    PARTITIONS_LED.set(leading as f64);
-    LOG_BYTES.set(bytes as f64);
-    cleaner::set_gauges(&partitions);
-    let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
-    REPLICA_LAG_RECORDS.set(lag as f64);
-    JOURNAL_USED_RATIO.set(table.dir().journal_used());
-    DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
-    let (each, limit) = GAUGES_IDLE_INTERVAL;
-    if lag > 0 { Duration::ZERO } else { each.mul_f64(partitions.len() as f64).min(limit) }
 }

@@ -19,6 +19,7 @@
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | `health` | partition health: metrics and messages |
+//! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |
@@ -33,6 +34,7 @@ pub mod delegation;
 pub mod disk_health;
 pub mod error;
 pub mod facts;
+mod gauges;
 mod health;
 pub mod lifecycle;
 mod offsets_topic;

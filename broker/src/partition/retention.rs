@@ -35,10 +35,14 @@ impl Partition {
         Ok(start)
     }
 
+    /// Applies `producer.id.expiration.ms`.
+    pub fn expire_producers(&self) {
+        self.log.expire_producers(expiry_time());
+    }
+
     /// Applies retention. Waits for the disk.
     pub fn expire(&self) {
         let now = expiry_time();
-        self.log.expire_producers(now);
         // A follower takes its log start from the leader, and a tiered leader moves it in the head first.
         let expired = if !self.leads() || self.is_tiered() || (self.has_head() && self.head().is_none()) {
             self.log.remove_deleted_active().map(|()| 0)

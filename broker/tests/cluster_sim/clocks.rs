@@ -74,6 +74,7 @@ impl World {
                 self.count("expiry suspended");
             }
             partition.log().learn_times();
+            partition.expire_producers();
             partition.expire();
             let (start, history) =
                 (partition.log().log_start(), self.histories.get_mut(&partition.id()).unwrap());

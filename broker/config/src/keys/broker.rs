@@ -149,7 +149,7 @@ configs! {
             ("offsets.retention.check.interval.ms", Long(at_least(1)), "600000");
         /// How long offsets outlive their group's last member.
         offsets_retention_minutes: i64 = ("offsets.retention.minutes", Int(at_least(1)), "10080");
-        /// Idle producers expire with the retention check, which runs at least this often.
+        /// How often idle producers expire; at least as often as retention is checked.
         producer_id_expiration_check_interval: Duration =
             ("producer.id.expiration.check.interval.ms", Int(at_least(1)), "600000");
         /// How long an idle producer's sequence is remembered.

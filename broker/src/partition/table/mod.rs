@@ -253,4 +253,8 @@ impl Table {
             );
         }
     }
+
+    pub fn expire_producers(&self) {
+        self.all().iter().for_each(|partition| partition.expire_producers());
+    }
 }
