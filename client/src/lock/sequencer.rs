@@ -89,7 +89,7 @@ impl FromStr for Sequencer {
         }
         let mut words = text.splitn(6, ' ');
         let mut word = || words.next().ok_or(SequencerError::Malformed);
-        let number = |text: &str| i64::from_str_radix(text, 16).map_err(|_| SequencerError::Malformed);
+        let number = |text: &str| parse_hex(text).ok_or(SequencerError::Malformed);
         if word()? != HEAD {
             return Err(malformed);
         }
@@ -105,6 +105,12 @@ impl FromStr for Sequencer {
         }
         Ok(Self { lock, holder, mode, generation, session })
     }
+}
+
+/// The inverse of `{:x}`, which prints two's complement. ZooKeeper servers from id 128 on give negative
+/// session ids.
+fn parse_hex(text: &str) -> Option<i64> {
+    u64::from_str_radix(text, 16).ok().map(u64::cast_signed)
 }
 
 /// The highest generations seen for some locks. Store it durably with the data that they guard.
@@ -153,7 +159,7 @@ impl Highest {
     pub fn from_text(text: &str) -> Result<Self, SequencerError> {
         let line = |line: &str| {
             let mut words = line.splitn(3, ' ');
-            let mut number = || i64::from_str_radix(words.next()?, 16).ok().map(Zxid::new);
+            let mut number = || parse_hex(words.next()?).map(Zxid::new);
             let generations = (number()?, number()?);
             Some((words.next()?.to_owned(), generations))
         };
@@ -208,6 +214,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn any_session_id_survives_the_text(session: i64, generation: i64) {
+            let sequencer = Sequencer { session, ..sequencer(Mode::Exclusive, generation) };
+            prop_assert_eq!(sequencer.to_string().parse(), Ok(sequencer));
+        }
+
         #[test]
         fn any_text_is_read_without_harm(text in ".{0,300}") {
             if let Ok(found) = text.parse::<Sequencer>() {
