@@ -2,7 +2,7 @@
 //!
 //! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one:
 //! kazoo's names (its plain `Lock` sees no shared ones; `WriteLock` does). The final digits give the order of
-//! arrival. Other names are ignored.
+//! arrival. Curator's contenders count too, and other names are ignored.
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,10 +23,18 @@ impl Mode {
     }
 }
 
+/// The prefix of Curator's contenders.
+const CURATOR_PREFIX: &str = "_c_";
+/// The markers of Curator's `InterProcessMutex` and `InterProcessReadWriteLock`.
+const CURATOR_MARKS: [(Mode, &str); 3] =
+    [(Mode::Exclusive, "-lock-"), (Mode::Exclusive, "__WRIT__"), (Mode::Shared, "__READ__")];
+
 /// A contender's mode and sequence number.
 fn contender(name: &str) -> Option<(Mode, i64)> {
-    [Mode::Exclusive, Mode::Shared].into_iter().find_map(|mode| {
-        let (_, number) = name.rsplit_once(mode.mark())?;
+    let own = [Mode::Exclusive, Mode::Shared].map(|mode| (mode, mode.mark()));
+    let curator = CURATOR_MARKS.into_iter().filter(|_| name.starts_with(CURATOR_PREFIX));
+    own.into_iter().chain(curator).find_map(|(mode, mark)| {
+        let (_, number) = name.rsplit_once(mark)?;
         Some((mode, number.parse().ok()?))
     })
 }
@@ -75,6 +83,13 @@ mod tests {
         assert_eq!(predecessor(&all, "d__lock__0000000004"), Err(Gone));
         let all = names(&["w__lock__-2147483648", "x__lock__2147483647"]);
         assert_eq!(queue(&all)[0].0, "w__lock__-2147483648");
+    }
+
+    #[test]
+    fn curators_contenders_are_in_the_queue() {
+        let all = ["_c_f-lock-0000000001", "_c_e-__READ__0000000002", "_c_d-__WRIT__0000000003", "my-lock-7"];
+        let expected = [(all[0], Mode::Exclusive), (all[1], Mode::Shared), (all[2], Mode::Exclusive)];
+        assert_eq!(queue(&names(&all)), expected);
     }
 
     proptest! {
