@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use loggos_boxed::boxed;
+use loggos_protocol::ids::Zxid;
 
 use super::{Capability, Session, call, created_or_exists, zk};
 use crate::RegistryError;
@@ -75,6 +76,20 @@ impl Session {
         };
         let left = deadline.saturating_duration_since(Instant::now());
         tokio::time::timeout(left, wait).await.map_err(|_| RegistryError::Timeout)?
+    }
+
+    /// Waits until a node's last change is no longer `modified`, which is `None` for an absent node. The
+    /// wait ends with the session at the latest.
+    #[boxed]
+    pub async fn wait_changed(&self, path: &str, modified: Option<Zxid>) -> Result<(), RegistryError> {
+        let client = self.client();
+        loop {
+            let (found, watcher) = call(|| client.check_and_watch_stat(path)).await?;
+            if found.map(|stat| Zxid::new(stat.mzxid)) != modified {
+                return Ok(());
+            }
+            watcher.changed().await;
+        }
     }
 
     /// Keeps the session's ephemeral nodes for `linger` after it expires.
