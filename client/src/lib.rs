@@ -13,7 +13,7 @@
 //! | [`transaction`] | transactions, and exactly-once pipelines |
 //! | [`reader`], [`simple`], `fetched`, `uncommitted` | reading without a group; decoding of fetched batches; which records are aborted or open |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
-//! | [`lock`] | locks, semaphores, elections and sequencers on the coordinator |
+//! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire` | partition leaders, and the connections to them |
 //! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
 
@@ -69,7 +69,9 @@ pub use loggos_protocol::ids::{
 };
 pub use loggos_protocol::kafka::ErrorCode;
 pub use loggos_protocol::registry::group::RunBy;
-pub use loggos_registry::{Op, RegistryError, Session};
+pub use loggos_registry::{
+    Done, Op, Registry, RegistryError, RegistrySecurity, Session, SessionOptions, Znode,
+};
 pub use loggos_trust::client::{ConfigError, Sasl, Security};
 
 /// Any error of this crate, for a program that uses several clients. New kinds of errors are added here.

@@ -5,11 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::holder::{Held, Lock};
 use super::order::{Mode, queue};
-use super::{LockError, LockService};
+use super::{LockError, LockService, RESPONSE_GRACE, deadline_after, until};
 use loggos_registry::RegistryError;
-
-/// The longest single wait before the leader is read again.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// An election, named by a path.
 #[derive(Clone)]
@@ -64,36 +61,28 @@ impl Election {
     /// # Errors
     /// `Timeout` after `timeout`; `Registry`.
     pub async fn next_leader(&self, known: Option<&Leader>, timeout: Duration) -> Result<Leader, LockError> {
-        let deadline = Instant::now() + timeout;
-        let session = self.service.session();
+        let deadline = deadline_after(timeout);
+        until(deadline + RESPONSE_GRACE, self.wait_for_leader(known, deadline)).await
+    }
+
+    async fn wait_for_leader(&self, known: Option<&Leader>, deadline: Instant) -> Result<Leader, LockError> {
+        let (session, path) = (self.service.session(), self.lock.path());
         loop {
-            let found = self.leader().await?;
-            if let Some(found) = found
-                && known != Some(&found)
-            {
-                return Ok(found);
-            }
-            let left = deadline.saturating_duration_since(Instant::now()).min(WAIT_MAX);
-            let waited = match known {
-                Some(known) => session.wait_gone(&known.path, left).await,
+            let waited = match self.leader().await? {
+                Some(found) if known != Some(&found) => return Ok(found),
+                Some(found) => {
+                    session.wait_gone(&found.path, deadline.saturating_duration_since(Instant::now())).await
+                }
                 None => {
-                    session.create_container(self.lock.path()).await?;
-                    let has_contender = |names: &[String]| !queue(names).is_empty();
-                    session
-                        .wait_children(self.lock.path(), Instant::now() + left, has_contender)
-                        .await
-                        .map(|_| ())
+                    session.wait_children(path, deadline, |names| !queue(names).is_empty()).await.map(drop)
                 }
             };
             match waited {
                 Err(RegistryError::Timeout) if Instant::now() >= deadline => return Err(LockError::Timeout),
                 Err(RegistryError::Timeout) | Ok(()) => {}
+                // The ensemble deletes an empty container, also while it is watched.
+                Err(RegistryError::Absent) => self.service.create_container(path).await?,
                 Err(error) => return Err(error.into()),
-            }
-            // The old leader is gone and there is no candidate: wait for one.
-            if known.is_some() && self.leader().await?.is_none() {
-                return Box::pin(self.next_leader(None, deadline.saturating_duration_since(Instant::now())))
-                    .await;
             }
         }
     }

@@ -31,7 +31,7 @@ impl Guard {
             return Ok(None);
         }
         let (sender, gone) = watch::channel(false);
-        let watching = tokio::spawn(watch_node(session.clone(), sequencer.path(), sender));
+        let watching = service.runtime.spawn(watch_node(session.clone(), sequencer.path(), sender));
         Ok(Some(Self { service: service.clone(), sequencer, generation, gone, watching }))
     }
 

@@ -10,7 +10,7 @@ use super::jeopardy::LeaseState;
 use super::order::{Mode, predecessor};
 use super::owned_node::OwnedNode;
 use super::sequencer::{Sequencer, TEXT_MAX};
-use super::{LockError, LockService};
+use super::{LockError, LockService, RESPONSE_GRACE, deadline_after, until};
 use loggos_registry::{RegistryError, Session};
 
 /// The bytes of a sequencer besides its lock's path.
@@ -23,10 +23,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const WATCH: Duration = Duration::from_secs(3600);
 /// How long a release is awaited. It then continues in the background.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The extra time for the response to a request that was sent just before the deadline.
-const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// How long a failed acquisition waits for its node to be deleted.
-const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lock, named by a path.
 #[derive(Clone)]
@@ -53,15 +51,14 @@ impl Lock {
     /// # Errors
     /// `Timeout`; `SessionLost`, after which a new attempt may succeed; `Registry`.
     pub async fn acquire(&self, mode: Mode, identifier: &[u8], timeout: Duration) -> Result<Held, LockError> {
-        let deadline = Instant::now() + timeout;
-        let (session, generation) = (self.service.session(), self.service.view().generation);
+        let deadline = deadline_after(timeout);
+        let generation = self.service.view().generation;
         let token = Uuid::new_v4().simple().to_string();
         // The guard exists before anything is sent, so dropping this future also leaves the queue.
-        let mut queued = OwnedNode::below(session, &self.path, &token);
+        let mut queued = OwnedNode::below(&self.service, &self.path, &token);
         let contender = Contender { lock: self, mode, token, identifier };
         // A call sent just before the deadline may still succeed, but a silent ensemble is not waited for.
-        let taking = tokio::time::timeout(timeout + RESPONSE_GRACE, contender.acquire(deadline, generation));
-        match taking.await.unwrap_or(Err(LockError::Timeout)) {
+        match until(deadline + RESPONSE_GRACE, contender.acquire(deadline, generation)).await {
             Ok(sequencer) => {
                 let held = Held::new(self.service.clone(), sequencer, generation);
                 queued.disarm();
@@ -147,21 +144,19 @@ impl Contender<'_> {
     }
 
     async fn queue_up(&self) -> Result<String, LockError> {
-        let (session, path) = (self.lock.service.session(), self.lock.path.as_str());
+        let Lock { service, path } = self.lock;
         let prefix = format!("{path}/{}{}", self.token, self.mode.mark());
-        let created = match session.create_passing(&prefix, self.identifier, true).await {
-            // The container node is absent, or was deleted with its last contender.
-            Err(RegistryError::Absent) => {
-                session.create_container(path).await?;
-                session.create_passing(&prefix, self.identifier, true).await?
+        loop {
+            match service.session().create_passing(&prefix, self.identifier, true).await {
+                // The container node is absent, or was deleted with its last contender.
+                Err(RegistryError::Absent) => service.create_container(path).await?,
+                created => return Ok(created?[path.len() + 1..].to_owned()),
             }
-            created => created?,
-        };
-        Ok(created[path.len() + 1..].to_owned())
+        }
     }
 }
 
-/// A held lock, until it is released or lost. Dropping it releases it in the background.
+/// A held lock, until it is released or lost. Dropping it, on any thread, releases it in the background.
 pub struct Held {
     service: LockService,
     sequencer: Sequencer,
@@ -173,11 +168,11 @@ pub struct Held {
 }
 
 impl Held {
-    fn new(service: LockService, sequencer: Sequencer, generation: u64) -> Self {
+    pub(super) fn new(service: LockService, sequencer: Sequencer, generation: u64) -> Self {
         let (sender, gone) = watch::channel(false);
         let session = service.session().clone();
-        let node = OwnedNode::at(&session, sequencer.path());
-        let watching = tokio::spawn(watch_node(session, sequencer.path(), sender));
+        let node = OwnedNode::at(&service, sequencer.path());
+        let watching = service.runtime.spawn(watch_node(session, sequencer.path(), sender));
         Self { service, sequencer, generation, gone, watching, node }
     }
 
@@ -207,9 +202,14 @@ impl Held {
 
     /// Releases the lock, and waits for that. If the ensemble is silent for long, the release continues in
     /// the background.
-    pub async fn release(mut self) {
+    pub async fn release(self) {
+        self.release_within(RELEASE_TIMEOUT).await;
+    }
+
+    /// Whether the node was deleted in time.
+    pub(super) async fn release_within(mut self, timeout: Duration) -> bool {
         self.watching.abort();
-        self.node.delete(RELEASE_TIMEOUT).await;
+        self.node.delete(timeout).await
     }
 }
 

@@ -27,7 +27,7 @@ pub enum LeaseState {
 /// The state of the current session's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// Counts sessions: a new number is a new session, and what was held under an old one is lost.
+    /// Counts leases: each expiry is followed by a new number, and what was held under an old one is lost.
     pub generation: u64,
     /// How far this session can be trusted.
     pub state: LeaseState,
@@ -61,7 +61,12 @@ impl GracedLease {
         self.expired = true;
     }
 
-    /// The state at `now`, and when it ends without a renewal. An expired lease stays expired.
+    /// Begins anew if it has expired but was renewed beyond `now` since; true if so.
+    pub fn restart(&mut self, now: Moment) -> bool {
+        self.lease.holds(now) && std::mem::take(&mut self.expired)
+    }
+
+    /// The state at `now`, and when it ends without a renewal. Only a restart ends an expiry.
     pub fn state(&mut self, now: Moment) -> (LeaseState, Option<Moment>) {
         let end_of_grace = self.lease.expiry().plus(self.grace);
         self.expired |= now >= end_of_grace;

@@ -1,5 +1,5 @@
-//! Chubby's services on the coordinator's tree (Burrows 2006): locks, semaphores, elections, sequencers, and
-//! a lease that says how far a session can be trusted.
+//! Chubby's services on the coordinator's tree (Burrows 2006): locks, semaphores, elections, sequencers, a
+//! consistent cache, and a lease that says how far a session can be trusted.
 //!
 //! | file | job |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | `holder` | acquires, holds and releases a lock |
 //! | `owned_node` | guaranteed deletion of this client's nodes |
 //! | `semaphore`, `election` | counting semaphores and leader election |
+//! | `cache` | a node's consistent cache |
 //! | `sequencer`, `guard` | fencing tokens, checked by comparison (pure) or by a watch |
 //!
 //! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or
@@ -17,6 +18,7 @@
 //! checking the lease and acting. An action that needs exclusion carries a [`Sequencer`], which the resource
 //! checks.
 
+mod cache;
 mod election;
 mod guard;
 mod holder;
@@ -28,11 +30,13 @@ mod semaphore;
 mod sequencer;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use thiserror::Error;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+pub use cache::Cache;
 pub use election::{Election, Leader};
 pub use guard::Guard;
 pub use holder::{Held, Lock};
@@ -43,13 +47,22 @@ pub use sequencer::{Highest, Sequencer, SequencerError};
 
 use loggos_registry::{RegistryError, RegistrySecurity, Session, SessionOptions};
 
+/// Longer timeouts would overflow an `Instant`.
+const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 86_400);
+/// The extra time for the response to a request that was sent just before the deadline.
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/locks.md")]
+struct Guide;
+
 /// A failed lock operation.
 #[derive(Debug, Error)]
 pub enum LockError {
     /// A request to the ensemble failed.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// Another client held the lock until the timeout.
+    /// Another client held the lock or a cached copy until the timeout, or the ensemble was silent.
     #[error("the lock was not free in time")]
     Timeout,
     /// The session ended while we waited; a new one can try again.
@@ -101,6 +114,9 @@ impl Default for LockOptions {
 pub struct LockService {
     session: Session,
     monitor: Arc<monitor::Monitor>,
+    /// The session's runtime. Background work runs there, whichever thread causes it.
+    runtime: Handle,
+    has_container_parents: bool,
 }
 
 impl LockService {
@@ -126,7 +142,14 @@ impl LockService {
         options.grace = grace;
         let session = Session::connect_with(cluster, options).await?;
         let monitor = Arc::new(monitor::Monitor::start(session.clone(), grace, linger).await);
-        Ok(Self { session, monitor })
+        Ok(Self { session, monitor, runtime: Handle::current(), has_container_parents: false })
+    }
+
+    /// Makes locks and elections create their missing ancestors as containers, as Curator does. The ensemble
+    /// deletes those after their last child, **with any data that was written to them**.
+    #[must_use]
+    pub fn with_container_parents(self) -> Self {
+        Self { has_container_parents: true, ..self }
     }
 
     /// The underlying session.
@@ -165,8 +188,27 @@ impl LockService {
         Election::new(self.clone(), path)
     }
 
+    /// A consistent cache of the node at `path`. Keep it: each call returns an empty one.
+    pub fn cache(&self, path: &str) -> Cache {
+        Cache::new(self.clone(), path)
+    }
+
+    /// Creates a lock's node. The ensemble may delete it again before it has a child, so callers loop.
+    async fn create_container(&self, path: &str) -> Result<(), RegistryError> {
+        let ancestors = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]);
+        let containers: Vec<&str> = ancestors.filter(|_| self.has_container_parents).chain([path]).collect();
+        for container in containers {
+            match self.session.create_container(container).await {
+                // An empty ancestor was deleted just now. A missing chroot is an error.
+                Err(RegistryError::Absent) if self.session.get("/").await?.is_some() => break,
+                created => created?,
+            }
+        }
+        Ok(())
+    }
+
     fn view(&self) -> LeaseView {
-        *self.lease().borrow()
+        self.monitor.view()
     }
 
     /// Whether the session is still that of `generation`, and its lease is safe.
@@ -182,4 +224,16 @@ impl LockService {
         let _ = tokio::time::timeout(left, decided).await;
         self.view().generation == generation
     }
+}
+
+fn deadline_after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(TIMEOUT_MAX)
+}
+
+/// The result of `work`, or `Timeout` at `deadline`.
+async fn until<T>(
+    deadline: Instant,
+    work: impl Future<Output = Result<T, LockError>>,
+) -> Result<T, LockError> {
+    tokio::time::timeout_at(deadline.into(), work).await.unwrap_or(Err(LockError::Timeout))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_registry::keep_alive::KeepAlive;
+use loggos_registry::lease::Moment;
 use loggos_registry::{RegistryError, Session, clock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -52,8 +53,8 @@ impl Monitor {
                 keep_alive.restart();
                 delay = configure(&session, linger).await;
                 let mut current = shared.lock();
-                (current.generation, current.lease) =
-                    (generation, GracedLease::new(session.timeout(), grace, began));
+                current.generation += 1;
+                current.lease = GracedLease::new(session.timeout(), grace, began);
             }
         });
         Self { current, _task: task }
@@ -66,9 +67,22 @@ impl Monitor {
         current.publish();
         current.view.subscribe()
     }
+
+    /// The state by the clock. Every cached read calls this.
+    pub fn view(&self) -> LeaseView {
+        let mut current = self.current.lock();
+        LeaseView { generation: current.generation, state: current.lease.state(clock::moment()).0 }
+    }
 }
 
 impl Current {
+    /// A session that has outlived its grace period begins a new generation, or it could never hold a lock
+    /// again.
+    fn renew(&mut self, heard: Moment) {
+        self.lease.renew(heard);
+        self.generation += u64::from(self.lease.restart(clock::moment()));
+    }
+
     /// Publishes the present state, and returns how long it lasts without a renewal.
     fn publish(&mut self) -> Duration {
         let (now, generation) = (clock::moment(), self.generation);
@@ -91,7 +105,7 @@ async fn renew(
 ) {
     loop {
         if let Ok(Some((sent, _))) = publishing(current, keep_alive.probe(id)).await {
-            current.lock().lease.renew(probes.succeeded(sent, delay));
+            current.lock().renew(probes.succeeded(sent, delay));
         }
         publishing(current, keep_alive.pause(PAUSE_MIN)).await;
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
+use super::LockService;
 use loggos_registry::{RegistryError, Session};
 
 /// The first retry backoff. It doubles each time.
@@ -27,22 +28,26 @@ enum Target {
 /// A node of ours. Dropped, it is removed in the background.
 pub(super) struct OwnedNode {
     session: Session,
+    runtime: Handle,
     target: Option<Target>,
 }
 
 impl OwnedNode {
     /// The node at `path`.
-    pub fn at(session: &Session, path: String) -> Self {
-        Self { session: session.clone(), target: Some(Target::At(path)) }
+    pub fn at(service: &LockService, path: String) -> Self {
+        Self::new(service, Target::At(path))
     }
 
     /// The children of `parent` whose names begin with `token`.
-    pub fn below(session: &Session, parent: &str, token: &str) -> Self {
-        let target = Target::Below(parent.to_owned(), token.to_owned());
-        Self { session: session.clone(), target: Some(target) }
+    pub fn below(service: &LockService, parent: &str, token: &str) -> Self {
+        Self::new(service, Target::Below(parent.to_owned(), token.to_owned()))
     }
 
-    /// Hands the responsibility for the node to another owner.
+    fn new(service: &LockService, target: Target) -> Self {
+        Self { session: service.session.clone(), runtime: service.runtime.clone(), target: Some(target) }
+    }
+
+    /// Gives up a node that is deleted already, or has another owner.
     pub fn disarm(mut self) {
         self.target = None;
     }
@@ -51,18 +56,15 @@ impl OwnedNode {
     pub async fn delete(&mut self, timeout: Duration) -> bool {
         let Some(target) = self.target.take() else { return true };
         // A separate task continues if the caller stops waiting.
-        let leaving = tokio::spawn(remove(self.session.clone(), target));
+        let leaving = self.runtime.spawn(remove(self.session.clone(), target));
         matches!(tokio::time::timeout(timeout, leaving).await, Ok(Ok(true)))
     }
 }
 
 impl Drop for OwnedNode {
     fn drop(&mut self) {
-        // Without a runtime, the node is deleted when the session ends.
-        if let Some(target) = self.target.take()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            runtime.spawn(remove(self.session.clone(), target));
+        if let Some(target) = self.target.take() {
+            self.runtime.spawn(remove(self.session.clone(), target));
         }
     }
 }
@@ -74,7 +76,8 @@ async fn remove(session: Session, target: Target) -> bool {
     let mut pause = RETRY_PAUSE;
     loop {
         match attempt(&session, &target).await {
-            Ok(()) | Err(RegistryError::Expired) => return true,
+            Ok(()) => return true,
+            // Also `Expired`: the client library reports that of a session that may yet be resumed.
             Err(error) if error.retriable() => {
                 tracing::debug!(%error, ?target, "failed to delete a lock node; retrying")
             }

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::holder::{Lock, RELEASE_TIMEOUT, RETRY_PAUSE};
+use super::holder::{Held, Lock, RELEASE_TIMEOUT, RETRY_PAUSE, WITHDRAW_TIMEOUT};
 use super::order::Mode;
 use super::owned_node::OwnedNode;
-use super::{LockError, LockService};
-use loggos_registry::RegistryError;
+use super::sequencer::Sequencer;
+use super::{LockError, LockService, RESPONSE_GRACE, deadline_after, until};
+use loggos_registry::{RegistryError, Znode};
 
 /// A semaphore, named by a path.
 #[derive(Clone)]
@@ -31,25 +32,33 @@ impl Semaphore {
     /// # Errors
     /// `Timeout`; `Places` if other clients use a different number of permits; `SessionLost`; `Registry`.
     pub async fn acquire(&self, identifier: &[u8], timeout: Duration) -> Result<Place, LockError> {
-        let deadline = Instant::now() + timeout;
-        self.check_capacity().await?;
-        let turn = self.lock.acquire(Mode::Exclusive, identifier, timeout).await?;
-        let taken = self.take(identifier, deadline).await;
-        turn.release().await;
+        let deadline = deadline_after(timeout);
+        until(deadline + RESPONSE_GRACE, self.check_capacity()).await?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let turn = self.lock.acquire(Mode::Exclusive, identifier, left).await?;
+        let taken = until(deadline + RESPONSE_GRACE, self.take(&turn, identifier, deadline)).await;
+        turn.release_within(WITHDRAW_TIMEOUT).await;
         taken
     }
 
-    async fn take(&self, identifier: &[u8], deadline: Instant) -> Result<Place, LockError> {
-        let (session, generation) = (self.service.session(), self.service.view().generation);
-        let path = format!("{}/{}", self.path, Uuid::new_v4().simple());
+    async fn take(&self, turn: &Held, identifier: &[u8], deadline: Instant) -> Result<Place, LockError> {
+        let (holder, generation) = (Uuid::new_v4().simple().to_string(), self.service.view().generation);
+        let path = format!("{}/{holder}", self.path);
         // The guard exists before the node, so neither a lost response nor a dropped future leaks a permit.
-        let permit =
-            Place { service: self.service.clone(), node: OwnedNode::at(session, path.clone()), generation };
+        let permit = OwnedNode::at(&self.service, path.clone());
         // Whether an earlier attempt may have created it, with the response lost.
         let mut maybe_created = false;
         loop {
             let error = match self.take_free(&path, identifier, deadline, maybe_created).await {
-                Ok(()) => return Ok(permit),
+                // Our turn ended with its session, so another client may have taken the same permit.
+                Ok(node) if node.owner != turn.sequencer().session => return Err(LockError::SessionLost),
+                Ok(Znode { created, owner, .. }) => {
+                    let mode = if self.permits == 1 { Mode::Exclusive } else { Mode::Shared };
+                    let lock = self.path.clone();
+                    let sequencer = Sequencer { lock, holder, mode, generation: created, session: owner };
+                    permit.disarm();
+                    return Ok(Place(Held::new(self.service.clone(), sequencer, generation)));
+                }
                 Err(error) => error,
             };
             let left = deadline.saturating_duration_since(Instant::now());
@@ -73,13 +82,14 @@ impl Semaphore {
         identifier: &[u8],
         deadline: Instant,
         maybe_created: bool,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<Znode, RegistryError> {
         let session = self.service.session();
-        if maybe_created && session.get_latest(path).await?.is_some() {
-            return Ok(());
+        if maybe_created && let Some(node) = session.get_latest(path).await? {
+            return Ok(node);
         }
         session.wait_children(&self.path, deadline, |taken| taken.len() < self.permits).await?;
-        session.create_passing(path, identifier, false).await.map(|_| ())
+        session.create_passing(path, identifier, false).await?;
+        session.get(path).await?.ok_or(RegistryError::Lost)
     }
 
     /// Checks that all clients use the same number of permits.
@@ -102,16 +112,23 @@ impl Semaphore {
 }
 
 /// A semaphore's permit. Dropping it releases it in the background.
-pub struct Place {
-    service: LockService,
-    node: OwnedNode,
-    generation: u64,
-}
+pub struct Place(Held);
 
 impl Place {
-    /// Whether the lease is safe, so that the permit is still ours.
+    /// The fencing token. With several permits it is a shared one, which [`Highest`](super::Highest) does not
+    /// reject: check it with a [`Guard`](super::Guard) or [`Sequencer::check`].
+    pub const fn sequencer(&self) -> &Sequencer {
+        self.0.sequencer()
+    }
+
+    /// Whether the lease is safe and the permit's node exists; see [`Held::is_held`].
     pub fn is_held(&self) -> bool {
-        self.service.is_safe(self.generation)
+        self.0.is_held()
+    }
+
+    /// Waits until the permit is lost; see [`Held::lost`].
+    pub async fn lost(&self) {
+        self.0.lost().await;
     }
 
     /// Releases the permit, and waits for that.
@@ -119,7 +136,7 @@ impl Place {
     /// # Errors
     /// `Registry` if the ensemble denies it, or is silent; in that case the release continues in the
     /// background.
-    pub async fn release(mut self) -> Result<(), LockError> {
-        if self.node.delete(RELEASE_TIMEOUT).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
+    pub async fn release(self) -> Result<(), LockError> {
+        if self.0.release_within(RELEASE_TIMEOUT).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
     }
 }
