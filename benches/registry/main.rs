@@ -6,6 +6,7 @@
 //! | `loads` | requests a second, and how long each waits |
 //! | `sessions` | sessions that come, wait, watch and expire |
 //! | `bare_server`, `bare_quorum` | the least that a ping and a write can cost |
+//! | `cache` | the lock service's consistent cache |
 //! | `outages` | a leader that gives way or dies, servers that come back |
 //!
 //! `cargo bench -p loggos-benches --bench registry -- --runs 3`, or a part of it: `-- loggos --only set
@@ -13,6 +14,7 @@
 
 mod bare_quorum;
 mod bare_server;
+mod cache;
 mod loads;
 mod outages;
 mod sessions;
@@ -103,6 +105,8 @@ enum Measure {
     SyncedGet,
     /// Many sets in one request, as the transaction coordinator writes
     Multi,
+    /// Reads and writes through the consistent cache
+    Cache,
     /// Sessions opened and closed
     Churn,
     /// Many watches of a few nodes
@@ -172,6 +176,9 @@ async fn measure(kind: Kind, options: &Options, figures: &mut Figures) -> Result
     loads::all(&ensemble, options, time, figures).await?;
     if kind == Kind::Loggos && options.wants(Measure::SetBound) {
         loads::set_bound(time, figures).await?;
+    }
+    if options.wants(Measure::Cache) {
+        cache::all(&ensemble.addresses(), time, figures).await?;
     }
     if options.wants(Measure::Churn) {
         sessions::churn(&ensemble, time, figures).await?;
