@@ -11,8 +11,8 @@ pub enum TierError {
 }
 
 impl TierError {
-    /// Whether an object is missing or corrupt, which no retry mends.
+    /// Whether an object is missing, archived or corrupt, which no retry mends.
     pub const fn is_data_loss(&self) -> bool {
-        matches!(self, Self::Corrupt(_) | Self::Store(StoreError::NotFound(_)))
+        matches!(self, Self::Corrupt(_) | Self::Store(StoreError::NotFound(_) | StoreError::Archived(_)))
     }
 }

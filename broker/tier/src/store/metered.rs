@@ -25,6 +25,8 @@ fn counted(operation: &'static str, outcome: Result<(), StoreError>) -> Result<(
             StoreError::Throttled(_) => "throttled",
             StoreError::Unavailable(_) => "unavailable",
             StoreError::Denied(_) => "denied",
+            StoreError::Archived(_) => "archived",
+            StoreError::Rejected(_) => "rejected",
             StoreError::NoBucket(_) | StoreError::Unconditional(_) | StoreError::InvalidUrl { .. } => {
                 "config"
             }
@@ -48,7 +50,13 @@ impl<S: Store> Store for Metered<S> {
         range: Option<Range<u64>>,
         sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        counted("get", self.0.read(name, range, sink))
+        match self.0.read(name, range, sink) {
+            // The owner polls for this object, which is usually absent.
+            absent @ Err(StoreError::NotFound(_)) if name == super::LIVENESS_REQUEST => {
+                counted("get", Ok(())).and(absent)
+            }
+            outcome => counted("get", outcome),
+        }
     }
 
     fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {

@@ -5,6 +5,7 @@ pub mod cloud;
 mod directory;
 mod memory;
 mod metered;
+mod retrying;
 #[cfg(test)]
 mod tests;
 
@@ -19,11 +20,16 @@ use loggos_storage::disk::FsDisk;
 pub use directory::DirectoryStore;
 pub use memory::MemoryStore;
 use metered::Metered;
+pub use retrying::Retrying;
+
+pub(crate) const LIVENESS_REQUEST: &str = "liveness/request";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     #[error("object {0} is missing")]
     NotFound(String),
+    #[error("object {0} is in an archive storage class")]
+    Archived(String),
     /// [`Store::create`] found other content under the name.
     #[error("object {0} exists already")]
     Exists(String),
@@ -34,6 +40,8 @@ pub enum StoreError {
     Unavailable(String),
     #[error("the object store denies access; check the credentials and their permissions: {0}")]
     Denied(String),
+    #[error("the object store rejects the request: {0}")]
+    Rejected(String),
     #[error("the bucket of {0} doesn't exist; create it, or correct the URL")]
     NoBucket(String),
     #[error("the object store lacks conditional writes, without which two clusters could both own it: {0}")]
@@ -103,7 +111,7 @@ pub struct Object {
     pub len: u64,
 }
 
-/// Every call blocks until it is done or has timed out, and none retries.
+/// Every call blocks until it is done or makes no progress. Only [`Retrying`] repeats a failed one.
 pub trait Store: Debug + Send + Sync {
     /// Writes an object atomically and durably.
     fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError>;

@@ -2,22 +2,28 @@
 
 mod errors;
 pub mod options;
+mod transport;
 
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode};
+use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutOptions};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{Object, Store, StoreError, redacted};
 
 /// The object with which conditional writes are probed. It stays, so that a later probe is one request.
 const PROBE: &str = "conditional-write-probe";
+/// An upload gets one more timeout for so many bytes, since the HTTP client doesn't show its progress.
+const BYTES_PER_TIMEOUT: f64 = (8 << 20) as f64;
+/// That allowance doubles with each upload that times out, up to this factor.
+const SLOWDOWN_MAX: u32 = 4;
 
 /// Drives the connections away from the broker's threads, which renew its lease.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
@@ -31,6 +37,9 @@ pub(super) struct CloudStore {
     /// Without credentials.
     url: String,
     is_probed: AtomicBool,
+    /// The longest wait for a response, or for its next bytes.
+    timeout: Duration,
+    slowdown: AtomicU32,
 }
 
 impl fmt::Debug for CloudStore {
@@ -48,9 +57,17 @@ fn block_on(requests: impl Future<Output = Result<(), StoreError>>) -> Result<()
 
 impl CloudStore {
     pub(super) fn open(url: &str) -> Result<Self, StoreError> {
-        let (client, prefix) = options::client(url, loggos_trust::store_credentials::from_environment())
-            .map_err(|error| super::invalid(url, error))?;
-        Ok(Self { client, prefix, url: redacted(url), is_probed: AtomicBool::new(false) })
+        let (client, prefix, timeout) =
+            options::client(url, loggos_trust::store_credentials::from_environment())
+                .map_err(|error| super::invalid(url, error))?;
+        Ok(Self {
+            client,
+            prefix,
+            url: redacted(url),
+            is_probed: AtomicBool::new(false),
+            timeout,
+            slowdown: AtomicU32::new(1),
+        })
     }
 
     /// Joins part by part, because `Path::join` escapes a slash.
@@ -58,9 +75,26 @@ impl CloudStore {
         name.split('/').fold(self.prefix.clone(), Path::join)
     }
 
+    async fn within<T>(&self, timeout: Duration, step: impl Future<Output = T>) -> Result<T, StoreError> {
+        let timed_out = |_| StoreError::Unavailable(format!("{}: timed out after {timeout:.0?}", self.url));
+        tokio::time::timeout(timeout, step).await.map_err(timed_out)
+    }
+
     fn write(&self, name: &str, content: Bytes, mode: PutMode) -> Result<(), StoreError> {
+        let mut options = PutOptions::from(mode);
+        options.extensions.insert(transport::Content(content.clone()));
+        let (size, slowdown) =
+            (content.len() as f64 / BYTES_PER_TIMEOUT, self.slowdown.load(Ordering::Relaxed));
+        let (timeout, began) = (self.timeout.mul_f64(1.0 + size * f64::from(slowdown)), Instant::now());
         block_on(async {
-            match self.client.put_opts(&self.path(name), content.into(), mode.into()).await {
+            let response =
+                self.within(timeout, self.client.put_opts(&self.path(name), content.into(), options)).await;
+            if response.is_err() {
+                self.slowdown.store(SLOWDOWN_MAX.min(2 * slowdown), Ordering::Relaxed);
+            } else if began.elapsed() < self.timeout.mul_f64(size / 4.0) {
+                self.slowdown.store(1, Ordering::Relaxed);
+            }
+            match response? {
                 Ok(_) => Ok(()),
                 Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
                     Err(StoreError::Exists(name.to_owned()))
@@ -127,11 +161,12 @@ impl Store for CloudStore {
         let failed = |error: Error| errors::classify(&self.url, Some(name), &error);
         block_on(async {
             let options = GetOptions { range, ..GetOptions::default() };
-            let mut chunks = match self.client.get_opts(&self.path(name), options).await {
-                Err(error) if errors::is_beyond_end(&error) => return Ok(()),
-                response => response.map_err(failed)?.into_stream(),
-            };
-            while let Some(chunk) = chunks.next().await {
+            let mut chunks =
+                match self.within(self.timeout, self.client.get_opts(&self.path(name), options)).await? {
+                    Err(error) if errors::is_beyond_end(&error) => return Ok(()),
+                    response => response.map_err(failed)?.into_stream(),
+                };
+            while let Some(chunk) = self.within(self.timeout, chunks.next()).await? {
                 if sink(&chunk.map_err(failed)?).is_break() {
                     break;
                 }
@@ -145,9 +180,9 @@ impl Store for CloudStore {
         loop {
             // `visit` runs outside, since it may call the store.
             block_on(async {
-                next = objects
-                    .next()
-                    .await
+                next = self
+                    .within(self.timeout, objects.next())
+                    .await?
                     .transpose()
                     .map_err(|error| errors::classify(&self.url, None, &error))?;
                 Ok(())
@@ -162,7 +197,7 @@ impl Store for CloudStore {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         block_on(async {
             let mut deleted = self.client.delete_stream(futures::stream::iter(paths).boxed());
-            while let Some(outcome) = deleted.next().await {
+            while let Some(outcome) = self.within(self.timeout, deleted.next()).await? {
                 match outcome.map_err(|error| errors::classify(&self.url, Some(""), &error)) {
                     Ok(_) | Err(StoreError::NotFound(_)) => {}
                     Err(error) => return Err(error),

@@ -2,6 +2,7 @@
 //! take the names of `object_store`.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -10,7 +11,11 @@ use object_store::path::Path;
 use object_store::{ObjectStore, RetryConfig};
 use url::Url;
 
+use super::transport::Connector;
+
 type Options = Vec<(String, String)>;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Cloud {
     /// The options that name a custom endpoint.
@@ -73,6 +78,8 @@ pub(super) enum OptionsError {
     Prefix(#[from] object_store::path::Error),
     #[error(transparent)]
     Client(#[from] object_store::Error),
+    #[error("its timeout is invalid: {0}")]
+    Timeout(#[from] humantime::DurationError),
 }
 
 impl Cloud {
@@ -110,8 +117,11 @@ impl Cloud {
     }
 }
 
-/// A client without retries, and the URL's prefix.
-pub(super) fn client(url: &str, environment: Options) -> Result<(Box<dyn ObjectStore>, Path), OptionsError> {
+/// A client without retries or timeouts, the URL's prefix, and the option `timeout`.
+pub(super) fn client(
+    url: &str,
+    environment: Options,
+) -> Result<(Box<dyn ObjectStore>, Path, Duration), OptionsError> {
     let mut url = Url::parse(url)?;
     // A plus in a key is no space.
     let query = url.query().unwrap_or_default().replace('+', "%2B");
@@ -122,12 +132,17 @@ pub(super) fn client(url: &str, environment: Options) -> Result<(Box<dyn ObjectS
     if url.password().is_some() || (!url.username().is_empty() && url.scheme() != "az") {
         return Err(OptionsError::User);
     }
+    let (connector, mut timeout) = (Connector::default(), DEFAULT_TIMEOUT);
     macro_rules! build {
         ($builder:ident, $cloud:ident) => {{
             let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
             let mut builder = $builder::new().with_url(url.as_str()).with_retry(retry);
+            builder = builder.with_http_connector(connector.clone());
             for (key, value) in $cloud.merge(environment, query)? {
-                builder = builder.with_config(key, value);
+                builder = builder.with_config(key, &value);
+                if key.as_ref() == "timeout" {
+                    timeout = humantime::parse_duration(&value)?;
+                }
             }
             Box::new(builder.build()?)
         }};
@@ -135,10 +150,14 @@ pub(super) fn client(url: &str, environment: Options) -> Result<(Box<dyn ObjectS
     let client: Box<dyn ObjectStore> = match url.scheme() {
         "s3" => build!(AmazonS3Builder, S3),
         "gs" => build!(GoogleCloudStorageBuilder, GCS),
-        "az" => build!(MicrosoftAzureBuilder, AZURE),
+        "az" => {
+            let client = build!(MicrosoftAzureBuilder, AZURE);
+            connector.azure.get_or_init(|| client.credentials().clone());
+            client
+        }
         _ => return Err(OptionsError::Scheme),
     };
-    Ok((client, Path::from_url_path(url.path())?))
+    Ok((client, Path::from_url_path(url.path())?, timeout))
 }
 
 #[cfg(test)]

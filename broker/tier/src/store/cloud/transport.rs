@@ -1,0 +1,89 @@
+//! What `object_store` lacks at the level of HTTP: a checksum on each upload, and retries of a listing's
+//! later pages alone.
+
+use std::sync::{Arc, OnceLock};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use md5::{Digest, Md5};
+use object_store::ClientOptions;
+use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
+};
+
+use crate::store::retrying::{RETRIES, backoff};
+
+const SHA256_HEX_LEN: usize = 64;
+
+/// An extension of an upload's request, whose body can't be read back.
+#[derive(Clone)]
+pub(super) struct Content(pub Bytes);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connector {
+    /// Azure's shared key signs the checksum too.
+    pub azure: Arc<OnceLock<AzureCredentialProvider>>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
+        Ok(HttpClient::new(Transport { client, connector: self.clone() }))
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    client: HttpClient,
+    connector: Connector,
+}
+
+impl Transport {
+    async fn add_checksum(&self, request: &mut HttpRequest) -> object_store::Result<()> {
+        let Some(Content(content)) = request.extensions_mut().remove() else { return Ok(()) };
+        let headers = request.headers_mut();
+        if headers.get("x-amz-content-sha256").is_some_and(|hash| hash.len() == SHA256_HEX_LEN) {
+            return Ok(());
+        }
+        let checksum = BASE64_STANDARD.encode(Md5::digest(&content));
+        headers.insert("content-md5", checksum.parse().expect("base64 is valid in a header"));
+        let signature = headers.get("authorization").and_then(|value| value.to_str().ok());
+        let account =
+            signature.and_then(|text| Some(text.strip_prefix("SharedKey ")?.split_once(':')?.0.to_owned()));
+        if let Some((account, provider)) = account.zip(self.connector.azure.get()) {
+            headers.remove("authorization");
+            let credential = provider.get_credential().await?;
+            AzureAuthorizer::new(&credential, &account).try_authorize(request)?;
+        }
+        Ok(())
+    }
+
+    /// `None` after a failure that may pass.
+    async fn try_page(&self, request: HttpRequest) -> Option<HttpResponse> {
+        let (parts, body) = self.client.execute(request).await.ok()?.into_parts();
+        let body = body.bytes().await.ok()?;
+        (!matches!(parts.status.as_u16(), 408 | 429 | 500..))
+            .then(|| HttpResponse::from_parts(parts, body.into()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.add_checksum(&mut request)
+            .await
+            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        let mut query = request.uri().query().unwrap_or_default().split('&');
+        if query.any(|pair| pair.starts_with("continuation-token=") || pair.starts_with("marker=")) {
+            for failures in 0..RETRIES {
+                if let Some(response) = self.try_page(request.clone()).await {
+                    return Ok(response);
+                }
+                tokio::time::sleep(backoff(failures)).await;
+            }
+        }
+        self.client.execute(request).await
+    }
+}
