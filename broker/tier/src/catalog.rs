@@ -16,7 +16,7 @@ const TIER: &str = "/tier";
 pub const CATALOG: &str = "/tier/catalog";
 /// The node of the [`Status`].
 pub const STATUS: &str = "/tier/status";
-/// Its version counts the requests for a snapshot.
+/// Its version counts the requests for a snapshot, and it holds the last one's [`Purpose`].
 pub const REQUEST: &str = "/tier/request";
 /// The node of the [`Round`].
 pub const ROUND: &str = "/tier/round";
@@ -32,6 +32,9 @@ pub struct Catalog {
     /// While a restore sets it, brokers may upload, but no snapshot is taken and nothing is collected.
     #[serde(default)]
     pub is_restoring: bool,
+    /// Set for good by a read-only restore.
+    #[serde(default)]
+    pub is_read_only: bool,
 }
 
 impl Record for Catalog {
@@ -41,7 +44,7 @@ impl Record for Catalog {
 impl Catalog {
     /// The catalog once the store is known to have this header.
     pub const fn of(newest: Header) -> Self {
-        Self { newest, pending: None, is_restoring: false }
+        Self { newest, pending: None, is_restoring: false, is_read_only: false }
     }
 
     pub fn newest_snapshot(&self) -> Option<&Summary> {
@@ -50,6 +53,26 @@ impl Catalog {
 
     pub fn newest_exact_snapshot(&self) -> Option<&Summary> {
         self.newest.kept.iter().rfind(|summary| summary.is_exact)
+    }
+}
+
+/// Why a snapshot is requested.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// By an operator. A listing of the store follows.
+    #[default]
+    Check,
+    Deletion,
+    Shutdown,
+    /// The same as `Check`, in a store that may have lost the cluster's snapshots.
+    Reset,
+}
+
+impl Purpose {
+    /// Earlier releases leave the node empty.
+    pub fn decode(bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes).unwrap_or_default()
     }
 }
 
@@ -64,6 +87,9 @@ pub struct Round {
     pub number: u64,
     /// The snapshot whose tails are continued.
     pub previous: Option<u64>,
+    /// Whether brokers list the packs, and pack a tail anew if it has lost one.
+    #[serde(default)]
+    pub checks_packs: bool,
 }
 
 impl Record for Round {
@@ -105,6 +131,8 @@ pub struct Collection {
     pub deleted: u64,
     /// When the bucket was last listed for orphans.
     pub scanned: Option<Timestamp>,
+    /// When the last listing found reachable objects missing, and how many. Leaders then check their parts.
+    pub missing: Option<(Timestamp, usize)>,
     /// Why it left garbage behind.
     pub obstacle: Option<String>,
 }
@@ -162,10 +190,20 @@ pub async fn overwrite(registry: &Registry, path: &str, data: &[u8]) -> Result<i
 /// # Errors
 /// `Timeout` after `deadline`, as in a cluster that uses no tier.
 #[boxed]
-pub async fn request_snapshot(registry: &Registry, deadline: Duration) -> Result<Status, RegistryError> {
-    let request = overwrite(registry, REQUEST, b"").await?;
+pub async fn request_snapshot(
+    registry: &Registry,
+    purpose: Purpose,
+    deadline: Duration,
+) -> Result<Status, RegistryError> {
     let served = async {
+        let mut request = overwrite(registry, REQUEST, &crate::snapshot::to_json(&purpose)).await?;
         loop {
+            // Brokers that stop together stay for each other's rounds.
+            if purpose == Purpose::Shutdown
+                && let Some(node) = registry.session().get(REQUEST).await?
+            {
+                request = request.max(node.version);
+            }
             match status(registry).await {
                 Ok(status) if status.request >= request => return Ok(status),
                 Err(error) if !error.retriable() => return Err(error),

@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 
-use crate::pack::{PACKS, PackName};
+use crate::pack::{self, PackName};
 use crate::round::PartitionKey;
 use crate::snapshot::{self, Header, Snapshot};
 use crate::store::StoreError;
@@ -31,6 +31,7 @@ pub struct Roots {
     pub removed: Vec<(PartitionKey, Head)>,
     /// All heads, also those of unfinished forks.
     pub heads: BTreeMap<PartitionKey, Head>,
+    /// With the ids under which running forks upload; those are read before the heads.
     pub topics: BTreeSet<TopicId>,
 }
 
@@ -59,6 +60,8 @@ pub struct Outcome {
     pub has_scanned: bool,
     /// Whether another call, with new roots, would delete more.
     pub has_more: bool,
+    /// After a scan, the number of objects that are reached but absent.
+    pub missing: Option<usize>,
 }
 
 /// What a snapshot reaches.
@@ -199,9 +202,11 @@ impl Collector {
             }
         }
         let (mut listed, mut orphans, mut repeats) = (BTreeSet::new(), Vec::new(), false);
+        let mut missing = reached.0.len();
         store.list(PARTS, &mut |object| {
             let Some(part) = PartName::parse(&object.name) else { return };
             listed.insert(part.topic_id);
+            missing = missing.saturating_sub(usize::from(reached.start_of(&part).is_some()));
             if reached.start_of(&part).is_some() || unknown.contains(&part.partition) {
                 return;
             }
@@ -213,12 +218,13 @@ impl Collector {
         })?;
         let has_more = repeats || orphans.len() >= ORPHANS_MAX;
         (self.listed, self.repeats, self.lost) = (listed, repeats, lost);
+        let (packs, numbers) = (pack::list(store.as_ref())?, snapshot::numbers(store.as_ref())?);
+        let needed: BTreeSet<_> = self.kept.values().flat_map(|kept| &kept.packs).collect();
+        missing += needed.into_iter().filter(|pack| !packs.contains_key(pack)).count();
+        missing += self.kept.keys().filter(|number| !numbers.contains(number)).count();
+        pass.outcome.missing = Some(missing + unknown.len());
         pass.delete(orphans)?;
-        let mut packs = Vec::new();
-        store.list(PACKS, &mut |object| {
-            packs.extend(PackName::parse(&object.name).filter(|pack| self.is_garbage(pack, roots)));
-        })?;
-        pass.delete(packs)?;
+        pass.delete(packs.keys().filter(|pack| self.is_garbage(pack, roots)))?;
         (pass.outcome.has_scanned, pass.outcome.has_more) = (!has_more, pass.outcome.has_more || has_more);
         Ok(())
     }
@@ -286,6 +292,15 @@ impl Manifest<'_> {
     }
 }
 
+/// Fails at a lost page, since what is salvaged may lack parts that the page reaches.
+fn walk(
+    history: &History,
+    head: &Head,
+    visit: impl FnMut(&Entry) -> ControlFlow<(), bool>,
+) -> Result<Option<()>, TierError> {
+    History::walk_pages(head, |entry| history.page(&entry.location), visit)
+}
+
 /// Visits a head's parts that overlap `offsets`.
 fn visit_parts(
     history: &History,
@@ -295,7 +310,7 @@ fn visit_parts(
 ) -> Result<(), TierError> {
     let overlaps = |start, end| offsets.start.max(start) < offsets.end.min(end);
     if overlaps(head.start, head.end) {
-        history.walk::<()>(head, |entry| {
+        walk(history, head, |entry| {
             let is_within = overlaps(entry.start, entry.end);
             if is_within && entry.level == 0 {
                 visit(entry);
@@ -336,7 +351,7 @@ impl Reached {
             return Ok(());
         }
         // A page lies in the last part that it covers.
-        let entered = history.walk::<()>(head, |entry| {
+        let entered = walk(history, head, |entry| {
             let is_new = !self.has(entry.start.max(head.start), &entry.location.part);
             if entry.level == 0 {
                 let start = self.0.entry(Self::hash(&entry.location.part)).or_insert(head.start);

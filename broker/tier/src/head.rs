@@ -4,7 +4,15 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
-use crate::{Location, Stamp};
+use crate::{Entry, Location, PartName, Stamp};
+
+/// The losses that a restore or a fork has accepted: so many `offsets` within `start..end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gaps {
+    pub start: Offset,
+    pub end: Offset,
+    pub offsets: i64,
+}
 
 /// The tier has the offsets `start..end`. The default is the head of a partition without a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +40,18 @@ pub struct Head {
     pub stamp: Stamp,
     /// The manifest's root; `None` exactly if the range is empty.
     pub root: Option<Location>,
+    /// The last part of another topic or generation, which no listing finds if its successor is lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<PartName>,
+    /// Readers skip the lost parts in this range.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gaps: Option<Gaps>,
+    /// The offset of the last DeleteRecords, by which a round tells that from retention.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_end: Option<Offset>,
+    /// After a read-only restore, a leader loads the snapshot's tail up to this offset into its log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail_end: Option<Offset>,
 }
 
 impl Record for Head {
@@ -51,6 +71,33 @@ impl Head {
         }
     }
 
+    /// The head after DeleteRecords.
+    #[must_use]
+    pub fn deleting_before(self, offset: Offset) -> Self {
+        Self { deleted_end: self.deleted_end.max(Some(offset)), ..self.starting_at(offset) }
+    }
+
+    /// Whether readers skip the part that ends at `end`, if it is lost.
+    pub fn skips(&self, end: Offset) -> bool {
+        self.gaps.is_some_and(|gaps| gaps.start < end && end <= gaps.end)
+    }
+
+    /// The entry that stands for its whole manifest.
+    pub fn entry(&self) -> Option<Entry> {
+        let Self { end, bytes, newest, origin, .. } = *self;
+        let (level, location) = (Entry::ROOT, self.root?);
+        Some(Entry {
+            level,
+            location,
+            start: Offset::ZERO,
+            end,
+            bytes,
+            max_timestamp: newest,
+            newest,
+            origin,
+        })
+    }
+
     /// Repeats on this head what retention made of `before`, a predecessor; `None` if that no longer fits.
     pub fn expired_like(self, before: &Self, expired: Self) -> Option<Self> {
         if self == *before {
@@ -63,6 +110,6 @@ impl Head {
     /// The head of an empty manifest that begins at `start`.
     #[must_use]
     pub fn emptied(self, start: Offset) -> Self {
-        Self { start, end: start, stamp: self.stamp, ..Self::default() }
+        Self { start, end: start, stamp: self.stamp, deleted_end: self.deleted_end, ..Self::default() }
     }
 }

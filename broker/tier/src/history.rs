@@ -1,5 +1,7 @@
 //! Reads manifests and parts from a store, with a bounded cache of pages.
 
+mod salvage;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use loggos_protocol::ids::Offset;
 use parking_lot::Mutex;
 
 use crate::part::Body;
-use crate::store::Store;
+use crate::store::{Retrying, Store};
 use crate::{Entry, Head, Location, Page, TierError};
 
 /// The encoded bytes of the cached pages, which take less in memory.
@@ -19,7 +21,9 @@ const CACHE_BYTES: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct History {
     store: Arc<dyn Store>,
-    cache: Mutex<PageCache>,
+    cache: Arc<Mutex<PageCache>>,
+    /// The roots that stand in for lost pages.
+    salvaged: Mutex<PageCache>,
 }
 
 /// Two generations approximate LRU: a hit moves a page to the young one, and a full young one gets old.
@@ -49,7 +53,13 @@ impl PageCache {
 
 impl History {
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, cache: Mutex::default() }
+        Self { store, cache: Arc::default(), salvaged: Mutex::default() }
+    }
+
+    /// The same store and cache, with retries.
+    #[must_use]
+    pub fn retrying(&self) -> Self {
+        Self { cache: Arc::clone(&self.cache), ..Self::new(Arc::new(Retrying::new(Arc::clone(&self.store)))) }
     }
 
     pub fn store(&self) -> &Arc<dyn Store> {
@@ -83,9 +93,9 @@ impl History {
         if crc32fast::hash(&bytes) == location.crc { Ok(bytes) } else { Err(TierError::Corrupt(name)) }
     }
 
-    /// A head's root, which is empty for an empty head.
+    /// A head's root, or what is left of it. It is empty for an empty head.
     pub fn root(&self, head: &Head) -> Result<Arc<Page>, TierError> {
-        head.root.map_or_else(|| Ok(Arc::default()), |root| self.page(&root))
+        head.entry().map_or_else(|| Ok(Arc::default()), |root| self.page_of(head, &root))
     }
 
     /// A part's content, in memory.
@@ -102,17 +112,28 @@ impl History {
         head: &Head,
         visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
     ) -> Result<Option<T>, TierError> {
-        Self::walk_pages(head, |location| self.page(location), visit)
+        Self::walk_pages(head, |entry| self.page_of(head, entry), visit)
     }
 
     /// As [`History::walk`], with the pages that `page` gives.
     pub fn walk_pages<T, E>(
         head: &Head,
-        page: impl Fn(&Location) -> Result<Arc<Page>, E>,
+        page: impl Fn(&Entry) -> Result<Arc<Page>, E>,
         mut visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
     ) -> Result<Option<T>, E> {
-        let Some(root) = &head.root else { return Ok(None) };
-        let mut pending: Vec<Entry> = page(root)?.entries.iter().rev().copied().collect();
+        // A former root, or one that stands in for a page, may list more than its entry covers.
+        let children = |parent: &Entry| {
+            let page = page(parent)?;
+            let within =
+                page.entries.iter().filter(|child| child.start < parent.end && child.end > parent.start);
+            let clipped = within.rev().map(|child| match child.level {
+                0 => *child,
+                _ => Entry { start: child.start.max(parent.start), end: child.end.min(parent.end), ..*child },
+            });
+            Ok(Vec::from_iter(clipped))
+        };
+        let Some(root) = head.entry() else { return Ok(None) };
+        let mut pending = children(&root)?;
         while let Some(entry) = pending.pop() {
             if entry.end <= head.start {
                 continue;
@@ -120,12 +141,22 @@ impl History {
             match visit(&entry) {
                 ControlFlow::Break(found) => return Ok(Some(found)),
                 ControlFlow::Continue(true) if entry.level > 0 => {
-                    pending.extend(page(&entry.location)?.entries.iter().rev());
+                    pending.extend(children(&entry)?);
                 }
                 ControlFlow::Continue(_) => {}
             }
         }
         Ok(None)
+    }
+
+    /// The parts that end after `offset`, with an entry for each range that only a lost page lists.
+    pub(crate) fn leaves(&self, head: &Head, offset: Offset) -> Result<Vec<Entry>, TierError> {
+        let mut leaves = Vec::new();
+        self.walk::<()>(&Head { gaps: None, ..head.starting_at(offset) }, |entry| {
+            leaves.extend((!entry.is_page()).then_some(*entry));
+            ControlFlow::Continue(entry.is_page())
+        })?;
+        Ok(leaves)
     }
 
     /// The part with `offset` and the next ones, `count` at most.

@@ -10,11 +10,14 @@
 //! | `head` | the pointer to a manifest (pure) |
 //! | `heads` | reads and commits heads in the registry |
 //! | `history` | reads manifests and parts from a store |
+//! | `loss` | which offsets the store has lost |
 //! | `retention` | which parts have expired |
 //! | `pack` | the records after the heads, for snapshots |
 //! | `snapshot` | the registry's nodes with all heads and tails, as an object |
 //! | `catalog` | what the registry knows of snapshots |
 //! | `ownership` | whose a bucket is |
+//! | `liveness` | whether its owner still runs |
+//! | `choice` | which snapshot a restore takes |
 //! | `decisions` | how the tails of a snapshot end, for a restore (pure) |
 //! | `tails` | turns those tails into parts |
 //! | `walk` | reads the registry for snapshots and garbage collection |
@@ -24,14 +27,19 @@
 //! Calls to a store block; only those to the registry are `async`.
 
 pub mod catalog;
+pub mod choice;
 pub mod collect;
 pub mod decisions;
 mod error;
 mod head;
 pub mod heads;
 mod history;
+pub mod liveness;
+pub mod loss;
 mod manifest;
 mod name;
+#[cfg(test)]
+mod operator_sim;
 pub mod ownership;
 pub mod pack;
 pub mod part;
@@ -43,7 +51,7 @@ pub mod tails;
 pub mod walk;
 
 pub use error::TierError;
-pub use head::Head;
+pub use head::{Gaps, Head};
 pub use history::History;
 pub use manifest::{Entry, Location, Page};
 pub use name::{PARTS, PartName, Stamp};

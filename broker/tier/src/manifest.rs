@@ -43,6 +43,21 @@ pub struct Entry {
     pub max_timestamp: Timestamp,
     /// The time that retention goes by: the same, or that of the upload for records without timestamps.
     pub newest: Timestamp,
+    /// Of a page: the [`Head::origin`](crate::Head::origin) of its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<PartName>,
+}
+
+impl Entry {
+    /// The level of a root. A later root has such an entry if it couldn't read its predecessor.
+    pub(crate) const ROOT: u8 = 100;
+    /// The level of the offsets that only a lost page lists. It is never stored.
+    pub(crate) const LOST: u8 = u8::MAX;
+
+    /// Whether it has entries that can be read or salvaged.
+    pub const fn is_page(&self) -> bool {
+        self.level > 0 && self.level != Self::LOST
+    }
 }
 
 /// Entries in the order of their offsets. In a root the levels fall; in any other page they are equal.
@@ -59,7 +74,12 @@ pub struct Page {
 
 impl Page {
     /// Adds a part to a root. `write` stores each page that this fills.
-    pub(crate) fn push(&mut self, part: Entry, mut write: impl FnMut(&Self) -> Location) {
+    pub(crate) fn push(
+        &mut self,
+        part: Entry,
+        origin: Option<PartName>,
+        mut write: impl FnMut(&Self) -> Location,
+    ) {
         assert!(self.entries.last().is_none_or(|last| last.end == part.start), "a gap in a manifest");
         self.entries.push(part);
         while let Some(at) = self.entries.len().checked_sub(FAN_OUT)
@@ -74,7 +94,7 @@ impl Page {
                 newest: all.newest.max(entry.newest),
                 ..all
             });
-            self.entries.push(Entry { level: first.level + 1, location: write(&page), ..covered });
+            self.entries.push(Entry { level: first.level + 1, location: write(&page), origin, ..covered });
         }
     }
 

@@ -41,6 +41,16 @@ pub struct PartName {
 }
 
 impl PartName {
+    /// The directory of its partition's parts.
+    pub fn directory(&self) -> String {
+        format!("{PARTS}/{}/{}", self.topic_id, self.partition)
+    }
+
+    /// Parts of a partition that agree in this were made from the same log.
+    pub const fn lineage(&self) -> (TopicId, u32) {
+        (self.topic_id, self.stamp.generation)
+    }
+
     /// Reads what `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         let mut path = text.strip_prefix(PARTS)?.strip_prefix('/')?.splitn(3, '/');

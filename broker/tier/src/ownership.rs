@@ -5,7 +5,7 @@
 use loggos_protocol::ids::Timestamp;
 
 use crate::catalog::Catalog;
-use crate::snapshot::{self, Header, Nodes, Snapshot};
+use crate::snapshot::{self, Header, Nodes, PinCause, Snapshot};
 use crate::store::{Store, StoreError};
 use crate::{PARTS, TierError};
 
@@ -35,16 +35,21 @@ pub enum Refusal {
     )]
     UnknownSnapshot(u64),
     #[error(
-        "this broker's store lacks the cluster's snapshot {0}; all brokers need the same --tier, and a directory has to be shared"
+        "this broker's store lacks the cluster's snapshot {0}; all brokers need the same --tier, and a directory has to be shared. If the bucket is lost, run `loggos tier reset`"
     )]
     MissingSnapshot(u64),
     #[error("the store has another cluster's parts, but no snapshot; give --tier an empty bucket or prefix")]
     NotEmpty,
+    #[error("the cluster was restored with --read-only, and never writes to the store")]
+    ReadOnly,
 }
 
 /// Compares a store with a catalog that was read before. A refusal counts only if the catalog is still the
 /// same afterwards.
 pub fn check(store: &dyn Store, cluster_id: &str, catalog: &Catalog) -> Result<Verdict, TierError> {
+    if catalog.is_read_only {
+        return Ok(Verdict::Refused(Refusal::ReadOnly));
+    }
     let known = &catalog.newest;
     let Some(&highest) = snapshot::numbers(store)?.last() else {
         let missing = Verdict::Refused(Refusal::MissingSnapshot(known.number));
@@ -77,7 +82,27 @@ pub fn has_parts(store: &dyn Store) -> Result<bool, TierError> {
     Ok(has_parts)
 }
 
-/// Tries to take the number after `before` for a new owner. Only a listing shows whether it is the owner.
+/// The header after which a cluster may [`claim`] a store that lacks its newest snapshot. Unless that
+/// `is_reset` by an operator, the store must lack only this one, or be empty with nothing to lose.
+pub fn after_loss(store: &dyn Store, known: &Header, is_reset: bool) -> Result<Option<Header>, TierError> {
+    let (numbers, mut before) = (snapshot::numbers(store)?, known.clone());
+    before.kept.retain(|summary| numbers.contains(&summary.number));
+    // The claim then has the same generation, so running uploads stay valid.
+    before.generation = known.generation.saturating_sub(1);
+    let is_harmless = match numbers.is_empty() {
+        true => known.owner.is_some_and(|owner| !owner.has_tiered_topics) && !has_parts(store)?,
+        false => before.kept.len() + 1 >= known.kept.len(),
+    };
+    // A store that returns after a reset has snapshots that the catalog has given up.
+    let own = snapshot::newest_header(store)?.unwrap_or_default().kept;
+    before.kept.extend(own.into_iter().filter(|summary| numbers.contains(&summary.number)));
+    before.kept.sort_by_key(|summary| summary.number);
+    before.kept.dedup_by_key(|summary| summary.number);
+    Ok((is_reset || is_harmless).then_some(before))
+}
+
+/// Tries to take the number after `before` for a new owner, and pins the kept snapshots. Only a listing
+/// shows whether it is the owner.
 pub fn claim(
     store: &dyn Store,
     before: &Header,
@@ -85,6 +110,8 @@ pub fn claim(
     (token, time): (u64, Timestamp),
 ) -> Result<(), TierError> {
     let number = before.number + 1;
+    let (mut kept, hours) = (before.kept.clone(), before.owner.map_or(0, |owner| owner.hours));
+    kept.iter_mut().for_each(|summary| summary.add_pin(PinCause::Restore, time, hours));
     let header = Header {
         number,
         token,
@@ -93,7 +120,8 @@ pub fn claim(
         time,
         secret_id: None,
         claims: [before.claims.as_slice(), &[number]].concat(),
-        kept: before.kept.clone(),
+        kept,
+        owner: before.owner,
     };
     let content = Snapshot { header, ..Snapshot::default() }.encode(&Nodes::new(), None);
     match store.create(&snapshot::name(number), content) {
@@ -226,6 +254,20 @@ mod tests {
             }
             assert_eq!(owners, 1, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn a_store_that_returns_after_a_reset_keeps_its_snapshots() {
+        let header = |number, kept: &[u64]| {
+            let kept =
+                kept.iter().map(|&number| snapshot::Summary { number, ..Default::default() }).collect();
+            Header { number, kept, ..Header::default() }
+        };
+        let (store, old) =
+            (MemoryStore::default(), Snapshot { header: header(2, &[2]), ..Snapshot::default() });
+        store.put(&snapshot::name(2), old.encode(&Nodes::new(), None)).unwrap();
+        assert_eq!(after_loss(&store, &header(5, &[4, 5]), false).unwrap(), None);
+        assert_eq!(after_loss(&store, &header(5, &[4, 5]), true).unwrap(), Some(header(5, &[2])));
     }
 
     #[test]

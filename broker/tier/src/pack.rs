@@ -1,14 +1,16 @@
 //! Packs and tails. A partition's *tail* is what a snapshot has after its head. A *pack* holds pieces of the
 //! tails that one broker leads, so that quiet partitions share a request. Only a restore reads packs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
-use loggos_protocol::batch;
+use loggos_protocol::batch::{self, Batch};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::loss::{self, Loss};
 use crate::store::Store;
 use crate::{Head, History, TierError};
 
@@ -79,6 +81,15 @@ impl PackRange {
         let is_intact = bytes.len() as u64 == self.len && crc32fast::hash(&bytes) == self.crc;
         if is_intact { Ok(bytes) } else { Err(TierError::Corrupt(name)) }
     }
+}
+
+/// The packs in a store, with their lengths.
+pub fn list(store: &dyn Store) -> Result<BTreeMap<PackName, u64>, TierError> {
+    let mut packs = BTreeMap::new();
+    store.list(PACKS, &mut |object| {
+        packs.extend(PackName::parse(&object.name).map(|pack| (pack, object.len)))
+    })?;
+    Ok(packs)
 }
 
 /// Fills and uploads one broker's packs of a round, with one in memory.
@@ -155,32 +166,62 @@ impl Tail {
         ranges.last().map_or(tiered_end, |last| last.end)
     }
 
-    /// Visits the batches after `head` in order, a part or a range at a time, until `visit` breaks. They have
-    /// valid checksums, and no gap or overlap; only the first may begin before the head's end.
-    pub fn read(
-        &self,
-        head: &Head,
-        history: &History,
-        mut visit: impl FnMut(Bytes) -> ControlFlow<()>,
-    ) -> Result<(), TierError> {
-        let parts = self.parts.map(|later| history.parts_from(&later, head.end, usize::MAX)).transpose()?;
-        let parts = parts
-            .into_iter()
-            .flatten()
-            .map(|part| history.body(&part).map(|body| (part.location.part.to_string(), body.batches)));
-        let packs = self.packs.iter().map(|range| {
-            range.read(history.store().as_ref()).map(|batches| (range.pack.to_string(), batches))
+    /// Whether a [`list`] has all of its ranges.
+    pub fn is_within(&self, packs: &BTreeMap<PackName, u64>) -> bool {
+        self.packs.iter().all(|range| {
+            packs.get(&range.pack).is_some_and(|len| range.position.saturating_add(range.len) <= *len)
+        })
+    }
+
+    /// The batches after `head`, with placeholders for the losses. They have valid checksums, and no gap or
+    /// overlap; only the first may begin before the head's end.
+    pub fn read(&self, head: &Head, history: &History) -> Result<(Vec<Batch>, Vec<Loss>), TierError> {
+        let parts = self.parts.map(|later| history.leaves(&later, head.end)).transpose()?;
+        let parts = parts.into_iter().flatten().map(|part| {
+            (part.location.part.to_string(), part.end, history.body(&part).map(|body| body.batches))
         });
-        let mut next = head.end;
-        for source in parts.chain(packs) {
-            let (name, batches) = source?;
-            let rest = continuation(&batches, &mut next).ok_or(TierError::Corrupt(name))?;
-            if !rest.is_empty() && visit(rest).is_break() {
-                return Ok(());
+        let packs = self
+            .packs
+            .iter()
+            .map(|range| (range.pack.to_string(), range.end, range.read(history.store().as_ref())));
+        let (mut batches, mut losses, mut next) = (Vec::<Batch>::new(), Vec::new(), head.end);
+        for (name, end, read) in parts.chain(packs) {
+            let start = next;
+            match read.and_then(|bytes| continuation(&bytes, &mut next).ok_or(TierError::Corrupt(name))) {
+                Ok(rest) => batches.extend(batch::split(rest).map_while(Result::ok)),
+                Err(error) if error.is_data_loss() => {
+                    next = end.max(start);
+                    losses.extend(drop_undecided(&mut batches));
+                    let epoch = batches.last().map_or(head.last_epoch, |last| last.header.leader_epoch);
+                    batches.extend(loss::placeholders(start..next, epoch.max(LeaderEpoch::new(0))));
+                    losses.push(Loss { offsets: start..next, cause: error.to_string() });
+                }
+                Err(error) => return Err(error),
             }
         }
-        if next == self.end { Ok(()) } else { Err(TierError::Corrupt(format!("{PACKS}/ at offset {next}"))) }
+        if next == self.end {
+            Ok((batches, losses))
+        } else {
+            Err(TierError::Corrupt(format!("{PACKS}/ at offset {next}")))
+        }
     }
+}
+
+/// Empties the transactions that are open before a loss, since a later marker may be that of another.
+fn drop_undecided(batches: &mut [Batch]) -> Vec<Loss> {
+    let (mut decided, mut losses) = (BTreeSet::new(), Vec::new());
+    for batch in batches.iter_mut().rev() {
+        let header = batch.header;
+        if header.is_control() {
+            decided.insert(header.producer_id);
+        } else if header.is_transactional() && !decided.contains(&header.producer_id) {
+            *batch = Batch::placeholder(header.base_offset, header.last_offset_delta, header.leader_epoch);
+            let cause = "the outcome of their transaction is lost".to_owned();
+            losses.push(Loss { offsets: header.base_offset..header.next_offset(), cause });
+        }
+    }
+    losses.reverse();
+    losses
 }
 
 /// The batches that end after `next`, which moves behind them; `None` if one is corrupt or missing.

@@ -105,6 +105,8 @@ impl Builder {
         }
         let stamp = Stamp { generation, leader_epoch, sequence: head.stamp.sequence + 1 };
         let name = PartName { topic_id, partition, stamp, random };
+        let before = self.root.entries.last().map(|last| last.location.part);
+        let origin = before.filter(|before| before.lineage() != name.lineage()).or(head.origin);
         let mut content = batches;
         aborted.sort_unstable_by_key(|aborted| aborted.first_offset);
         for aborted in aborted {
@@ -122,8 +124,9 @@ impl Builder {
             located(name, position, &encoded)
         };
         self.root.entries.retain(|entry| entry.end > head.start);
-        let entry = Entry { level: 0, location, start: head.end, end, bytes, max_timestamp, newest };
-        self.root.push(entry, &mut write);
+        let entry =
+            Entry { level: 0, location, start: head.end, end, bytes, max_timestamp, newest, origin: None };
+        self.root.push(entry, origin, &mut write);
         epochs.start_from(head.start);
         self.root.epochs = epochs.pairs().to_vec();
         let (oldest, written) = if head.root.is_some() { (head.oldest, head.written) } else { (newest, now) };
@@ -137,6 +140,7 @@ impl Builder {
             written,
             stamp,
             root,
+            origin,
             ..head
         };
         Some(Built { name, content: content.into(), head: self.head, root: self.root.clone() })

@@ -2,10 +2,29 @@
 
 use std::ops::ControlFlow;
 
+use loggos_config::{BrokerConfig, Configs, TOPIC_KEYS};
 use loggos_log::TopicConfig;
 use loggos_protocol::ids::Timestamp;
 
+use crate::snapshot::RETENTION_KEYS;
 use crate::{Head, History, TierError};
+
+/// The values of the [`RETENTION_KEYS`] for a topic with these configs of its `own`.
+pub fn effective_retention(own: &Configs, broker: &BrokerConfig) -> Configs {
+    let keys = TOPIC_KEYS.iter().filter(|key| RETENTION_KEYS.contains(&key.name));
+    keys.filter_map(|key| {
+        Some((key.name.to_owned(), broker.sources().topic_synonyms(own, key).first()?.converted()))
+    })
+    .collect()
+}
+
+/// Adds the values of a snapshot's `retention` that a topic wouldn't inherit from `broker`, and returns them.
+pub fn keep_retention(own: &mut Configs, retention: &Configs, broker: &BrokerConfig) -> Configs {
+    let (effective, mut added) = (effective_retention(own, broker), retention.clone());
+    added.retain(|key, value| !own.contains_key(key) && effective.get(key) != Some(value));
+    own.extend(added.clone());
+    added
+}
 
 /// A topic's retention at one time.
 #[derive(Clone, Copy, Debug)]
@@ -36,19 +55,19 @@ impl Retention {
 
     /// The head without its expired parts.
     pub fn apply(&self, history: &History, head: Head) -> Result<Head, TierError> {
-        let mut bytes = 0;
+        let mut bytes = 0_u64;
         history.walk::<()>(&head, |entry| {
-            let is_partial = entry.level > 0 && entry.start < head.start;
+            let is_partial = entry.is_page() && entry.start < head.start;
             bytes += if is_partial { 0 } else { entry.bytes };
             ControlFlow::Continue(is_partial)
         })?;
         let mut start = head.start;
         let oldest = history.walk(&head, |entry| {
-            let is_whole = entry.level == 0 || entry.start >= head.start;
+            let is_whole = !entry.is_page() || entry.start >= head.start;
             if is_whole && (self.is_old(entry.newest) || self.excess(bytes) >= entry.bytes) {
-                (start, bytes) = (entry.end, bytes - entry.bytes);
+                (start, bytes) = (entry.end, bytes.saturating_sub(entry.bytes));
                 ControlFlow::Continue(false)
-            } else if entry.level > 0 {
+            } else if entry.is_page() {
                 ControlFlow::Continue(true)
             } else {
                 ControlFlow::Break(entry.newest)

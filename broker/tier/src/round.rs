@@ -3,14 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 use serde::{Deserialize, Serialize};
 
-use crate::Head;
 use crate::pack::{PackRange, Tail};
-use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, Snapshot, Summary};
+use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary};
+use crate::{Head, decisions};
 
 const HOUR_MS: i64 = 3_600_000;
+/// The pinned snapshots of each cause. The catalog and the collector's memory grow with them.
+const PINS_MAX: usize = 100;
+/// Kafka Streams purges the topics with this suffix all the time.
+const REPARTITION: &str = "-repartition";
+const REWRITTEN: &str = "its compacted log was uploaded anew during the round";
 
 pub type PartitionKey = (TopicId, PartitionId);
 
@@ -30,6 +35,8 @@ pub struct LedTail {
     pub last_epoch: LeaderEpoch,
     /// Why they end before the high watermark.
     pub shortfall: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rest: Option<Rest>,
 }
 
 /// A broker's part of a round.
@@ -61,12 +68,17 @@ pub struct Draft {
     pub nodes: Nodes,
     /// The leaders of the tiered partitions.
     pub leaders: BTreeMap<PartitionKey, BrokerId>,
+    /// Whether a broker waits for it to shut down.
+    pub is_for_shutdown: bool,
+    /// What was deleted since the previous snapshot.
+    pub deletion: Option<PinCause>,
 }
 
 impl Draft {
     /// Gives each tiered partition its tail, or the reason why that is short.
     pub fn add_tails(&mut self, previous: &Snapshot, reports: &BTreeMap<BrokerId, Report>) {
         let before = previous.by_key();
+        let has_transactions = decisions::has_ids(&self.nodes) || !self.snapshot.later_producers.is_empty();
         let mut tails: Vec<_> = reports.values().flat_map(|report| &report.tails).collect();
         tails.sort_by_key(|led| led.leader_epoch);
         let latest: BTreeMap<_, _> =
@@ -85,17 +97,27 @@ impl Draft {
             for (id, partition) in &mut topic.partitions {
                 let key = (topic.id, *id);
                 let before = before.get(&key).copied();
-                let reason = match latest.get(&key).filter(|led| led.leader_epoch >= partition.leader_epoch) {
+                let led = latest.get(&key).filter(|led| led.leader_epoch >= partition.leader_epoch);
+                let reason = match led {
                     Some(led) => partition.follow(led, before),
                     None => {
                         partition.carry_over(before);
                         Some(unreported(&key))
                     }
                 };
-                let inexact = reason.map(|reason| Inexact { partition: Some((name.clone(), *id)), reason });
+                // A rewritten tail is whole, unless a restore truncates it for a transaction.
+                let whole = Rest { end: partition.tail.end, has_transactions };
+                let rest = if reason.as_deref() == Some(REWRITTEN) {
+                    Some(whole)
+                } else {
+                    led.and_then(|led| led.rest)
+                };
+                let inexact =
+                    reason.map(|reason| Inexact { partition: Some((name.clone(), *id)), reason, rest });
                 self.snapshot.inexact.extend(inexact);
             }
         }
+        self.deletion = self.deletion.max(deletion(previous, &self.snapshot));
     }
 
     /// Gives the snapshot the header that follows `newest`, except for its token. Returns whether it is worth
@@ -105,15 +127,33 @@ impl Draft {
         for (path, data) in &self.nodes {
             [path.as_bytes(), b"\0", data.as_slice()].iter().for_each(|field| nodes.update(field));
         }
-        let rest = crc32fast::hash(&snapshot::to_json(&(&self.snapshot, &secret_id, newest.generation)));
-        let summary = Summary {
+        let rest = crc32fast::hash(&snapshot::to_json(&(
+            &self.snapshot,
+            &secret_id,
+            newest.generation,
+            newest.owner,
+        )));
+        let mut summary = Summary {
+            pin: None,
             number: newest.number + 1,
             time: self.snapshot.header.time,
-            is_exact: self.snapshot.inexact.is_empty(),
+            is_exact: self.snapshot.is_exact(),
             is_sealed: secret_id.is_some(),
             digest: (u64::from(nodes.finalize()) << 32) | u64::from(rest),
         };
-        let kept = keeping.apply(&[newest.kept.as_slice(), &[summary]].concat());
+        if self.is_for_shutdown {
+            summary.add_pin(PinCause::Shutdown, summary.time, 0);
+        }
+        let mut all = newest.kept.clone();
+        if newest.claims.last() == Some(&newest.number) {
+            // The restore may have taken long, or run on a machine with a wrong clock.
+            all.iter_mut().flat_map(|old| &mut old.pin).for_each(|pin| pin.time = summary.time);
+        }
+        if let Some((last, cause)) = all.last_mut().zip(self.deletion) {
+            last.add_pin(cause, summary.time, 0);
+        }
+        all.push(summary);
+        let kept = keeping.apply(&all);
         let is_due = newest.kept.is_empty()
             || newest.kept.iter().rev().enumerate().any(|(age, old)| {
                 old.digest != summary.digest && (age < keeping.newest || !kept.contains(old))
@@ -124,12 +164,26 @@ impl Draft {
     }
 }
 
+/// What an operator has deleted between two snapshots. Retention that goes on as before doesn't count.
+fn deletion(before: &Snapshot, after: &Snapshot) -> Option<PinCause> {
+    let causes = before.topics.iter().filter(|(_, old)| old.is_tiered).map(|(name, old)| {
+        let Some(new) = after.topics.get(name).filter(|new| new.id == old.id && new.is_tiered) else {
+            return Some(PinCause::TopicDeletion);
+        };
+        let mut partitions = old.partitions.values().zip(new.partitions.values());
+        let is_purged = partitions.any(|(old, new)| new.head.deleted_end > Some(old.head.start));
+        (old.retention != new.retention || (is_purged && !name.as_str().ends_with(REPARTITION)))
+            .then_some(PinCause::RecordDeletion)
+    });
+    causes.max().flatten()
+}
+
 impl PartitionSnapshot {
     /// Takes the tail that a leader has reported; returns why it is inexact.
     fn follow(&mut self, led: &LedTail, before: Option<&Self>) -> Option<String> {
         let later = led.head.or(before.map(|before| before.head)).unwrap_or_default();
         if later.start > self.head.end {
-            self.head = self.head.emptied(later.start);
+            self.head = Head { deleted_end: later.deleted_end, ..self.head.emptied(later.start) };
         }
         let (head, before) = (self.head, before.zip(led.reused_end));
         let reused = before
@@ -148,7 +202,7 @@ impl PartitionSnapshot {
             self.tail.parts.is_some() && later.start < head.end && later.written != head.written;
         let reason = match (is_whole, is_rewritten) {
             (false, _) => Some("its packs have a gap"),
-            (_, true) => Some("its compacted log was uploaded anew during the round"),
+            (_, true) => Some(REWRITTEN),
             _ => None,
         };
         led.shortfall.clone().or(reason.map(str::to_owned))
@@ -182,16 +236,17 @@ impl PartitionSnapshot {
 pub struct Keeping {
     /// So many of the newest, at least one.
     pub newest: usize,
-    /// For so many hours the first of each hour, an exact one if there is any.
+    /// For so many hours the pinned ones, and the first of each hour, an exact one if there is any.
     pub hours: u32,
 }
 
 impl Keeping {
-    /// Selects among snapshots, the oldest first. The newest exact one is always kept. Otherwise a sealed
-    /// snapshot drops those from before the cluster was secured, which have its credentials in the clear.
+    /// Selects among snapshots, the oldest first. A sealed one drops those that have credentials
+    /// in the clear, except for the newest exact one and those of an earlier owner.
     pub fn apply(self, all: &[Summary]) -> Vec<Summary> {
         let Some(last) = all.last() else { return Vec::new() };
-        let eligible = || all.iter().filter(|summary| summary.is_sealed || !last.is_sealed);
+        let is_inherited = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause == PinCause::Restore);
+        let eligible = || all.iter().filter(|one| one.is_sealed || !last.is_sealed || is_inherited(one));
         let mut hourly = BTreeMap::new();
         for summary in eligible() {
             let first = hourly.entry(summary.time.raw().div_euclid(HOUR_MS)).or_insert(summary);
@@ -199,23 +254,39 @@ impl Keeping {
                 *first = summary;
             }
         }
-        let is_recent = |summary: &&Summary| {
-            last.time.raw().saturating_sub(summary.time.raw()).max(0) < i64::from(self.hours) * HOUR_MS
+        let is_within = |time: Timestamp, hours: u32| {
+            last.time.raw().saturating_sub(time.raw()).max(0) < i64::from(hours) * HOUR_MS
         };
+        let is_recent = |summary: &&Summary| is_within(summary.time, self.hours);
+        let mut pinned = BTreeMap::<_, Vec<_>>::new();
+        for summary in eligible() {
+            if let Some(pin) = summary.pin.filter(|pin| is_within(pin.time, self.hours.max(pin.hours_min))) {
+                pinned.entry(pin.cause).or_default().push(summary);
+            }
+        }
+        for (_, pins) in pinned.iter_mut().filter(|(cause, _)| **cause != PinCause::Restore) {
+            // The one that follows another most closely adds the least.
+            while pins.len() > PINS_MAX
+                && let Some(at) =
+                    (1..pins.len()).min_by_key(|at| pins[*at].time.raw().abs_diff(pins[at - 1].time.raw()))
+            {
+                pins.remove(at);
+            }
+        }
         let newest = eligible().rev().take(self.newest.max(1));
         let kept =
             hourly.into_values().filter(is_recent).chain(newest).chain(all.iter().rfind(|one| one.is_exact));
-        let kept: BTreeMap<_, _> = kept.map(|summary| (summary.number, *summary)).collect();
+        let kept: BTreeMap<_, _> =
+            kept.chain(pinned.into_values().flatten()).map(|summary| (summary.number, *summary)).collect();
         kept.into_values().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
+
     use std::sync::Arc;
 
-    use loggos_protocol::ids::Timestamp;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -235,9 +306,14 @@ mod tests {
 
     fn draft_of((id, partition): PartitionKey, head: Head) -> Draft {
         let state = PartitionSnapshot { leader_epoch: LeaderEpoch::new(2), head, tail: Tail::empty(&head) };
-        let topic = TopicSnapshot { id, is_tiered: true, partitions: [(partition, state)].into() };
+        let topic = TopicSnapshot {
+            id,
+            is_tiered: true,
+            partitions: [(partition, state)].into(),
+            ..TopicSnapshot::default()
+        };
         let snapshot = Snapshot { topics: [("t".into(), topic)].into(), ..Snapshot::default() };
-        Draft { snapshot, nodes: Nodes::new(), leaders: [((id, partition), LEADER)].into() }
+        Draft { snapshot, leaders: [((id, partition), LEADER)].into(), ..Draft::default() }
     }
 
     #[test]
@@ -275,18 +351,16 @@ mod tests {
                     added: added.into_iter().collect(),
                     last_epoch: LeaderEpoch::new(i32::MAX),
                     shortfall: None,
+                    rest: None,
                 };
                 let report =
                     Report::decode(&Report { tails: vec![led], ..Report::default() }.encode()).unwrap();
                 draft.add_tails(&previous, &[(LEADER, report)].into());
                 previous = draft.snapshot;
                 let PartitionSnapshot { head, tail, .. } = previous.by_key()[&key];
-                let mut read = Vec::new();
-                let visit = |bytes: bytes::Bytes| {
-                    read.extend_from_slice(&bytes);
-                    ControlFlow::Continue(())
-                };
-                tail.read(head, &history, visit).unwrap();
+                let read = Vec::from_iter(
+                    tail.read(head, &history).unwrap().0.iter().flat_map(|batch| batch.to_bytes()),
+                );
                 assert_eq!(read, batches(head.end, tail.end), "seed {seed}");
                 assert_eq!(previous.inexact.is_empty(), is_current, "seed {seed}");
                 assert!(tail.end == end || !is_current, "seed {seed}");
@@ -315,8 +389,9 @@ mod tests {
             let mut flipped = intact.to_vec();
             flipped[at] ^= 1 << (at % 8);
             store.objects.lock().insert(name.clone(), flipped.into());
-            let read = tail.read(&head, &History::new(store.clone()), |_| panic!("byte {at}"));
-            assert!(read.is_err_and(|error| error.is_data_loss()));
+            let (batches, losses) = tail.read(&head, &History::new(store.clone())).unwrap();
+            assert!(batches.iter().all(|batch| batch.header.record_count == 0), "byte {at}");
+            assert_eq!(losses[0].offsets, head.end..end);
         }
     }
 
@@ -338,6 +413,21 @@ mod tests {
             assert!(numbers.iter().all(|one| minute - one < 24 * 60 || Some(*one) == last_exact));
             assert!(numbers.len() <= 29);
         }
+    }
+
+    #[test]
+    fn a_flood_of_pins_is_bounded_and_displaces_none_of_another_cause() {
+        let mut kept = Vec::new();
+        for number in 0..300 {
+            let mut next = Summary { number, time: Timestamp::new(number as i64), ..Summary::default() };
+            next.add_pin(
+                if number == 7 { PinCause::TopicDeletion } else { PinCause::RecordDeletion },
+                next.time,
+                0,
+            );
+            kept = KEEPING.apply(&[kept, vec![next]].concat());
+        }
+        assert!(kept.len() <= PINS_MAX + 4 && kept.iter().any(|one| one.number == 7));
     }
 
     #[test]

@@ -7,11 +7,12 @@ use std::fmt;
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes};
-use loggos_protocol::ids::{LeaderEpoch, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
 use loggos_trust::ClusterSecret;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::loss::{Loss, UNKNOWN_END};
 use crate::pack::Tail;
 use crate::store::Store;
 use crate::{Head, TierError};
@@ -20,6 +21,11 @@ use crate::{Head, TierError};
 pub const SNAPSHOTS: &str = "snapshots";
 const MAGIC: &[u8; 8] = b"LGSNAP01";
 const ZSTD_LEVEL: i32 = 3;
+/// The reason for the short tail of a paused topic. Snapshots of every release have this text.
+pub const PAUSED: &str = "remote.log.copy.disable pauses its uploads";
+/// The topic configs that decide which records are deleted.
+pub const RETENTION_KEYS: [&str; 5] =
+    ["cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
 
 /// The registry's persistent nodes by their paths, without `/tier`. A parent sorts before its children.
 pub type Nodes = BTreeMap<String, Vec<u8>>;
@@ -42,6 +48,48 @@ pub struct Summary {
     pub is_sealed: bool,
     /// Equal for snapshots with the same content.
     pub digest: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin: Option<Pin>,
+}
+
+/// Keeps a snapshot for `loggos.tier.snapshots.hours` after a destructive step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pin {
+    pub cause: PinCause,
+    pub time: Timestamp,
+    /// What an earlier owner has promised, which holds even if this one keeps snapshots for less.
+    pub hours_min: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PinCause {
+    Shutdown,
+    /// DeleteRecords, or a change of retention.
+    RecordDeletion,
+    TopicDeletion,
+    Restore,
+}
+
+impl Summary {
+    pub fn add_pin(&mut self, cause: PinCause, time: Timestamp, hours_min: u32) {
+        let old = self.pin.unwrap_or(Pin { cause, time, hours_min });
+        self.pin = Some(Pin {
+            cause: cause.max(old.cause),
+            time: time.max(old.time),
+            hours_min: hours_min.max(old.hours_min),
+        });
+    }
+}
+
+/// What a header says of its writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// How often it looks for a liveness request.
+    pub poll_ms: u32,
+    /// Its `loggos.tier.snapshots.hours`.
+    pub hours: u32,
+    pub has_tiered_topics: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +107,9 @@ pub struct Header {
     pub claims: Vec<u64>,
     /// The snapshots that can be restored, the oldest first. This one is the last, unless it is a claim.
     pub kept: Vec<Summary>,
+    /// `None` up to release 0.2.0, and before the first snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Owner>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +119,9 @@ pub struct TopicSnapshot {
     /// If not, its heads and tails are empty.
     pub is_tiered: bool,
     pub partitions: BTreeMap<PartitionId, PartitionSnapshot>,
+    /// The effective values of the [`RETENTION_KEYS`]; empty up to release 0.2.0.
+    #[serde(default)]
+    pub retention: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +134,32 @@ pub struct PartitionSnapshot {
 }
 
 /// Something that a snapshot lacks, or has from another time than the rest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inexact {
     /// The partition whose tail is short; `None` if it concerns the nodes.
     pub partition: Option<(TopicName, PartitionId)>,
     pub reason: String,
+    /// `None` unless its leader has reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rest: Option<Rest>,
+}
+
+/// The committed records after a short tail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rest {
+    pub end: Offset,
+    pub has_transactions: bool,
+}
+
+impl Inexact {
+    pub fn is_paused(&self) -> bool {
+        self.reason == PAUSED
+    }
+
+    /// Whether other partitions may have a part of a transaction that it lacks.
+    pub fn may_split_transactions(&self) -> bool {
+        self.rest.is_none_or(|rest| rest.has_transactions)
+    }
 }
 
 impl fmt::Display for Inexact {
@@ -103,7 +178,7 @@ pub struct Snapshot {
     pub header: Header,
     /// All topics, except those that were being created or deleted.
     pub topics: BTreeMap<TopicName, TopicSnapshot>,
-    /// Empty if it is exact.
+    /// The short tails, and what else it lacks.
     pub inexact: Vec<Inexact>,
     /// The transactional producers that began between the reading of the nodes and that of the last tail.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -130,6 +205,19 @@ impl Snapshot {
             content.put_slice(&section);
         }
         content.into()
+    }
+
+    /// Whether it lacks only records that the operator keeps out of the store, and no part of a transaction.
+    pub fn is_exact(&self) -> bool {
+        self.inexact.iter().all(|one| one.is_paused() && !one.may_split_transactions())
+    }
+
+    /// The offsets after one of its short tails.
+    pub fn shortfall(&self, inexact: &Inexact) -> Option<Loss> {
+        let (topic, partition) = inexact.partition.as_ref()?;
+        let start = self.topics.get(topic)?.partitions.get(partition)?.tail.end;
+        let end = inexact.rest.map_or(UNKNOWN_END, |rest| rest.end);
+        (start < end).then(|| Loss { offsets: start..end, cause: inexact.reason.clone() })
     }
 
     /// Its partitions, for lookups by topic id.
@@ -291,9 +379,13 @@ mod tests {
             id: TopicId::from_bytes(random.random()),
             is_tiered: true,
             partitions: partitions.collect(),
+            retention: [("retention.ms".to_owned(), "-1".to_owned())].into(),
         };
-        let inexact =
-            vec![Inexact { partition: Some(("a".into(), PartitionId::new(1))), reason: "why".into() }];
+        let inexact = vec![Inexact {
+            partition: Some(("a".into(), PartitionId::new(1))),
+            reason: "why".into(),
+            rest: None,
+        }];
         let node = |at| (format!("/ü/{at}"), (0..at * 9).map(|_| random.random::<u8>()).collect());
         (
             Snapshot {

@@ -1,5 +1,5 @@
 //! Turns the tails of a snapshot into ordinary parts, so that a restored or forked partition needs only a
-//! head.
+//! head. A read-only restore leaves them to the leaders instead.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,16 +7,19 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::batch::{self, Batch, Marker};
-use loggos_protocol::ids::{LeaderEpoch, ProducerId, Timestamp, TopicId, TopicPartition};
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, ProducerId, Timestamp, TopicId, TopicPartition};
+use loggos_protocol::registry::record::Record;
 use loggos_protocol::registry::transaction::Participant;
 use loggos_registry::clock;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::decisions::Decisions;
+use crate::loss::{self, Loss};
 use crate::part::{Builder, PART_BYTES};
 use crate::snapshot::PartitionSnapshot;
-use crate::store::blocking;
-use crate::{Head, History, Page, Stamp, TierError};
+use crate::store::{StoreError, blocking};
+use crate::{Head, History, Stamp, TierError};
 
 /// Partitions at once; most wait for small requests.
 const PARTITIONS_MAX: usize = 64;
@@ -31,6 +34,47 @@ pub struct Conversion {
     pub topic_id: TopicId,
     /// The owner's generation, and the leader epoch of new markers.
     pub writer: (u32, LeaderEpoch),
+    /// Whether all parts are read. A corrupt one would keep a compacted partition from serving.
+    pub reads_all: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Converted {
+    pub head: Head,
+    pub losses: Vec<Loss>,
+    /// The records after the head, if nothing was uploaded.
+    pub tail: Option<PendingTail>,
+}
+
+/// How a leader makes its log from a snapshot's tail.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PendingTail {
+    old: PartitionSnapshot,
+    /// The number of losses that the restore has reported, and of the batches that it keeps.
+    losses: usize,
+    known_len: usize,
+    /// The batches that end its open transactions.
+    markers: Vec<u8>,
+}
+
+impl Record for PendingTail {
+    const WHAT: &'static str = "the tail of a read-only restore";
+}
+
+impl PendingTail {
+    pub fn path(topic_id: TopicId, partition: PartitionId) -> String {
+        format!("/tier/tails/{topic_id}/{partition}")
+    }
+
+    pub fn read(&self, history: &History) -> Result<Vec<Batch>, TierError> {
+        let (mut batches, losses) = self.old.tail.read(&self.old.head, history)?;
+        if losses.len() != self.losses {
+            return Err(StoreError::NotFound(format!("after offset {}", self.old.head.end)).into());
+        }
+        batches.truncate(self.known_len);
+        batches.extend(batch::split(self.markers.clone().into()).map_while(Result::ok));
+        Ok(batches)
+    }
 }
 
 impl Conversion {
@@ -46,7 +90,7 @@ pub struct Converter {
     pub history: Arc<History>,
     pub decisions: Arc<Decisions>,
     /// Whether the tails are only read and checked.
-    pub is_dry_run: bool,
+    pub is_read_only: bool,
 }
 
 impl Converter {
@@ -55,7 +99,7 @@ impl Converter {
         &self,
         conversions: Vec<Conversion>,
         memory_bytes: u32,
-    ) -> BoxFuture<'_, Result<Vec<Head>, (TopicPartition, TierError)>> {
+    ) -> BoxFuture<'_, Result<Vec<Converted>, (TopicPartition, TierError)>> {
         Box::pin(async move {
             let memory = &Semaphore::new(memory_bytes as usize);
             let heads = futures::stream::iter(conversions).map(|one| async move {
@@ -69,27 +113,42 @@ impl Converter {
     }
 
     /// The head that ends with the tail, as far as that agrees with the snapshot's transactions.
-    pub fn convert(&self, conversion: &Conversion, random: u64) -> Result<Head, TierError> {
-        let (Self { history, decisions, is_dry_run }, now) = (self, clock::now());
+    pub fn convert(&self, conversion: &Conversion, random: u64) -> Result<Converted, TierError> {
+        let (Self { history, decisions, is_read_only }, now) = (self, clock::now());
         let &Conversion { partition: TopicPartition { ref topic, partition }, topic_id, writer, .. } =
             conversion;
         let PartitionSnapshot { head, tail, .. } = &conversion.old;
-        let mut batches = Vec::new();
-        tail.read(head, history, |bytes| {
-            batches.extend(batch::split(bytes).map_while(Result::ok));
-            ControlFlow::Continue(())
-        })?;
+        let mut losses = loss::find(history, head, conversion.reads_all)?;
+        let gaps = loss::gaps(&losses);
+        let (batches, tail_losses) = tail.read(head, history)?;
+        losses.extend_from_slice(&tail_losses);
         let known_len = decisions.known_len(&batches, tail.previous_end);
         let finished = decisions.finish(
             &Participant::Partition(topic.clone(), partition),
             (batches, known_len),
             (writer.1, now),
-            |producer, since| last_marker(history, head, producer, since),
+            |producer, since| match last_marker(history, head, producer, since) {
+                Err(error) if error.is_data_loss() => {
+                    let cause = format!("a transaction of producer {producer} is aborted, since {error}");
+                    losses.push(Loss { offsets: head.end..tail.end, cause });
+                    Ok(decisions.own_marker(producer))
+                }
+                found => found,
+            },
         )?;
-        let root = Page::clone(history.root(head)?.as_ref());
+
         // Also without a new part, so that the old cluster's later parts count as garbage.
         let stamp = Stamp { generation: writer.0, leader_epoch: writer.1, ..head.stamp };
-        let head = Head { stamp, evicted_end: head.end, ..*head };
+        let head = Head { stamp, evicted_end: head.end, gaps, ..*head };
+        let Some(last) = finished.batches.last() else { return Ok(Converted { head, losses, tail: None }) };
+        if *is_read_only {
+            let markers = finished.batches[known_len..].iter().flat_map(Batch::to_bytes).collect();
+            let tail =
+                PendingTail { old: conversion.old.clone(), losses: tail_losses.len(), known_len, markers };
+            let head = Head { tail_end: Some(last.header.next_offset()), ..head };
+            return Ok(Converted { head, losses, tail: Some(tail) });
+        }
+        let root = history.root_to_continue(&head)?;
         let mut builder = Builder { topic_id, partition, writer, head, root };
         let mut batches = finished.batches.iter().peekable();
         while let Some(first) = batches.next() {
@@ -102,11 +161,9 @@ impl Converter {
             let built = builder.push(content, aborted, (random, now));
             let built =
                 built.ok_or_else(|| TierError::Corrupt(format!("with offset {}", builder.head.end)))?;
-            if !is_dry_run {
-                history.store().put(&built.name.to_string(), built.content)?;
-            }
+            history.store().put(&built.name.to_string(), built.content)?;
         }
-        Ok(builder.head)
+        Ok(Converted { head: builder.head, losses, tail: None })
     }
 }
 

@@ -15,7 +15,7 @@ use crate::Head;
 use crate::heads::{self, HEADS};
 use crate::pack::Tail;
 use crate::round::{Draft, PartitionKey};
-use crate::snapshot::{Inexact, Nodes, PartitionSnapshot, TopicSnapshot};
+use crate::snapshot::{Inexact, Nodes, PartitionSnapshot, RETENTION_KEYS, TopicSnapshot};
 
 /// The subtrees that need no order among each other. Nodes of other ZooKeeper clients are in no snapshot.
 const SETTINGS: [&str; 6] =
@@ -69,10 +69,10 @@ pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, Registr
             continue;
         }
         let config = tree.get(&path::topic_config(&name)).map(|node| ConfigRecord::from_bytes(&node.data));
-        let is_tiered = config
-            .transpose()?
-            .is_some_and(|record| record.config.get(tiered_key).is_some_and(|on| on == "true"));
-        let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new() };
+        let mut configs = config.transpose()?.map(|record| record.config).unwrap_or_default();
+        let is_tiered = configs.get(tiered_key).is_some_and(|on| on == "true");
+        configs.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
+        let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
         for partition in record.partitions.into_keys() {
             let state = tree.get(&path::state(&name, partition));
             let state = state.map(|node| PartitionState::from_bytes(&node.data)).transpose()?;
@@ -88,7 +88,7 @@ pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, Registr
         }
         draft.snapshot.topics.insert(name, topic);
     }
-    draft.snapshot.inexact.extend(reason.map(|reason| Inexact { partition: None, reason }));
+    draft.snapshot.inexact.extend(reason.map(|reason| Inexact { reason, ..Inexact::default() }));
     tree.retain(|path, _| match segments(path)[..] {
         ["brokers" | "config", "topics", name, ..] => {
             draft.snapshot.topics.contains_key(&TopicName::new(name))

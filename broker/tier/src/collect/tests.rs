@@ -120,7 +120,12 @@ impl Cluster {
             tail.packs = before.filter(|_| self.random.random_bool(0.5)).unwrap_or_default();
             tail.packs.push(packer.push(b"batches", head.end..head.end).unwrap());
             let partition = PartitionSnapshot { leader_epoch: self.epochs[key], head: *head, tail };
-            let topic = TopicSnapshot { id: key.0, is_tiered: true, partitions: [(key.1, partition)].into() };
+            let topic = TopicSnapshot {
+                id: key.0,
+                is_tiered: true,
+                partitions: [(key.1, partition)].into(),
+                ..TopicSnapshot::default()
+            };
             draft.snapshot.topics.insert(TopicName::new(key.0.to_string()), topic);
         }
         packer.flush().unwrap();

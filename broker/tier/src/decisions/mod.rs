@@ -73,6 +73,13 @@ impl Decisions {
         self.records.get(self.ids.get(&producer)?)
     }
 
+    /// The marker of a producer's decided transaction. Records after it are aborted.
+    pub fn own_marker(&self, producer_id: ProducerId) -> Option<Marker> {
+        let TransactionState::Prepare(decision) = self.record(producer_id)?.state else { return None };
+        let (producer_epoch, committed) = (decision.producer.epoch, decision.outcome == Outcome::Commit);
+        Some(Marker { producer_id, producer_epoch, committed, coordinator_epoch: decision.number })
+    }
+
     /// The number of batches before the first commit that was decided after the snapshot. Those before
     /// `previous_end` are known to be older than it.
     pub fn known_len(&self, tail: &[Batch], previous_end: Offset) -> usize {
@@ -163,6 +170,11 @@ pub fn later_producers(before: &Nodes, after: &Nodes) -> BTreeSet<ProducerId> {
     let [before, after] = [before, after]
         .map(|nodes| Decisions::new(Timestamp::NONE, records_in(nodes).unwrap_or_default()).ids);
     after.into_keys().filter(|id| !before.contains_key(id)).collect()
+}
+
+/// Whether any transactional id is in use.
+pub fn has_ids(nodes: &Nodes) -> bool {
+    !records_in(nodes).is_ok_and(|records| records.is_empty())
 }
 
 fn records_in(nodes: &Nodes) -> Result<BTreeMap<TransactionalId, TransactionRecord>, (String, RecordError)> {

@@ -1,0 +1,156 @@
+//! Reads and continues a manifest that has lost a page. Every part ends with the root of its time, so the
+//! lost part's predecessor lists all others. Nothing is discarded: an object that is put back is read again.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use loggos_protocol::ids::Offset;
+
+use super::History;
+use crate::{Entry, Head, Location, Page, PartName, TierError};
+
+/// How every page begins.
+const PAGE_PREFIX: &[u8] = br#"{"entries":["#;
+/// The predecessors that are tried. If so many are unreadable, all are probably archived.
+const CANDIDATES_MAX: usize = 16;
+
+impl History {
+    /// The page of one of a head's entries, or what is left of it.
+    pub fn page_of(&self, head: &Head, entry: &Entry) -> Result<Arc<Page>, TierError> {
+        match self.page(&entry.location) {
+            Err(error) if entry.is_page() && self.is_lost(&entry.location, &error)? => {
+                self.salvage(head, entry).map(Arc::new)
+            }
+            read => read,
+        }
+    }
+
+    /// Whether `error` lies in the stored object, and didn't happen in transit.
+    pub fn is_lost(&self, location: &Location, error: &TierError) -> Result<bool, TierError> {
+        if !matches!(error, TierError::Corrupt(_)) || location.len == 0 {
+            return Ok(error.is_data_loss());
+        }
+        let name = location.part.to_string();
+        let (alone, longer) = (
+            self.store.get(&name, Some(location.range()))?,
+            self.store.get(&name, Some(0..location.range().end))?,
+        );
+        Ok(crc32fast::hash(&alone) != location.crc && longer.ends_with(&alone))
+    }
+
+    /// Whether a reader goes on after `error` in the part that ends at `end`.
+    pub fn is_skipped(&self, head: &Head, (location, end): (&Location, Offset), error: &TierError) -> bool {
+        head.skips(end) && matches!(self.is_lost(location, error), Ok(true))
+    }
+
+    /// The root that a head's next part continues. A lost one becomes its first page.
+    pub fn root_to_continue(&self, head: &Head) -> Result<Page, TierError> {
+        let Some(entry) = head.entry() else { return Ok(Page::default()) };
+        match self.page(&entry.location) {
+            Err(error) if self.is_lost(&entry.location, &error)? => {
+                Ok(Page { entries: vec![entry], ..self.salvage(head, &entry)? })
+            }
+            read => Ok(Page::clone(&*read?)),
+        }
+    }
+
+    /// The head and the root from which the offsets from `end` on are uploaded again.
+    pub fn truncated(&self, head: &Head, end: Offset) -> Result<(Head, Page), TierError> {
+        if end <= head.start {
+            return Ok((head.emptied(head.start), Page::default()));
+        }
+        let mut root = Page { epochs: self.root(head)?.epochs.clone(), ..Page::default() };
+        root.epochs.retain(|(_, first)| *first < end);
+        self.walk(&Head { gaps: None, ..*head }, |entry| {
+            if entry.start >= end {
+                return ControlFlow::Break(());
+            } else if entry.end <= end && entry.level != Entry::LOST {
+                root.entries.push(*entry);
+            } else if entry.is_page() {
+                return ControlFlow::Continue(true);
+            } else {
+                // An empty location stands for the root at the end of its part.
+                let location = Location { position: 0, len: 0, crc: 0, ..entry.location };
+                root.entries.push(Entry {
+                    level: Entry::ROOT,
+                    location,
+                    end: entry.end.min(end),
+                    bytes: 1,
+                    ..*entry
+                });
+            }
+            ControlFlow::Continue(false)
+        })?;
+        Ok((Head { end, bytes: root.entries.iter().map(|entry| entry.bytes).sum(), ..*head }, root))
+    }
+
+    fn salvage(&self, head: &Head, lost: &Entry) -> Result<Page, TierError> {
+        let own = if lost.location.len == 0 { self.trailer(&lost.location.part)? } else { None };
+        let mut page = match own {
+            Some(own) => own,
+            None => self.predecessor(head, lost)?,
+        };
+        let start = lost.start.max(head.start);
+        page.entries.retain(|entry| entry.start < lost.end && entry.end > start);
+        let first = page.entries.first().map_or(start, |first| first.start);
+        let end = page.entries.last().map_or(start, |last| last.end);
+        let gap = |start, end| {
+            let level = if head.skips(end) { 0 } else { Entry::LOST };
+            (start < end).then_some(Entry { level, start, end, bytes: 1, ..*lost })
+        };
+        page.entries.splice(..0, gap(start, first));
+        page.entries.extend(gap(end, lost.end));
+        if page.epochs.last().is_none_or(|(epoch, first)| *epoch < head.last_epoch && *first < end) {
+            page.epochs.push((head.last_epoch, end));
+        }
+        Ok(Page { producers: None, ..page })
+    }
+
+    /// The last intact root before a lost page; an empty one if there is none.
+    fn predecessor(&self, head: &Head, lost: &Entry) -> Result<Page, TierError> {
+        if let Some(known) = self.salvaged.lock().get(&lost.location) {
+            return Ok(Page::clone(&known));
+        }
+        let (part, mut listed) = (lost.location.part, BTreeSet::new());
+        self.store.list(&part.directory(), &mut |object| listed.extend(PartName::parse(&object.name)))?;
+        let is_earlier = |other: &&PartName| {
+            other.lineage() == part.lineage()
+                && other.stamp < part.stamp
+                && other.stamp.sequence < part.stamp.sequence
+        };
+        let candidates = Vec::from_iter(listed.iter().rev().filter(is_earlier).take(CANDIDATES_MAX));
+        let end = |root: &Page| root.entries.last().map(|last| last.end);
+        // A failed upload has the stamp of its retry, and may list parts that never arrived.
+        let absent = |root: &Page| {
+            let live = root.entries.iter().filter(|entry| entry.end > head.start);
+            live.filter(|entry| !listed.contains(&entry.location.part)).count()
+        };
+        for rivals in candidates.chunk_by(|one, other| one.stamp == other.stamp) {
+            let roots = rivals.iter().map(|rival| self.trailer(rival)).collect::<Result<Vec<_>, _>>()?;
+            if let Some(root) =
+                roots.into_iter().flatten().max_by_key(|root| (Reverse(absent(root)), end(root)))
+            {
+                if lost.location.len > 0 {
+                    self.salvaged.lock().insert(lost.location, Arc::new(root.clone()));
+                }
+                return Ok(root);
+            }
+        }
+        Ok(lost.origin.map(|origin| self.trailer(&origin)).transpose()?.flatten().unwrap_or_default())
+    }
+
+    /// The root at the end of a part. It has no checksum, but each of its entries has one.
+    fn trailer(&self, part: &PartName) -> Result<Option<Page>, TierError> {
+        let content = match self.store.get(&part.to_string(), None).map_err(TierError::from) {
+            Err(error) if error.is_data_loss() => return Ok(None),
+            content => content?,
+        };
+        let position = content.windows(PAGE_PREFIX.len()).rposition(|window| window == PAGE_PREFIX);
+        Ok(position.and_then(|position| Page::decode(&content[position..])).filter(|root| {
+            root.entries.last().is_some_and(|last| last.location.part == *part)
+                && root.entries.windows(2).all(|pair| pair[0].end == pair[1].start)
+        }))
+    }
+}

@@ -1,0 +1,60 @@
+//! Whether a store's owner still runs. A restore writes a random request, and the owner copies it. That needs
+//! no clock, no route between the clusters, and no write from an idle owner.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::ids::Timestamp;
+
+use crate::TierError;
+use crate::snapshot::{self, Header};
+use crate::store::{LIVENESS_REQUEST as REQUEST, Store, StoreError};
+
+const RESPONSE: &str = "liveness/response";
+/// The longest pause between two of an owner's polls.
+pub const POLL_MAX: Duration = Duration::from_secs(10);
+/// For the owner's requests, and a change of its controller.
+const MARGIN: Duration = Duration::from_secs(5);
+/// An owner of release 0.2.0 shows only by its next snapshot, within this time by default.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(70);
+const RESPONSE_POLL: Duration = Duration::from_millis(500);
+
+fn read(store: &dyn Store, name: &str) -> Result<Option<Bytes>, StoreError> {
+    match store.get(name, None) {
+        Err(StoreError::NotFound(_) | StoreError::Archived(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// The owner's poll. Returns the request, which is the `last` of the next call.
+pub fn respond(store: &dyn Store, last: Option<&Bytes>) -> Result<Option<Bytes>, TierError> {
+    let request = read(store, REQUEST)?;
+    if let Some(request) = request.as_ref().filter(|request| Some(*request) != last) {
+        store.put(RESPONSE, request.clone())?;
+    }
+    Ok(request)
+}
+
+/// How long the writer of `newest` may take to show that it runs.
+pub fn timeout(newest: &Header, now: Timestamp) -> Duration {
+    match newest.owner {
+        Some(owner) => POLL_MAX.min(Duration::from_millis(owner.poll_ms.into())) + MARGIN,
+        None => SNAPSHOT_WAIT.saturating_sub(Duration::from_millis(now.raw().abs_diff(newest.time.raw()))),
+    }
+}
+
+/// Whether the owner responds, or writes a snapshot, within `timeout`.
+pub fn probe(store: &dyn Store, timeout: Duration) -> Result<bool, TierError> {
+    // Any change counts, since another restore may replace the request.
+    let signs = || Ok::<_, TierError>((read(store, RESPONSE)?, snapshot::numbers(store)?.pop()));
+    let before = signs()?;
+    store.put(REQUEST, format!("{:032x}", rand::random::<u128>()).into())?;
+    let began = Instant::now();
+    while began.elapsed() < timeout {
+        std::thread::sleep(RESPONSE_POLL);
+        if signs()? != before {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

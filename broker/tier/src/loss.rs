@@ -1,0 +1,131 @@
+//! Which offsets of a partition the store has lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+
+use crate::head::Gaps;
+use crate::store::StoreError;
+use crate::{Entry, Head, History, PartName, TierError};
+
+/// The end of a loss whose partition had no leader to report it.
+pub const UNKNOWN_END: Offset = Offset::new(i64::MAX);
+/// By default, S3 archives no smaller object.
+const ARCHIVED_BYTES_MIN: u64 = 128 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loss {
+    pub offsets: Range<Offset>,
+    pub cause: String,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { offsets: Range { start, end }, cause } = self;
+        match *end == UNKNOWN_END {
+            true => write!(f, "any offsets from {start} on: {cause}"),
+            false => write!(f, "offsets {start}-{}: {cause}", end.plus(-1)),
+        }
+    }
+}
+
+/// The range around ordered losses.
+pub fn gaps(losses: &[Loss]) -> Option<Gaps> {
+    let offsets = losses.iter().map(|loss| loss.offsets.end.raw() - loss.offsets.start.raw()).sum();
+    Some(Gaps { start: losses.first()?.offsets.start, end: losses.last()?.offsets.end, offsets })
+}
+
+/// The losses that a head doesn't skip; all of them, if it skips more than was accepted.
+pub fn unaccepted(head: &Head, losses: Vec<Loss>) -> Vec<Loss> {
+    let (skipped, others): (Vec<_>, _) =
+        losses.iter().cloned().partition(|loss| head.skips(loss.offsets.end));
+    let [found, accepted] = [gaps(&skipped), head.gaps].map(|gaps| gaps.map(|gaps| gaps.offsets));
+    if found > accepted { losses } else { others }
+}
+
+/// Batches without records that stand for lost offsets.
+pub fn placeholders(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<Batch> {
+    let (end, step) = (offsets.end.raw(), i64::from(i32::MAX));
+    let bases = (offsets.start.raw()..end).step_by(step as usize);
+    bases
+        .map(|base| Batch::placeholder(Offset::new(base), (end - base).min(step) as i32 - 1, epoch))
+        .collect()
+}
+
+/// Compares a head's parts with a listing. It finds a corrupt body only if it `reads_all`.
+pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>, TierError> {
+    let (leaves, store, mut lengths) = (history.leaves(head, head.start)?, history.store(), BTreeMap::new());
+    for directory in BTreeSet::from_iter(leaves.iter().map(|leaf| leaf.location.part.directory())) {
+        store.list(&directory, &mut |object| {
+            lengths.extend(PartName::parse(&object.name).map(|part| (part, object.len)))
+        })?;
+    }
+    // A listing doesn't show the storage class, but lifecycle rules archive the oldest objects first.
+    let (mut losses, mut readable_len) = (Vec::new(), 0);
+    for leaf in leaves {
+        let name = leaf.location.part.to_string();
+        let probe = || store.get(&name, Some(0..1)).map(drop).map_err(TierError::from);
+        let checked = match lengths.get(&leaf.location.part) {
+            None => Err(StoreError::NotFound(name).into()),
+            Some(len) if *len < leaf.location.range().end || leaf.level == Entry::LOST => {
+                probe().and(Err(TierError::Corrupt(name)))
+            }
+            Some(_) if reads_all => history.body(&leaf).map(drop),
+            Some(&len)
+                if readable_len == 0 || (readable_len < ARCHIVED_BYTES_MIN && len >= ARCHIVED_BYTES_MIN) =>
+            {
+                probe().inspect(|()| readable_len = len)
+            }
+            Some(_) => Ok(()),
+        };
+        match checked {
+            Err(error) if error.is_data_loss() => {
+                losses.push(Loss { offsets: leaf.start.max(head.start)..leaf.end, cause: error.to_string() });
+            }
+            checked => checked?,
+        }
+    }
+    Ok(losses)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::history::tests::{builder, upload};
+    use crate::store::{MemoryStore, Store};
+
+    #[test]
+    fn any_lost_part_costs_only_its_offsets_until_it_is_uploaded_again_or_put_back() {
+        for lost in 0..11 {
+            let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+            (0..11).for_each(|_| drop(upload(&mut builder, &store, 2)));
+            let history = || History::new(store.clone());
+            let found = |head: &Head| {
+                Vec::from_iter(
+                    find(&history(), head, true)
+                        .unwrap()
+                        .into_iter()
+                        .map(|loss| (loss.offsets.start, loss.offsets.end)),
+                )
+            };
+            let part = history().parts_from(&builder.head, Offset::new(2 * lost), 1).unwrap()[0];
+            let (name, content) = store.objects.lock().remove_entry(&part.location.part.to_string()).unwrap();
+            builder.root = history().root_to_continue(&builder.head).unwrap();
+            upload(&mut builder, &store, 2);
+            let continued = builder.head;
+            assert_eq!(found(&continued), [(part.start, part.end)]);
+
+            // The disk has the second half of the part.
+            (builder.head, builder.root) = history().truncated(&continued, part.start.next()).unwrap();
+            upload(&mut builder, &store, 30);
+            assert_eq!(found(&builder.head), [(part.start, part.start.next())]);
+            store.put(&name, content).unwrap();
+            assert_eq!([found(&continued), found(&builder.head)].concat(), []);
+        }
+    }
+}
