@@ -12,6 +12,7 @@ use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_registry::Registry;
 use loggos_registry::clock;
 use loggos_storage::disk::FsDisk;
+use loggos_tier::catalog::Purpose;
 use loggos_trust::Trust;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
@@ -78,6 +79,7 @@ pub struct BrokerHandle {
     admin: Admin,
     security: Arc<Security>,
     table: Arc<Table>,
+    tier: Arc<Tier>,
     dir: Arc<LogDir>,
     validation: Arc<Validation>,
     watchdog: Watchdog,
@@ -226,7 +228,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         security: Arc::clone(&security),
         table: Arc::clone(&table),
         tier_reporter: Reporter::new(Arc::clone(&tier), options.store_url(), options.tier.is_none()),
-        tier,
+        tier: Arc::clone(&tier),
         facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
         disk_queue: tokio::sync::Mutex::default(),
@@ -262,6 +264,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         admin,
         security,
         table,
+        tier,
         dir,
         validation,
         watchdog,
@@ -391,12 +394,20 @@ impl BrokerHandle {
 
     async fn end(self) {
         self.security.audit.flush().await;
+        // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
+        let is_alone = self.metadata.view().brokers.keys().all(|broker| *broker == self.id);
+        if !is_alone {
+            self.tier.snapshot_before(Purpose::Shutdown).await;
+        }
         // The next controller can take over at once.
         self.controlling.abort();
         controlled_shutdown::run(self.id, &self.admin, &self.metadata, &self.table).await;
         self.tasks.begin_shutdown();
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
+        if is_alone {
+            self.tier.snapshot_before(Purpose::Shutdown).await;
+        }
         // Ending the tasks drops their handles on the session.
         self.tasks.shutdown().await;
         if let Err(error) = self.registry.resign().await {
@@ -405,7 +416,7 @@ impl BrokerHandle {
         if let Err(error) = self.registry.deregister_broker(self.id).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
-        drop((self.authentication, self.dialer));
+        drop((self.authentication, self.dialer, self.tier));
         drop((self.facts, self.metadata, self.admin, self.security, self.table));
         self.registry.end(CLOSE_SESSION_DEADLINE).await;
         let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_protocol::acl::Operation::{Create, DescribeConfigs, Read};
+use loggos_protocol::acl::Operation::{Alter, Create, Delete, DescribeConfigs, Read};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
@@ -144,7 +144,10 @@ async fn create(
     }
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
-    let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline };
+    let may_undelete = sources(topic).all(|source| {
+        [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
+    });
+    let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
     let source = forker.source_of(&mut spec).await?;
     let (checked, mut report) = (admin.check_topic(&spec).await?, None);
     if !validate_only {

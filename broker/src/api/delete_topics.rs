@@ -6,12 +6,13 @@ use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
 use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsResponse};
+use loggos_tier::catalog::Purpose;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
 use crate::controller::{AdminError, schemas};
-use crate::offsets_topic;
+use crate::{offsets_topic, tier};
 
 pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
@@ -78,6 +79,13 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     let requested: Vec<(Option<TopicName>, Option<TopicId>)> = by_name.chain(by_either).collect();
     let mut results = Vec::with_capacity(requested.len());
     let mut deleted = Vec::new();
+    if requested
+        .iter()
+        .filter_map(|(name, _)| view.topics.get(name.as_ref()?))
+        .any(|topic| tier::is_tiered(topic))
+    {
+        context.tier.snapshot_before(Purpose::Deletion).await;
+    }
     for (name, id) in requested {
         let (code, message) = match &name {
             None => (ErrorCode::UNKNOWN_TOPIC_ID.raw(), None),

@@ -98,7 +98,22 @@ fn describe(
             let view = context.metadata.view();
             let topic = TopicName::new(name);
             let found = offsets_topic::listed(&view, &topic).ok_or_else(|| no_topic(&topic))?;
-            Ok(of_topic(&found.configs, &brokers))
+            let mut entries = of_topic(&found.configs, &brokers);
+            // As an override, tools that compare a topic with its declaration would try to remove it.
+            if view
+                .brokers
+                .get(&context.me)
+                .is_some_and(|me| me.features.contains(crate::features::TIER_STORE))
+            {
+                let enabling =
+                    entries.iter_mut().filter(|entry| entry.name == keys::topic::remote_storage_enable.name);
+                for synonym in
+                    enabling.flat_map(|entry| &mut entry.synonyms).filter(|synonym| synonym.value == "true")
+                {
+                    synonym.source = Source::Startup;
+                }
+            }
+            Ok(entries)
         }
         BROKER if name.is_empty() => {
             let entries = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(|key| {

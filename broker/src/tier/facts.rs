@@ -6,7 +6,7 @@ use std::time::Duration;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts, TierFacts, TierQuery};
 use loggos_registry::{RegistryError, clock};
-use loggos_tier::catalog::{self, CATALOG, Catalog, STATUS, Status};
+use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, STATUS, Status};
 use loggos_tier::snapshot::Summary;
 use parking_lot::Mutex;
 
@@ -15,6 +15,8 @@ use crate::partition::Partition;
 
 /// A query waits so long for the registry, and then gets what was read last.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The lost ranges that are reported of a partition.
+const LOSSES_MAX: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotRequestError {
@@ -50,7 +52,7 @@ impl Reporter {
         if !self.is_used() {
             return Err(SnapshotRequestError::Unused);
         }
-        let obstacle = match catalog::request_snapshot(&self.tier.registry, timeout).await {
+        let obstacle = match catalog::request_snapshot(&self.tier.registry, Purpose::Check, timeout).await {
             Ok(status) => status.obstacle,
             Err(RegistryError::Timeout) => return Err(SnapshotRequestError::Timeout),
             Err(error) => Some(error.to_string()),
@@ -71,10 +73,13 @@ impl Reporter {
         let (mut backlog_bytes, mut lost) = (0, Vec::new());
         for (measured, partition) in tokio::task::spawn_blocking(measure).await.unwrap_or_default() {
             backlog_bytes += measured.backlog_bytes;
-            let topic = partition.topic();
-            if (query.partitions || measured.obstacle.is_some())
+            let (topic, losses) = (partition.topic(), partition.tier_losses());
+            if (query.partitions || measured.obstacle.is_some() || !losses.is_empty())
                 && may_describe(Resource::topic(topic.as_str()))
             {
+                lost.extend(
+                    losses.iter().take(LOSSES_MAX).map(|loss| format!("{topic}-{}, {loss}", partition.id())),
+                );
                 lost.extend(partition.lost_object().map(|why| format!("{topic}-{}: {why}", partition.id())));
                 facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
             }
@@ -103,7 +108,12 @@ impl Reporter {
         store.exact_until = status.exact_current.max(catalog.newest_exact_snapshot().map(|last| last.time));
         store.interval_ms = self.tier.table.configs().loggos_tier_snapshot_interval.as_millis() as i64;
         let garbage = status.collection.obstacle.map(|why| format!("garbage is left: {why}"));
-        store.snapshot_problems = status.obstacle.into_iter().chain(status.inexact).chain(garbage).collect();
+        let missing = status
+            .collection
+            .missing
+            .map(|(_, count)| format!("objects are missing: {count}, at the last listing"));
+        store.snapshot_problems =
+            status.obstacle.into_iter().chain(status.inexact).chain(garbage).chain(missing).collect();
         store
     }
 

@@ -12,7 +12,7 @@ use crate::partition::tier::TRAILER_BYTES;
 
 const BUDGET_BYTES: usize = 4 * PART_BYTES;
 /// A part of this size counts as a full one.
-const LARGE_BYTES: u64 = 1 << 20;
+pub(super) const LARGE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct Memory {

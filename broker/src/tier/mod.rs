@@ -23,10 +23,11 @@ mod settling;
 mod uploader;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::LeaderEpoch;
-use loggos_registry::{Registry, RegistryError};
+use loggos_protocol::ids::{LeaderEpoch, Timestamp};
+use loggos_registry::{Registry, RegistryError, clock};
+use loggos_tier::catalog::{self, Purpose};
 use loggos_tier::store::Store;
 use loggos_tier::{Head, History, heads};
 use parking_lot::Mutex;
@@ -39,7 +40,7 @@ use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
 use crate::tasks::{self, Tasks};
 
-pub use backup::Backup;
+pub use backup::{Backup, is_tiered};
 pub use facts::{Reporter, SnapshotRequestError};
 pub use fork::{Forker, Source};
 
@@ -48,6 +49,10 @@ const COMMIT_ATTEMPTS: usize = 5;
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 /// The longest wait for blocking work. A directory store can hang, and has no timeouts of its own.
 const WORK_DEADLINE: Duration = Duration::from_secs(120);
+
+/// The longest that a deletion or a shutdown waits for its snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
+const LEASE_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether this cluster may write to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +95,8 @@ pub struct Tier {
     registry: Registry,
     table: Arc<Table>,
     ownership: watch::Sender<Ownership>,
+    /// The time of the last listing, if it has missed objects. Leaders then evict only after a check.
+    incomplete_listing: Mutex<Option<Timestamp>>,
     /// This broker's replicas that may have a head.
     partitions: Mutex<PartitionSet>,
     /// Whether there are any, so that the tasks sleep otherwise.
@@ -105,6 +112,7 @@ impl Tier {
             registry,
             table,
             ownership: watch::Sender::new(Ownership::Unknown),
+            incomplete_listing: Mutex::default(),
             partitions: Mutex::default(),
             is_used: watch::Sender::new(false),
         })
@@ -139,6 +147,33 @@ impl Tier {
         match *self.ownership.borrow() {
             Ownership::Owner { generation } => Some(generation),
             _ => None,
+        }
+    }
+
+    /// Waits for a snapshot before a destructive step, which goes ahead even if that fails.
+    pub async fn snapshot_before(&self, purpose: Purpose) {
+        if self.generation().is_none() {
+            return;
+        }
+        // The last server of an ensemble has no registry to wait for.
+        let lease_ends = async {
+            let mut held = Instant::now();
+            while purpose != Purpose::Shutdown || held.elapsed() < LEASE_GRACE {
+                if self.table.lease().holds(clock::moment()) {
+                    held = Instant::now();
+                }
+                tokio::time::sleep(COMMIT_PAUSE).await;
+            }
+        };
+        let reason = tokio::select! {
+            () = lease_ends => Some("the coordinator is unavailable".to_owned()),
+            status = catalog::request_snapshot(&self.registry, purpose, SNAPSHOT_TIMEOUT) => match status {
+                Ok(status) => status.obstacle.or(status.inexact.into_iter().next()),
+                Err(error) => Some(error.to_string()),
+            },
+        };
+        if let Some(reason) = reason {
+            tracing::warn!(?purpose, reason, "the last snapshot in the tier may lack the newest records");
         }
     }
 

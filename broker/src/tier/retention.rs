@@ -11,7 +11,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_tier::{Head, History};
 
-use super::{TaskError, Tier, blocking, report};
+use super::{TaskError, Tier, blocking, report, settling};
 use crate::partition::Partition;
 use crate::partition::retention::expiry_time;
 use crate::partition::tier::TieringError;
@@ -20,6 +20,7 @@ use crate::tasks;
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// From this share of the disk on, nothing is kept locally that the tier has.
 const USED_MAX: f64 = 0.8;
+const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 /// Partitions whose retention is checked at once.
 const CHECKS_MAX: usize = 8;
 
@@ -31,11 +32,21 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
             tier.expire(disabled.filter(|partition| partition.is_tiered()).cloned().collect(), locally).await;
             let (table, is_owner) = (Arc::clone(&tier.table), tier.generation().is_some());
+            let (used, disk_bytes) =
+                tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
+            let is_short = used >= USED_MAX;
+            if is_short {
+                let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
+                let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;
+            }
+            let listing = *tier.incomplete_listing.lock();
             let evict = move || {
-                let is_short = used_share(table.dir().path()) >= USED_MAX;
                 for partition in partitions {
-                    let evicted = partition.follow_head_start().and_then(|()| match is_owner {
-                        true => partition.evict(is_short, clock::now()),
+                    let may_evict = is_owner && !partition.suspects_losses(listing);
+                    let evicted = partition.follow_head_start().and_then(|()| match may_evict {
+                        true => partition
+                            .roll_for_eviction(disk_bytes, clock::now())
+                            .and(partition.evict(is_short, clock::now())),
                         false => Ok(()),
                     });
                     if let Err(error) = evicted {
@@ -74,10 +85,13 @@ fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Opti
     partition.expire_parts(head, history, expiry_time())
 }
 
-fn used_share(directory: &Path) -> f64 {
-    let Ok(disk) = rustix::fs::statvfs(directory) else { return 0.0 };
+/// The used share of a disk, and its bytes.
+fn usage(directory: &Path) -> (f64, u64) {
+    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else {
+        return UNKNOWN_DISK;
+    };
     let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
-    used / (used + disk.f_bavail as f64).max(1.0)
+    (used / (used + disk.f_bavail as f64).max(1.0), disk.f_blocks.saturating_mul(disk.f_frsize))
 }
 
 impl Tier {
@@ -115,7 +129,8 @@ impl Tier {
         if offset <= head.start {
             return Ok(());
         }
-        let changed = self.change_head(partition, epoch, |current| Some(current.starting_at(offset))).await;
+        let changed =
+            self.change_head(partition, epoch, |current| Some(current.deleting_before(offset))).await;
         changed.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::heads::{self, StoredHead};
+use loggos_tier::tails::PendingTail;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -90,7 +92,7 @@ fn track(tier: &Tier, changed: PartitionSet) {
 }
 
 /// Reads heads, and returns the new leaders whose logs have to change for theirs.
-async fn read(
+pub(super) async fn read(
     tier: &Tier,
     partitions: Vec<Arc<Partition>>,
 ) -> Result<Vec<(Arc<Partition>, LeaderEpoch, StoredHead)>, RegistryError> {
@@ -127,10 +129,10 @@ async fn settle(
     let settled: Result<(), TaskError> = async {
         loop {
             let (settling, history) = (Arc::clone(&partition), Arc::clone(&tier.history));
-            if blocking(move || settling.settle(epoch, stored, (&history, clock::now()))).await?
-                == Settling::Done
-            {
-                return Ok(());
+            match blocking(move || settling.settle(epoch, stored, (&history, clock::now()))).await? {
+                Settling::Done => return Ok(()),
+                Settling::Downloading => {}
+                Settling::LacksTail => load_tail(tier, Arc::clone(&partition), epoch).await?,
             }
             if let Some(flushed) = partition.flushed() {
                 let _ = tokio::time::timeout(super::WORK_DEADLINE, flushed).await;
@@ -143,4 +145,13 @@ async fn settle(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     key(&partition)
+}
+
+async fn load_tail(tier: &Tier, partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<(), TaskError> {
+    let node =
+        tier.registry.session().get_latest(&PendingTail::path(partition.topic_id(), partition.id())).await?;
+    let tail =
+        PendingTail::from_bytes(&node.ok_or(RegistryError::Absent)?.data).map_err(RegistryError::from)?;
+    let history = tier.history.retrying();
+    blocking(move || partition.append_tiered(&tail.read(&history)?, epoch, clock::now())).await
 }

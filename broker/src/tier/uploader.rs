@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use loggos_limits::TokenBucket;
@@ -10,9 +11,10 @@ use loggos_registry::clock;
 use loggos_tier::part::Built;
 use loggos_tier::{Head, TierError};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::memory::{Memory, Reservation};
+use super::memory::{LARGE_BYTES, Memory, Reservation};
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
@@ -33,7 +35,13 @@ const TURN_PARTS: usize = 16;
 /// The pause after a failed turn doubles between these bounds.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
+/// A large part that takes longer shows a saturated link, on which parallel ones only delay each other.
+const SLOW_PUT: Duration = Duration::from_secs(10);
+
 struct Uploader {
+    /// Until the link has proved fast, each large part needs the one permit.
+    is_link_fast: Arc<AtomicBool>,
+    slow_link: Arc<Semaphore>,
     tier: Arc<Tier>,
     memory: Memory,
     quota: Mutex<TokenBucket>,
@@ -41,7 +49,13 @@ struct Uploader {
 
 pub(super) async fn run(tier: Arc<Tier>) {
     let quota = Mutex::new(TokenBucket::paced(1.0, Instant::now()));
-    let uploader = Arc::new(Uploader { tier, memory: Memory::new(), quota });
+    let uploader = Arc::new(Uploader {
+        tier,
+        memory: Memory::new(),
+        quota,
+        is_link_fast: Arc::default(),
+        slow_link: Arc::new(Semaphore::new(1)),
+    });
     let (tier, mut turns) = (&uploader.tier, JoinSet::new());
     let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
     let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.0);
@@ -161,8 +175,9 @@ impl Uploader {
         built: Built,
         memory: Reservation,
     ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
-        let history = Arc::clone(&self.tier.history);
-        blocking(move || {
+        let (history, is_large) = (Arc::clone(&self.tier.history), built.content.len() as u64 >= LARGE_BYTES);
+        let (is_fast, slow_link) = (Arc::clone(&self.is_link_fast), Arc::clone(&self.slow_link));
+        let put = blocking(move || {
             let Built { name, content, head, root } = built;
             let bytes = content.len() as u64;
             let put = history.store().put(&name.to_string(), content.clone());
@@ -171,7 +186,17 @@ impl Uploader {
             TIER_UPLOADED_BYTES_TOTAL.increment(bytes);
             head.root.into_iter().zip([root]).for_each(|(location, root)| history.remember(location, root));
             Ok::<_, TierError>(head)
-        })
+        });
+        async move {
+            if !is_large {
+                return put.await;
+            }
+            let _permit = slow_link.acquire().await.ok().filter(|_| !is_fast.load(Ordering::Relaxed));
+            let began = Instant::now();
+            let outcome = put.await;
+            is_fast.store(outcome.is_ok() && began.elapsed() < SLOW_PUT, Ordering::Relaxed);
+            outcome
+        }
     }
 
     /// Moves the head over an uploaded part, if it may; returns whether it did.

@@ -133,7 +133,7 @@ impl World {
                 }
                 _ => {}
             },
-            BrokerEvent::Head(request, stored) => self.take_head(broker, &request, stored),
+            BrokerEvent::Head(request, stored) => self.take_head(broker, &request, *stored),
             BrokerEvent::Fetch { from, connection, request } => {
                 self.take_fetch(broker, (from, connection), *request)
             }

@@ -107,7 +107,7 @@ pub enum BrokerEvent {
     View(Arc<View>),
     Probed { session: u64, sent: i64, is_live: bool },
     Written(Box<Write>, Fate),
-    Head(Box<HeadRequest>, StoredHead),
+    Head(Box<HeadRequest>, Box<StoredHead>),
     Fetch { from: Address, connection: u64, request: Box<FetchRequest> },
     FetchTimeout { connection: u64, turn: i32 },
     Fetched { connection: u64, turn: i32, response: Box<FetchResponse> },

@@ -373,6 +373,7 @@ impl Admin {
                 let partitions =
                     self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
                 schemas::pin(topic, partitions, &before, &mut after)?;
+                tiering::keep_enabled(&before, &mut after);
                 self.check_tiering(topic, &before, &after).await?;
                 self.require_for_configs(&before, &after).await?;
             }

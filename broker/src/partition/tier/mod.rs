@@ -1,6 +1,6 @@
 //! A replica of a tiered partition (docs/decisions/0049). The log holds the offsets from the *local start*
 //! on, and the head those before the *tiered end*. The leader evicts only below a committed head, and its
-//! followers follow its local start.
+//! followers follow its local start unless their disks fill.
 //!
 //! | file | job |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | `settling` | a new leader compares its log with the head |
 //! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
+//! | `losses` | what the store has lost, and what of that the log has |
 //! | `cold` | reads and lookups before the local start |
 //! | `tail` | packs the records after the head, for a snapshot |
 //! | `retention` | eviction, and retention across both tiers |
@@ -17,6 +18,7 @@
 pub mod cold;
 #[cfg(test)]
 mod leader_tests;
+mod losses;
 mod producers;
 mod retention;
 mod settling;
@@ -64,7 +66,8 @@ struct State {
     /// The leader epoch in which the log is being filled from the tier.
     downloading_in: Option<LeaderEpoch>,
     waiting: upload::Waiting,
-    /// Whether the compacted log is being uploaded anew.
+    losses: losses::Losses,
+    /// Whether the log is being uploaded anew.
     is_rewriting: bool,
     /// The head that disabling has replaced, in a commit whose outcome may be unknown.
     emptied: Option<Head>,

@@ -19,7 +19,10 @@ impl Partition {
     pub fn inherit_producers(&self, history: &History) -> Result<(), TierError> {
         let Some(head) = self.head_with_lacking_producers() else { return Ok(()) };
         let location = if self.is_own(&head) { history.root(&head)?.producers } else { None };
-        let copy = location.map(|location| history.bytes(&location)).transpose()?;
+        let copy = match location.map(|location| (location, history.bytes(&location))) {
+            Some((location, Err(error))) if history.is_lost(&location, &error)? => None,
+            read => read.map(|(_, copy)| copy).transpose()?,
+        };
         let is_valid = self.log.inherit_producers(copy.as_deref(), head.end);
         location.filter(|_| !is_valid).map_or(Ok(()), |at| Err(TierError::Corrupt(at.part.to_string())))
     }

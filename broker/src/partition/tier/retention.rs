@@ -9,8 +9,8 @@ use super::{Partition, TieringError};
 use crate::log::{LocalRetention, LogError, TopicConfig};
 
 impl Partition {
-    /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. A
-    /// follower only rolls its log. Waits for the disk.
+    /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. On
+    /// another disk a follower only rolls its log. Waits for the disk.
     ///
     /// # Errors
     /// The log's.
@@ -21,7 +21,29 @@ impl Partition {
         }
         let mut retention = LocalRetention::of(&config);
         retention.bytes = if is_short { Some(0) } else { retention.bytes };
-        self.move_local_start(|| self.log.evict(self.evictable_end(), retention, now))
+        let upto = if is_short && !self.leads() { self.followed_tiered_end() } else { self.evictable_end() };
+        let upto = self.repair_start().map_or(upto, |start| start.min(upto));
+        self.move_local_start(|| self.log.evict(upto, retention, now))
+    }
+
+    /// Keeps the active segment small beside a disk of `disk_bytes`, since only closed ones are evicted.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
+        let config = self.config();
+        if !config.remote_storage_enable || config.cleanup_policy.compact {
+            return Ok(());
+        }
+        self.log.evict(Offset::ZERO, LocalRetention { ms: None, bytes: Some(disk_bytes / 2) }, now)
+    }
+
+    /// The offset before which the tier has a follower's records. Evicting others would hide a divergence.
+    fn followed_tiered_end(&self) -> Offset {
+        let agrees = |head: &Head| self.log.log_end() < head.end || self.continues(head);
+        self.head()
+            .filter(|head| head.root.is_some() && agrees(head))
+            .map_or(Offset::ZERO, |head| head.end.min(self.high_watermark()))
     }
 
     /// Tells the followers of a new local start, since their fetches skip an idle partition.

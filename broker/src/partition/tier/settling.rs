@@ -8,7 +8,7 @@ use loggos_protocol::batch::{self, Attributes, Batch, Limits, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_registry::clock;
 use loggos_tier::heads::StoredHead;
-use loggos_tier::{Head, History, TierError};
+use loggos_tier::{Head, History, TierError, loss};
 use parking_lot::RwLockWriteGuard;
 
 use super::{Partition, TieringError};
@@ -19,6 +19,8 @@ pub enum Settling {
     Done,
     /// A part was appended. The next call continues, best after [`Partition::flushed`].
     Downloading,
+    /// The next call continues after [`Partition::append_tiered`] with the tail of a read-only restore.
+    LacksTail,
 }
 
 impl Partition {
@@ -33,6 +35,7 @@ impl Partition {
     pub fn try_settle(&self, epoch: LeaderEpoch, stored: StoredHead) -> bool {
         let head = stored.head;
         let is_settled = self.continues(&head)
+            && !self.lacks_tail(&head)
             && self.log.log_start() >= head.start
             && self.tiering.state.lock().downloading_in != Some(epoch)
             && self.undecided(&head).is_empty();
@@ -55,13 +58,17 @@ impl Partition {
     ) -> Result<Settling, TieringError> {
         let head = stored.head;
         let is_downloading = self.tiering.state.lock().downloading_in == Some(epoch);
-        if !is_downloading && !self.continues(&head) && !self.has_last_batch(&head)? {
+        if !is_downloading
+            && (self.lacks_tail(&head) || (!self.continues(&head) && !self.has_last_batch(&head)?))
+        {
             self.restart_from(&head, epoch)?;
         }
         let end = self.log.log_end();
         if end < head.end {
             self.download(&head, end, epoch, (history, now))?;
             return Ok(Settling::Downloading);
+        } else if self.lacks_tail(&head) {
+            return Ok(Settling::LacksTail);
         }
         let mut markers = Vec::new();
         for (offset, marker) in self.undecided(&head) {
@@ -82,16 +89,21 @@ impl Partition {
         Ok(Settling::Done)
     }
 
+    fn lacks_tail(&self, head: &Head) -> bool {
+        head.tail_end > Some(self.log.log_end())
+    }
+
     fn serve(&self, epoch: LeaderEpoch, stored: StoredHead) {
         let mut state = self.tiering.state.lock();
         (state.head, state.downloading_in, state.obstacle) = (Some(stored), None, None);
+        state.losses = Default::default();
         self.tiering.settled.fetch_max(epoch.next().raw(), Ordering::AcqRel);
         drop(state);
         self.progress.waiters.moved();
     }
 
     /// Whether the log reaches the tiered end, in the tier's last epoch. One leader writes each offset once.
-    fn continues(&self, head: &Head) -> bool {
+    pub(super) fn continues(&self, head: &Head) -> bool {
         self.log.log_end() >= head.end
             && (head.root.is_none()
                 || self.log.log_start() >= head.end
@@ -160,7 +172,14 @@ impl Partition {
     ) -> Result<(), TieringError> {
         let parts = history.parts_from(head, from, 1)?;
         let part = parts.first().ok_or(TieringError::Unreadable(from))?;
-        let body = history.body(part)?;
+        let body = match history.body(part) {
+            Err(error) if history.is_skipped(head, (&part.location, part.end), &error) => {
+                let before = self.log.epoch_of(from.plus(-1)).unwrap_or(LeaderEpoch::new(0));
+                let last_epoch = if part.end < head.end { before } else { head.last_epoch };
+                return self.append_tiered(&loss::placeholders(from..part.end, last_epoch), epoch, now);
+            }
+            body => body?,
+        };
         let mut batches = batch::validate(body.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
         let is_forked = part.location.part.topic_id != self.topic_id;
@@ -173,8 +192,22 @@ impl Partition {
                 remove_producer(batch, &body.aborted);
             }
         }
+        self.append_tiered(&batches, epoch, now)
+    }
+
+    /// Continues the log of the leader of `epoch`, which doesn't serve yet, with batches from the store.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn append_tiered(
+        &self,
+        batches: &[Batch],
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<(), TieringError> {
         let _turn = self.leads_in(epoch)?;
-        let appended = self.log.append_as_follower(&batches, now);
+        let known = batches.partition_point(|batch| batch.header.next_offset() <= self.log.log_end());
+        let appended = self.log.append_as_follower(&batches[known..], now);
         self.log.flush();
         self.inherit_log();
         Ok(appended?)

@@ -3,7 +3,7 @@
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_tier::pack::{PACK_BYTES, Packer};
 use loggos_tier::round::LedTail;
-use loggos_tier::snapshot::PartitionSnapshot;
+use loggos_tier::snapshot::{PAUSED, PartitionSnapshot, Rest};
 use loggos_tier::{Head, TierError};
 
 use super::{Partition, TieringError, Upload};
@@ -41,6 +41,10 @@ impl Partition {
                 Err(TieringError::Tier(error)) => return Err(error),
                 Err(error) => led.shortfall = Some(error.to_string()),
             }
+            led.rest = led
+                .shortfall
+                .is_some()
+                .then(|| Rest { end: upto, has_transactions: self.has_transactions() });
             // A deposed leader may have truncated its log meanwhile.
             let Some((_, latest)) = self.leadership(epoch) else { return Ok(None) };
             if led.shortfall.is_none() || latest.head == known {
@@ -48,6 +52,13 @@ impl Partition {
             }
         }
         Ok(outcome)
+    }
+
+    fn has_transactions(&self) -> bool {
+        self.log
+            .producers()
+            .states()
+            .any(|(_, state)| state.transaction.is_some() || state.last_marker.is_some())
     }
 
     /// What is left of the previous tail. An unclean election may have replaced its records.
@@ -87,7 +98,7 @@ impl Partition {
         let before_end =
             |from| Ok::<_, LogError>(self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?));
         let shortfall = if self.config().remote_log_copy_disable {
-            Some("remote.log.copy.disable pauses its uploads")
+            Some(PAUSED)
         } else if before_end(head.end)? > TAIL_BYTES_MAX {
             Some("more than 64 MiB wait for their upload")
         } else {

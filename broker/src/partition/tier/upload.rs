@@ -8,7 +8,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
 use loggos_tier::part::{Builder, Built, PART_BYTES};
-use loggos_tier::{Head, History, Page};
+use loggos_tier::{Head, History};
 
 use super::{Partition, TieringError};
 use crate::log::{LocalRetention, Log, LogError, LogSlice};
@@ -17,6 +17,8 @@ use crate::log::{LocalRetention, Log, LogError, LogSlice};
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
 /// The shortest, so that a small `local.retention.ms` doesn't make a part of each batch.
 const WAIT_MIN_MS: i64 = 1_000;
+/// `max.compaction.lag.ms` has a log of over so many bytes uploaded anew at most once in so long.
+const REWRITE_FLOOR: (u64, i64) = (256 << 10, 3_600_000);
 /// Room for a part's trailer, so that appending it rarely copies the batches.
 pub const TRAILER_BYTES: usize = 64 << 10;
 
@@ -43,7 +45,7 @@ pub enum UploadKind {
     /// As many full parts as there are.
     FullParts,
     Everything,
-    /// The whole compacted log, as a new manifest.
+    /// The whole compacted log, as a new manifest; or any log from a lost part on.
     Rewrite,
 }
 
@@ -56,6 +58,7 @@ pub struct Upload {
     /// The head that the parts continue or replace.
     base: Head,
     builder: Builder,
+    start: Offset,
     upto: Offset,
     /// The cleaner's last pass when a rewrite began.
     last_cleaned: Option<Timestamp>,
@@ -94,7 +97,7 @@ impl Partition {
         let waited = clock::moment().since(since);
         // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
         let is_awaited = from < self.log.active_base() && waited >= WAIT_MIN_MS;
-        let due = if self.lacks_tombstones_for(&head, epoch) {
+        let due = if self.lacks_tombstones_for(&head, epoch) || self.repair_start().is_some() {
             Some(UploadKind::Rewrite)
         } else if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
             Some(UploadKind::Everything)
@@ -126,7 +129,9 @@ impl Partition {
             return Ok(false);
         }
         let local = self.log.size().saturating_sub(self.log.bytes_from(head.end)?);
-        let is_overdue = now.raw().saturating_sub(head.written.raw()) >= config.max_compaction_lag_ms;
+        let floor_ms = if local > REWRITE_FLOOR.0 { REWRITE_FLOOR.1 } else { 0 };
+        let is_overdue =
+            now.raw().saturating_sub(head.written.raw()) >= config.max_compaction_lag_ms.max(floor_ms);
         // A first batch from before the log start counts only locally, so a rewrite never repeats itself.
         Ok(head.bytes >= local.saturating_mul(2).max(1) || (is_overdue && head.bytes > local))
     }
@@ -149,9 +154,15 @@ impl Partition {
         let Some((epoch, base)) = self.led_head() else { return Ok(None) };
         self.inherit_producers(history)?;
         let (local_start, is_rewrite) = (self.log.log_start(), kind == UploadKind::Rewrite);
-        let head = if is_rewrite { base.emptied(base.start) } else { base.starting_at(self.log_start()) };
+        let (head, root) = if is_rewrite {
+            history.truncated(&base, self.repair_start().unwrap_or(base.start))?
+        } else {
+            let head = base.starting_at(self.log_start());
+            (head, history.root_to_continue(&head)?)
+        };
+        self.tiering.state.lock().losses.is_suspected |=
+            root.entries.last().is_some_and(|last| Some(last.location) == head.root);
         let head = Head { evicted_end: head.evicted_end.max(local_start), ..head };
-        let root = Page::clone(history.root(&head)?.as_ref());
         let builder =
             Builder { topic_id: self.topic_id, partition: self.id, writer: (generation, epoch), head, root };
         let upto = self.uploadable_end();
@@ -162,6 +173,7 @@ impl Partition {
             kind,
             base,
             builder,
+            start: head.end,
             upto,
             last_cleaned: self.last_pass().1,
         };
@@ -274,12 +286,15 @@ impl Upload {
         let base = self.base;
         move |current| {
             ((current.root, current.end, current.stamp) == (base.root, base.end, base.stamp))
-                .then(|| built.starting_at(current.start))
+                .then(|| Head { deleted_end: current.deleted_end, ..built.starting_at(current.start) })
         }
     }
 
     /// Notes that `built` is committed.
-    pub const fn committed(&mut self, built: Head) {
+    pub fn committed(&mut self, built: Head) {
+        if self.kind == UploadKind::Rewrite {
+            self.partition.tiering.state.lock().losses.rewritten_from(self.start);
+        }
         self.base = built;
     }
 }

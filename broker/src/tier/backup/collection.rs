@@ -1,7 +1,6 @@
 //! After a round the controller reads the roots of garbage collection, which then runs beside later rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_registry::{RegistryError, Session, clock};
@@ -36,6 +35,7 @@ pub(super) struct Finished {
 
 #[derive(Default)]
 pub(super) struct Collecting {
+    pub is_scan_requested: bool,
     collector: Collector,
     running: Option<JoinHandle<(Collector, Outcome)>>,
     /// Whether no garbage is known that the last collection has left.
@@ -70,6 +70,7 @@ pub(super) fn record(collection: &mut Collection, outcome: Outcome) {
     *collection = Collection {
         time,
         deleted: outcome.deleted,
+        missing: outcome.missing.map_or(collection.missing, |count| time.zip((count > 0).then_some(count))),
         scanned: if outcome.has_scanned { time } else { collection.scanned },
         obstacle: outcome.obstacle.map(|error| error.to_string()),
     };
@@ -83,7 +84,8 @@ impl Backup {
         let Ok(status) = catalog::status(&self.tier.registry).await else { return };
         let interval = self.tier.table.configs().loggos_tier_orphan_scan_interval;
         let since = status.collection.scanned.map(|time| clock::now().raw().abs_diff(time.raw()));
-        let scans = since.is_none_or(|ms| u128::from(ms) >= interval.as_millis());
+        let scans =
+            collecting.is_scan_requested || since.is_none_or(|ms| u128::from(ms) >= interval.as_millis());
         if collecting.running.is_some() || (collecting.is_clean && !scans) {
             return;
         }
@@ -91,9 +93,9 @@ impl Backup {
             Ok(roots) => roots,
             Err(error) => return tracing::info!(%error, "garbage collection waits for the next round"),
         };
-        let (history, is_owner) = (Arc::clone(&self.tier.history), self.is_owner());
+        let (history, is_owner) = (self.tier.history.retrying(), self.is_owner());
         let mut collector = std::mem::take(&mut collecting.collector);
-        collecting.is_clean = true;
+        (collecting.is_clean, collecting.is_scan_requested) = (true, false);
         collecting.running = Some(tasks::spawn_blocking(move || {
             let outcome = collector.collect(&history, &roots, scans, &is_owner);
             (collector, outcome)
@@ -104,9 +106,11 @@ impl Backup {
     async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
+        // A fork has a node without heads for the id of its new parts, until its own heads reach them.
+        let (names, mut forks) = (session.latest_children(heads::HEADS).await?, Vec::new());
         let (mut heads, mut topics) = heads_and_topics(session).await?;
         let mut has_removed = false;
-        for name in session.children(heads::HEADS).await? {
+        for name in names {
             let Some(id) = TopicId::parse(&name).filter(|id| !topics.contains(id)) else { continue };
             let all = (id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX));
             let last: Vec<_> = heads.range(all).map(|(key, head)| (*key, *head)).collect();
@@ -122,12 +126,15 @@ impl Backup {
                 walk::remove_heads(session, id).await?;
                 collecting.removed.extend(last);
                 has_removed = true;
+            } else {
+                forks.push(id);
             }
         }
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }
         collecting.existed.clone_from(&topics);
+        topics.extend(forks);
         // Another controller's round could have read a head that has moved since.
         let fence = session.get_latest(ROUND).await?.map(|node| node.version);
         if fence != Some(round.fence) || session.connection() != connection {

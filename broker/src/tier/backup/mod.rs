@@ -6,9 +6,11 @@
 //! | `ownership` | checks that the bucket is this cluster's, and claims an empty one |
 //! | `rounds` | the controller writes snapshots |
 //! | `packs` | each broker packs the tails that it leads |
+//! | `losses` | each broker checks its parts after a listing has missed objects |
 //! | `collection` | the controller collects garbage |
 
 mod collection;
+mod losses;
 mod ownership;
 mod packs;
 mod rounds;
@@ -19,10 +21,10 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::TierError;
-use loggos_tier::catalog::{self, CATALOG, Catalog, REQUEST, ROUND, Round, STATUS, Status};
+use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, REQUEST, ROUND, Round, STATUS, Status};
 use loggos_tier::ownership::Refusal;
 use loggos_tier::snapshot::{self, Snapshot};
-use loggos_tier::store::Store;
+use loggos_tier::store::{Retrying, Store};
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -37,6 +39,8 @@ loggos_metrics::declare! {
         "Time since the newest snapshot in the tier was last known to be current";
     TIER_EXACT_SNAPSHOT_AGE_SECONDS: Gauge(Seconds) = "loggos_tier_exact_snapshot_age_seconds",
         "Time since the newest exact snapshot in the tier was last known to be current";
+    TIER_MISSING_OBJECTS: Gauge(Count) = "loggos_tier_missing_objects",
+        "Objects that a partition or a kept snapshot needs, and that the tier's last listing lacked";
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,6 +69,7 @@ struct Seen {
     round: Round,
     /// The version of the last request for a snapshot.
     request: i32,
+    purpose: Purpose,
 }
 
 pub struct Backup {
@@ -102,19 +107,33 @@ impl Backup {
         {
             return;
         }
-        tokio::join!(self.follow(), self.guard_ownership(), self.pack_for_rounds(), self.lead_rounds());
+        tokio::join!(
+            self.follow(),
+            self.guard_ownership(),
+            self.pack_for_rounds(),
+            self.lead_rounds(),
+            self.show_liveness(),
+            self.check_for_losses()
+        );
     }
 
     async fn follow(&self) {
         let began = clock::now();
         loop {
             match self.read().await {
-                Ok(seen) => drop(self.seen.send_replace(seen)),
+                Ok(seen) => {
+                    self.note_listing(&seen.status);
+                    self.seen.send_replace(seen);
+                }
                 Err(error) => tracing::debug!(%error, "can't read the catalog of snapshots"),
             }
             set_gauges(&self.seen.borrow(), began);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn note_listing(&self, status: &Status) {
+        *self.tier.incomplete_listing.lock() = status.collection.missing.map(|(time, _)| time);
     }
 
     async fn read(&self) -> Result<Seen, RegistryError> {
@@ -126,6 +145,7 @@ impl Backup {
             status: catalog::decode(node(1))?.0,
             round: catalog::decode(node(2))?.0,
             request: node(3).map_or(0, |node| node.version),
+            purpose: node(3).map(|node| Purpose::decode(&node.data)).unwrap_or_default(),
         })
     }
 
@@ -159,8 +179,8 @@ impl Backup {
         &self,
         work: impl FnOnce(&dyn Store) -> Result<T, TierError> + Send + 'static,
     ) -> Result<T, BackupError> {
-        let store = Arc::clone(self.tier.history.store());
-        Ok(blocking(move || work(store.as_ref())).await?)
+        let store = Retrying::briefly(Arc::clone(self.tier.history.store()));
+        Ok(blocking(move || work(&store)).await?)
     }
 }
 
@@ -170,10 +190,11 @@ fn set_gauges(seen: &Seen, began: Timestamp) {
     let age = |time: Option<Timestamp>| {
         clock::now().raw().saturating_sub(time.unwrap_or(first).raw()).max(0) as f64 / 1000.0
     };
+    TIER_MISSING_OBJECTS.set(seen.status.collection.missing.map_or(0.0, |(_, count)| count as f64));
     TIER_SNAPSHOT_AGE_SECONDS.set(age(seen.status.current));
     TIER_EXACT_SNAPSHOT_AGE_SECONDS.set(age(seen.status.exact_current));
 }
 
-fn is_tiered(topic: &TopicView) -> bool {
+pub fn is_tiered(topic: &TopicView) -> bool {
     topic.configs.get(remote_storage_enable.name).is_some_and(|value| value == "true")
 }

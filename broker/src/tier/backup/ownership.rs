@@ -7,7 +7,7 @@ use loggos_registry::{RegistryError, clock};
 use loggos_tier::catalog::{self, Catalog};
 use loggos_tier::ownership::{self, Refusal, Verdict};
 use loggos_tier::snapshot::Header;
-use loggos_tier::walk;
+use loggos_tier::{liveness, walk};
 use tokio::time::Instant;
 
 use super::{Backup, BackupError, POLL_INTERVAL};
@@ -45,11 +45,44 @@ impl Backup {
         }
     }
 
+    /// The controller tells a restore elsewhere that this cluster still runs.
+    pub(super) async fn show_liveness(&self) {
+        let (mut last, mut polled) = (None, Instant::now());
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let owner = {
+                let catalog = &self.seen.borrow().catalog;
+                catalog.newest.owner.filter(|_| !catalog.is_restoring)
+            };
+            let is_due = owner.is_some_and(|owner| polled.elapsed().as_millis() >= owner.poll_ms.into());
+            if is_due && self.is_controller() && self.tier.generation().is_some() {
+                polled = Instant::now();
+                last = self
+                    .on_store(move |store| liveness::respond(store, last.as_ref()))
+                    .await
+                    .unwrap_or_default();
+            }
+        }
+    }
+
     /// Sets the tier's ownership, and returns the catalog with its version if the store is this cluster's.
     pub(super) async fn check_ownership(&self) -> Result<(Catalog, Option<i32>), BackupError> {
+        self.check_or_reset(false).await
+    }
+
+    /// The same. If it `may_reset`, the controller claims a store that has lost the cluster's snapshots.
+    pub(super) async fn check_or_reset(
+        &self,
+        may_reset: bool,
+    ) -> Result<(Catalog, Option<i32>), BackupError> {
         let mut checked = self.checked.lock().await;
         checked.number = self.seen.borrow().catalog.newest.number;
-        let outcome = self.compare_with_store().await;
+        let outcome = async {
+            let owned = self.compare_with_store(may_reset).await?;
+            self.note_listing(&catalog::status(&self.tier.registry).await?);
+            Ok::<_, BackupError>(owned)
+        };
+        let outcome = outcome.await;
         let known = self.tier.ownership.borrow().clone();
         let ownership = match &outcome {
             Ok((catalog, _)) => {
@@ -91,7 +124,7 @@ impl Backup {
         outcome
     }
 
-    async fn compare_with_store(&self) -> Result<(Catalog, Option<i32>), BackupError> {
+    async fn compare_with_store(&self, may_reset: bool) -> Result<(Catalog, Option<i32>), BackupError> {
         let registry = &self.tier.registry;
         for _ in 0..ATTEMPTS {
             let (catalog, version) = catalog::read(registry).await?;
@@ -105,6 +138,26 @@ impl Backup {
                 Verdict::Created(_) if catalog.newest.number == 0 => return Err(BackupError::Unclaimed),
                 Verdict::Owner | Verdict::Created(_) => return Ok((catalog, version)),
                 Verdict::Unclaimed => self.claim(catalog, version).await?,
+                Verdict::Refused(refusal @ Refusal::MissingSnapshot(_))
+                    if self.is_controller() && !catalog.is_restoring =>
+                {
+                    let before = self.header_after_loss(&catalog, may_reset).await?.ok_or(refusal)?;
+                    tracing::warn!(
+                        snapshot = before.number,
+                        "the tier's store has lost the newest snapshot; claiming it anew"
+                    );
+                    // Parts may be lost too, so no leader may evict before it has checked its own.
+                    let missing = Some((clock::now(), 1));
+                    if !self
+                        .change_status(|status| {
+                            (status.collection.missing, status.collection.scanned) = (missing, None)
+                        })
+                        .await
+                    {
+                        return Err(RegistryError::Conflict.into());
+                    }
+                    self.claim_after(before, catalog, version).await?;
+                }
                 Verdict::Refused(refusal) => {
                     if catalog::read(registry).await?.1 == version {
                         return Err(refusal.into());
@@ -115,8 +168,25 @@ impl Backup {
         Err(RegistryError::Conflict.into())
     }
 
-    async fn claim(&self, mut catalog: Catalog, version: Option<i32>) -> Result<(), BackupError> {
-        let (registry, view) = (&self.tier.registry, self.metadata.view());
+    async fn header_after_loss(
+        &self,
+        catalog: &Catalog,
+        is_reset: bool,
+    ) -> Result<Option<Header>, BackupError> {
+        let known = catalog.newest.clone();
+        let found = self.on_store(move |store| ownership::after_loss(store, &known, is_reset)).await?;
+        if !is_reset && found.as_ref().is_some_and(|before| before.kept.is_empty()) {
+            // A topic that is newer than the last snapshot may have parts in another store.
+            let (heads, view) = (walk::all_heads(self.tier.registry.session()).await?, self.metadata.view());
+            if heads.iter().any(|((id, _), head)| head.root.is_some() && view.topic_by_id(*id).is_some()) {
+                return Ok(None);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn claim(&self, catalog: Catalog, version: Option<i32>) -> Result<(), BackupError> {
+        let registry = &self.tier.registry;
         if !self.is_controller() || self.admin.require(Feature::Tiering).await.is_err() {
             return Err(BackupError::Unclaimed);
         }
@@ -124,11 +194,20 @@ impl Backup {
         if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
         }
-        let token = *catalog.pending.get_or_insert_with(rand::random);
-        catalog::write(registry, &catalog, version).await?;
+
         // Stamps never fall, also if an operator has deleted the catalog to begin anew.
         let generation = heads.values().map(|head| head.stamp.generation).max().unwrap_or_default();
-        let before = Header { generation, ..Header::default() };
+        self.claim_after(Header { generation, ..Header::default() }, catalog, version).await
+    }
+
+    async fn claim_after(
+        &self,
+        before: Header,
+        mut catalog: Catalog,
+        version: Option<i32>,
+    ) -> Result<(), BackupError> {
+        let (token, view) = (*catalog.pending.get_or_insert_with(rand::random), self.metadata.view());
+        catalog::write(&self.tier.registry, &catalog, version).await?;
         self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now())))
             .await
     }

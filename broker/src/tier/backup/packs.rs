@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::Offset;
 use loggos_tier::catalog::{self, Round};
-use loggos_tier::pack::{PackName, Packer};
+use loggos_tier::pack::{self, PackName, Packer};
 use loggos_tier::round::{PartitionKey, Report};
 
 use super::{Backup, BackupError, is_tiered};
@@ -23,7 +23,7 @@ impl Backup {
         let (mut seen, mut last) = (self.seen.subscribe(), None);
         while seen.changed().await.is_ok() {
             let round = seen.borrow_and_update().round;
-            if !round.is_packing || last == Some(round.id) || self.led(&self.metadata.view()).is_empty() {
+            if !round.is_packing || last == Some(round.id) {
                 continue;
             }
             last = Some(round.id);
@@ -48,6 +48,10 @@ impl Backup {
 
     /// Returns the encoded report.
     async fn pack(&self, round: Round) -> Result<Vec<u8>, BackupError> {
+        // The controller may still take this broker for a leader.
+        if self.led(&self.metadata.view()).is_empty() {
+            return Ok(Report::default().encode());
+        }
         if self.tier.generation().is_none() {
             self.check_ownership().await?;
         }
@@ -66,8 +70,12 @@ impl Backup {
         self.on_store(move |store| {
             let (previous, mut packer) = (previous.by_key(), Packer::new(store, name));
             let mut report = Report::default();
+            let packs = round.checks_packs.then(|| pack::list(store)).transpose()?;
             for partition in partitions {
                 let before = previous.get(&(partition.topic_id(), partition.id())).copied();
+                // A paused topic keeps its intact ranges, since nothing would replace them.
+                let packs = packs.as_ref().filter(|_| !partition.config().remote_log_copy_disable);
+                let before = before.filter(|before| packs.is_none_or(|packs| before.tail.is_within(packs)));
                 let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
                 report.tails.extend(partition.pack_tail(before, &mut packer, is_late)?);
             }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, RegistryError};
-use loggos_tier::catalog::{self, CATALOG, Catalog, ROUND, Round, STATUS, Status};
+use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, ROUND, Round, STATUS, Status};
+use loggos_tier::retention::effective_retention;
 use loggos_tier::round::{Draft, Keeping, Report};
-use loggos_tier::snapshot::{self, Snapshot};
-use loggos_tier::{TierError, decisions, walk};
+use loggos_tier::snapshot::{self, Owner, PinCause, Snapshot};
+use loggos_tier::{TierError, decisions, liveness, walk};
 use loggos_trust::{ClusterSecret, Mode};
 use tokio::time::Instant;
 
@@ -32,6 +33,7 @@ const REASONS_MAX: usize = 10;
 impl Backup {
     pub(super) async fn lead_rounds(&self) {
         let (mut collecting, mut last, mut served) = (Collecting::default(), (Instant::now(), false), 0);
+        let mut checked = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(outcome) = collecting.take_outcome().await {
@@ -42,16 +44,21 @@ impl Backup {
                 collecting.forget();
                 continue;
             }
-            let (request, answered) = {
+            let (request, answered, purpose, problems) = {
                 let seen = self.seen.borrow();
-                (seen.request, seen.status.request.max(served))
+                let collection = &seen.status.collection;
+                let problems = (collection.missing, collection.obstacle.clone());
+                (seen.request, seen.status.request.max(served), seen.purpose, Some(problems))
             };
             let pause = if last.1 { self.interval() } else { self.interval().min(RETRY_PAUSE) };
             if request <= answered && last.0.elapsed() < pause {
                 continue;
             }
             let began = Instant::now();
-            let finished = self.round(request > answered).await;
+            let purpose = (request > answered).then_some(purpose);
+            let finished = self.round(purpose, purpose.is_some() || problems != checked).await;
+            checked = if finished.is_ok() { problems } else { checked };
+            collecting.is_scan_requested |= matches!(purpose, Some(Purpose::Check | Purpose::Reset));
             last = (began, finished.is_ok());
             let is_recorded = self.change_status(|status| record(status, request, &finished)).await;
             served = if is_recorded { request } else { served };
@@ -62,17 +69,18 @@ impl Backup {
     }
 
     /// Returns whether it was written.
-    async fn change_status(&self, change: impl FnOnce(&mut Status)) -> bool {
+    pub(super) async fn change_status(&self, change: impl FnOnce(&mut Status)) -> bool {
         let registry = &self.tier.registry;
         let Ok(mut status) = catalog::status(registry).await else { return false };
         change(&mut status);
         catalog::overwrite(registry, STATUS, &status.to_bytes()).await.is_ok()
     }
 
-    async fn round(&self, is_requested: bool) -> Result<Finished, BackupError> {
+    /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks.
+    async fn round(&self, purpose: Option<Purpose>, checks: bool) -> Result<Finished, BackupError> {
         let (registry, session) = (&self.tier.registry, self.tier.registry.session());
         let mut fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
-        let (catalog, version) = self.check_ownership().await?;
+        let (catalog, version) = self.check_or_reset(purpose == Some(Purpose::Reset)).await?;
         if catalog.is_restoring {
             return Err(BackupError::Restoring);
         }
@@ -87,12 +95,18 @@ impl Backup {
             Err(BackupError::Task(TaskError::Tiering(TieringError::Tier(error)))) if error.is_data_loss() => {
                 tracing::warn!(%error, "packing all tails anew");
                 number = None;
+                draft.deletion = Some(PinCause::TopicDeletion);
                 self.previous(None).await?
             }
             previous => previous?,
         };
-        let round =
-            Round { id: rand::random(), number: newest.number + 1, previous: number, is_packing: true };
+        let round = Round {
+            id: rand::random(),
+            number: newest.number + 1,
+            previous: number,
+            is_packing: true,
+            checks_packs: checks,
+        };
         fence = session.set(ROUND, &round.to_bytes(), Some(fence)).await?;
         let reports = self.reports(round.id, draft.leaders.values().copied().collect()).await;
         fence = session.set(ROUND, &Round::default().to_bytes(), Some(fence)).await?;
@@ -101,8 +115,22 @@ impl Backup {
             newest: configs.loggos_tier_snapshots_newest,
             hours: confirmed.map_or(u32::MAX, |_| configs.loggos_tier_snapshots_hours),
         };
-        let (before, secret_id) =
-            (newest.clone(), secret.as_ref().and_then(|secret| secret.ids().into_iter().next()));
+        let secret_id = secret.as_ref().and_then(|secret| secret.ids().into_iter().next());
+        draft.is_for_shutdown = purpose == Some(Purpose::Shutdown);
+        for topic in draft.snapshot.topics.values_mut() {
+            topic.retention = effective_retention(&topic.retention, &configs);
+        }
+        let mut before = newest.clone();
+        before.owner = Some(Owner {
+            poll_ms: self.interval().min(liveness::POLL_MAX).as_millis() as u32,
+            hours: configs.loggos_tier_snapshots_hours,
+            has_tiered_topics: draft.snapshot.topics.values().any(|topic| topic.is_tiered),
+        });
+        if checks {
+            let numbers = self.on_store(snapshot::numbers).await?;
+            before.kept.retain(|summary| numbers.contains(&summary.number));
+        }
+        let is_required = purpose.is_some() || before != *newest || number.is_none();
         let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
         let transactions = walk::transactions(session).await?;
         let composed = self.on_store(move |_| {
@@ -112,7 +140,7 @@ impl Backup {
         });
         let (is_due, draft) = composed.await?;
         // A pending upload may still arrive, and reach parts that a collection would delete.
-        let is_written = is_due || is_requested || catalog.pending.is_some();
+        let is_written = is_due || is_required || catalog.pending.is_some();
         let (snapshot, catalog) = match is_written {
             true => self.write(draft, secret, (catalog, version), fence).await?,
             false => (draft.snapshot, catalog),
@@ -218,5 +246,5 @@ fn record(status: &mut Status, request: i32, finished: &Result<Finished, BackupE
     status.obstacle = None;
     status.inexact = snapshot.inexact.iter().take(REASONS_MAX).map(ToString::to_string).collect();
     status.current = Some(snapshot.header.time);
-    status.exact_current = if snapshot.inexact.is_empty() { status.current } else { status.exact_current };
+    status.exact_current = if snapshot.is_exact() { status.current } else { status.exact_current };
 }

@@ -115,7 +115,12 @@ impl World {
             let head = if is_tiered { self.tier.head(id) } else { Head::default() };
             (id, PartitionSnapshot { head, tail: Tail::empty(&head), ..PartitionSnapshot::default() })
         });
-        let topic = TopicSnapshot { id: TOPIC_ID, is_tiered, partitions: partitions.into() };
+        let topic = TopicSnapshot {
+            id: TOPIC_ID,
+            is_tiered,
+            partitions: partitions.into(),
+            ..TopicSnapshot::default()
+        };
         draft.snapshot.topics.insert(TopicName::new(TOPIC), topic);
         Ok(Some(Round { step: Step::ReadTransactions, draft, previous, reports: BTreeMap::new(), due: None }))
     }

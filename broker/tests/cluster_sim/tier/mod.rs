@@ -89,6 +89,7 @@ pub struct HeadRequest {
 }
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::large_enum_variant, reason = "its request is boxed")]
 enum Purpose {
     /// With the epoch in which the broker has to settle.
     Read(Option<LeaderEpoch>),
@@ -202,7 +203,7 @@ impl World {
         }
         let is_lost = request.commit.is_some() && !self.is_healing && self.rng.random_bool(0.05);
         if self.reaches_coordinator(from.broker) && !is_lost {
-            self.send(Event::Broker(from, BrokerEvent::Head(request, self.tier.heads[&id])));
+            self.send(Event::Broker(from, BrokerEvent::Head(request, Box::new(self.tier.heads[&id]))));
         }
     }
 

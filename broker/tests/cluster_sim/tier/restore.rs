@@ -71,14 +71,17 @@ impl World {
         let nodes = snapshot::load_nodes(history.store().as_ref(), number, None).unwrap();
         let topic = Some(&snapshot.topics[&TopicName::new(TOPIC)]).filter(|topic| topic.is_tiered)?;
         let decisions = Arc::new(Decisions::of(&snapshot, &nodes).unwrap());
-        let converter = Converter { history: Arc::new(history), decisions, is_dry_run: false };
+        let converter = Converter { history: Arc::new(history), decisions, is_read_only: false };
         let heads = PARTITIONS.map(|id| {
             let mut old = topic.partitions[&id].clone();
             if self.bug == Some(Bug::RestoresWholeTails) {
                 old.tail.previous_end = old.tail.end;
             }
             let (partition, writer) = (TopicPartition::new(TOPIC, id), (generation, old.leader_epoch));
-            converter.convert(&Conversion { partition, old, topic_id, writer }, self.rng.random()).unwrap()
+            let conversion = Conversion { partition, old, topic_id, writer, reads_all: false };
+            let converted = converter.convert(&conversion, self.rng.random()).unwrap();
+            ensure!(ReachableObjectsExist, converted.losses.is_empty(), "{:?}", converted.losses);
+            converted.head
         });
         Some(Fork::new(topic_id, heads, &converter.history))
     }

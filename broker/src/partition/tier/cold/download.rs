@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
 use loggos_registry::clock;
-use loggos_tier::{TierError, part};
+use loggos_tier::{Head, TierError, loss, part};
 
 use super::cache::{Failure, Start};
 use super::{ColdReads, Item, Key, Part, Value};
@@ -69,9 +69,17 @@ impl ColdReads {
         let head = current().ok_or(Failure::Outdated)?;
         let result = match key.item {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
-            Item::Part(part) => self.download_part(part, in_memory).map(Value::Part),
+            Item::Part(part) => match self.download_part(part, in_memory) {
+                Err(DownloadError::Tier(error))
+                    if self.history.is_skipped(&head, (&part.location, part.end), &error)
+                        && partition.tier_losses().iter().all(|loss| loss.offsets.end != part.end) =>
+                {
+                    self.empty_part(part, &head).map(Value::Part)
+                }
+                downloaded => downloaded.map(Value::Part),
+            },
             Item::Query(query) => {
-                let found = query.run(&head, |location| self.history.page(location));
+                let found = query.run(&head, |entry| self.history.page_of(&head, entry));
                 found.map(|found| Value::Found(Arc::new(found))).map_err(DownloadError::Tier)
             }
         };
@@ -108,6 +116,15 @@ impl ColdReads {
             }
             Err(DownloadError::Tier(_) | DownloadError::Outdated) => Err(Failure::Outdated),
         }
+    }
+
+    /// Stands in for a lost part that readers skip.
+    fn empty_part(&self, part: Part, head: &Head) -> Result<Arc<CachedPart>, DownloadError> {
+        let batches = loss::placeholders(part.start..part.end, head.last_epoch);
+        let bytes = Vec::from_iter(batches.iter().flat_map(|batch| batch.to_bytes()));
+        let mut writer = self.files.create(bytes.len() as u64, true).map_err(DownloadError::Disk)?;
+        writer.write(&bytes).map_err(DownloadError::Disk)?;
+        writer.finish(crc32fast::hash(&bytes), part.end, Vec::new()).ok_or(DownloadError::Outdated)
     }
 
     /// Streams a part's batches into the cache, and checks them on the way.

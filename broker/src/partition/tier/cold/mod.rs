@@ -299,7 +299,7 @@ impl ColdReads {
     }
 
     fn query(&self, evicted: &Evicted<'_>, query: Query, distance: usize) -> Result<Arc<Page>, Unready> {
-        if let Ok(found) = query.run(&evicted.head, |location| self.history.cached(location).ok_or(())) {
+        if let Ok(found) = query.run(&evicted.head, |entry| self.history.cached(&entry.location).ok_or(())) {
             return Ok(Arc::new(found));
         }
         match self.want(evicted, Item::Query(query), distance)? {

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_tier::{Entry, Head, History, Location, Page};
+use loggos_tier::{Entry, Head, History, Page};
 
 /// The most parts that are read ahead of a reader.
 pub(super) const AHEAD_PARTS_MAX: usize = 8;
@@ -26,7 +26,7 @@ impl Query {
     pub(super) fn run<E>(
         self,
         head: &Head,
-        page: impl Fn(&Location) -> Result<Arc<Page>, E>,
+        page: impl Fn(&Entry) -> Result<Arc<Page>, E>,
     ) -> Result<Page, E> {
         let (mut found, mut greatest) = (Page::default(), None::<Entry>);
         let entries = &mut found.entries;
@@ -57,7 +57,7 @@ impl Query {
             })?,
             Self::Epochs { .. } => {
                 found.epochs = head
-                    .root
+                    .entry()
                     .as_ref()
                     .map(page)
                     .transpose()?

@@ -4,28 +4,23 @@
 //! Garbage collection spares what any head reaches, also one whose topic is yet to be created. So each copy
 //! is written only while its original is unchanged, or its snapshot is kept.
 
+mod from_snapshot;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_client::Connection;
-use loggos_protocol::ids::{
-    BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition,
-};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
-use loggos_protocol::registry::path;
-use loggos_protocol::registry::record::{ConfigRecord, Record, TopicRecord};
+use loggos_protocol::registry::record::Record;
 use loggos_protocol::tiering::{
     self, FORK_AT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, Tagged, TierFacts, TierQuery,
 };
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
-use loggos_tier::catalog::{self, CATALOG, ROUND};
-use loggos_tier::decisions::Decisions;
-use loggos_tier::snapshot::{self, PartitionSnapshot, SnapshotError, Summary};
-use loggos_tier::tails::{Conversion, Converter};
 use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -37,6 +32,7 @@ use crate::config::keys::topic as keys;
 use crate::controller::{Admin, AdminError, Placement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::Metadata;
+use from_snapshot::{Guard, Kept};
 
 /// The configs that describe the source's replicas or a pause, and not its records.
 const NOT_INHERITED: [&str; 4] = [
@@ -53,8 +49,8 @@ const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
 /// The heads in one write, and the writes in a row that may fail their checks.
 const BATCH_MAX: usize = 256;
 const CONFLICTS_MAX: usize = 100;
-/// The bytes of a snapshot's tails in memory.
-const TAIL_BYTES_MAX: u32 = 16 << 20;
+/// A config of a fork, which is not stored: it accepts that the store has lost some of the records.
+const FORK_PARTIAL: &str = "loggos.fork.partial";
 
 #[derive(Debug, thiserror::Error)]
 enum ForkError {
@@ -84,6 +80,12 @@ enum ForkError {
     NotOwner,
     #[error("The source or the snapshots changed meanwhile; try again.")]
     Overtaken,
+    #[error(
+        "The store has lost {0} range(s) of the source, first {1}. Set {FORK_PARTIAL}=true to fork the rest."
+    )]
+    Lost(usize, String),
+    #[error("The records of '{0}' are deleted; forking them needs delete or alter on that topic.")]
+    Deleted(TopicName),
 }
 
 impl From<ForkError> for AdminError {
@@ -95,6 +97,7 @@ impl From<ForkError> for AdminError {
             | ForkError::Timeout
             | ForkError::NotOwner
             | ForkError::Overtaken => ErrorCode::KAFKA_STORAGE_ERROR,
+            ForkError::Deleted(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             _ => ErrorCode::INVALID_CONFIG,
         };
         Self::new(code, error.to_string())
@@ -110,6 +113,8 @@ pub struct Forker<'a> {
     pub dialer: &'a Dialer,
     pub trust: &'a Trust,
     pub deadline: Instant,
+    /// Whether the client may get the source's deleted records.
+    pub may_undelete: bool,
 }
 
 /// A tiered topic, as it is now or was at a snapshot.
@@ -124,18 +129,17 @@ pub struct Source {
     snapshot: Option<Kept>,
 }
 
-/// What a snapshot has of a topic.
-struct Kept {
-    summary: Summary,
-    partitions: Vec<PartitionSnapshot>,
-    decisions: Arc<Decisions>,
-}
-
 /// What a fork gets of a partition.
 #[derive(Clone, Copy, Debug)]
 struct Share {
     head: Head,
-    source_end: Offset,
+    source_end: Option<Offset>,
+}
+
+/// Where a fork's heads come from.
+enum Originals {
+    Live(Vec<Goal>),
+    Converted(Vec<Share>, Guard),
 }
 
 /// What a partition of a live source has to upload.
@@ -171,7 +175,11 @@ impl Forker<'_> {
         let source = match (spec.configs.remove(FORK_OF).map(TopicName::new), at) {
             (None, None) => return Ok(None),
             (Some(name), None) => self.live(name).await?,
-            (Some(name), Some(Ok(at))) => self.in_snapshot(name, at).await?,
+            (Some(name), Some(Ok(at))) => {
+                let is_partial = is_set(&spec.configs, FORK_PARTIAL);
+                spec.configs.remove(FORK_PARTIAL);
+                self.in_snapshot(name, at, is_partial).await?
+            }
             _ => return Err(ForkError::InvalidTime.into()),
         };
         for (key, value) in source.configs.iter().filter(|(key, _)| !NOT_INHERITED.contains(&key.as_str())) {
@@ -219,59 +227,16 @@ impl Forker<'_> {
         })
     }
 
-    /// The topic in the last snapshot up to `at` that has it.
-    async fn in_snapshot(&self, name: TopicName, at: Timestamp) -> Result<Source, AdminError> {
-        let kept = catalog::read(self.registry()).await?.0.newest.kept;
-        let (store, credentials) = (Arc::clone(self.reporter.tier.history.store()), self.trust.credentials());
-        let wanted = name.clone();
-        let search = move || -> Result<Option<Source>, SnapshotError> {
-            for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
-                let mut snapshot = snapshot::load(store.as_ref(), summary.number)?;
-                let topic = snapshot.topics.remove(&wanted);
-                let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
-                let secret = credentials.as_ref().map(|credentials| credentials.secret());
-                let nodes = snapshot::load_nodes(store.as_ref(), summary.number, secret)?;
-                let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
-                let (Ok(record), Ok(configs), Ok(decisions)) = (
-                    TopicRecord::from_bytes(node(path::topic(&wanted))),
-                    ConfigRecord::from_bytes(node(path::topic_config(&wanted))),
-                    Decisions::of(&snapshot, &nodes),
-                ) else {
-                    continue;
-                };
-                return Ok(Some(Source {
-                    name: wanted,
-                    id: topic.id,
-                    configs: configs.config,
-                    replication_factor: record.partitions.values().map(Vec::len).min().unwrap_or(1),
-                    leader_epoch: topic
-                        .partitions
-                        .values()
-                        .map(|one| one.leader_epoch)
-                        .max()
-                        .unwrap_or_default(),
-                    partitions: topic.partitions.keys().copied().collect(),
-                    snapshot: Some(Kept {
-                        summary,
-                        partitions: topic.partitions.into_values().collect(),
-                        decisions: Arc::new(decisions),
-                    }),
-                }));
-            }
-            Ok(None)
-        };
-        let found = match timeout_at(self.deadline, tokio::task::spawn_blocking(search)).await {
-            Ok(Ok(found)) => found.map_err(|error| ForkError::Store(error.to_string()))?,
-            _ => return Err(ForkError::Timeout.into()),
-        };
-        Ok(found.ok_or(ForkError::NoSnapshot(name))?)
-    }
-
     /// Creates `topic` as a fork. After an error there is no topic, unless the registry's response was lost.
     pub async fn create(&self, topic: &NewTopic, source: &Source) -> Result<ForkReport, AdminError> {
-        let goals = if source.snapshot.is_none() { self.upload_tails(source).await? } else { Vec::new() };
+        let copied = match &source.snapshot {
+            Some(kept) => self.copy_snapshot(topic, source, kept).await,
+            None => {
+                self.copy_heads(topic.id, source, &Originals::Live(self.upload_tails(source).await?)).await
+            }
+        };
         let (session, parent) = (self.registry().session(), heads::topic_path(topic.id));
-        let created = match self.copy_heads(topic.id, source, &goals).await {
+        let created = match copied {
             Ok(shares) => {
                 let last =
                     shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
@@ -374,14 +339,14 @@ impl Forker<'_> {
         &self,
         id: TopicId,
         source: &Source,
-        goals: &[Goal],
+        originals: &Originals,
     ) -> Result<Vec<Share>, AdminError> {
         let session = self.registry().session();
         session.create_path(&heads::topic_path(id)).await?;
         let (mut copied, mut batch_len, mut conflicts) = (Vec::new(), BATCH_MAX, 0);
         while copied.len() < source.partitions.len() {
             let batch = copied.len()..source.partitions.len().min(copied.len() + batch_len);
-            let (shares, mut ops) = self.shares(source, goals, batch.clone()).await?;
+            let (shares, mut ops) = self.shares(source, originals, batch.clone()).await?;
             ops.extend(source.partitions[batch].iter().zip(&shares).map(|(partition, share)| {
                 Op::create(
                     heads::path(id, *partition),
@@ -408,12 +373,15 @@ impl Forker<'_> {
     async fn shares(
         &self,
         source: &Source,
-        goals: &[Goal],
+        originals: &Originals,
         batch: Range<usize>,
     ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
-        if let Some(kept) = &source.snapshot {
-            return self.kept_shares(source, kept, batch).await;
-        }
+        let goals = match originals {
+            Originals::Live(goals) => goals,
+            Originals::Converted(shares, guard) => {
+                return Ok((shares[batch].to_vec(), guard.checks(self.registry()).await?));
+            }
+        };
         let keys: Vec<_> = source.partitions[batch.clone()].iter().map(|id| (source.id, *id)).collect();
         let stored = heads::read(self.registry(), &keys).await?;
         let (mut shares, mut checks) = (Vec::new(), Vec::new());
@@ -424,51 +392,13 @@ impl Forker<'_> {
             }
             shares.push(Share {
                 head: stored.head.starting_at(goal.log_start),
-                source_end: goal.high_watermark,
+                source_end: Some(goal.high_watermark),
             });
             checks.extend(
                 stored.version.map(|version| Op::Check { path: heads::path(id, partition), version }),
             );
         }
         Ok((shares, checks))
-    }
-
-    /// The same of a snapshot, whose tails become parts. Those bear the id of no topic, so garbage collection
-    /// spares them until a round has passed, and then only if a head reaches them.
-    async fn kept_shares(
-        &self,
-        source: &Source,
-        kept: &Kept,
-        batch: Range<usize>,
-    ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
-        let (catalog, version) = catalog::read(self.registry()).await?;
-        let version = version.filter(|_| catalog.newest.kept.contains(&kept.summary));
-        let round = self.registry().session().get_latest(ROUND).await?.map(|node| node.version);
-        let check = |path: &str, version: Option<i32>| {
-            version.map(|version| Op::Check { path: path.to_owned(), version }).ok_or(ForkError::Overtaken)
-        };
-        let checks = vec![check(CATALOG, version)?, check(ROUND, round)?];
-        let tier = &self.reporter.tier;
-        let topic_id = TopicId::from_bytes(rand::random());
-        let writer = (catalog.newest.generation, source.leader_epoch);
-        let conversions = batch.clone().map(|at| Conversion {
-            partition: TopicPartition::new(source.name.clone(), source.partitions[at]),
-            old: kept.partitions[at].clone(),
-            topic_id,
-            writer,
-        });
-        if tier.generation() != Some(writer.0) {
-            return Err(ForkError::NotOwner.into());
-        }
-        let (history, decisions) = (Arc::clone(&tier.history), Arc::clone(&kept.decisions));
-        let converter = Converter { history, decisions, is_dry_run: false };
-        let heads =
-            timeout_at(self.deadline, converter.convert_all(conversions.collect(), TAIL_BYTES_MAX)).await;
-        let heads = heads
-            .map_err(|_| ForkError::Timeout)?
-            .map_err(|(_, error)| ForkError::Store(error.to_string()))?;
-        let shares = heads.into_iter().zip(&kept.partitions[batch]);
-        Ok((shares.map(|(head, old)| Share { head, source_end: old.tail.end }).collect(), checks))
     }
 }
 
@@ -477,8 +407,7 @@ fn report(source: &Source, shares: &[Share]) -> ForkReport {
     report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.partitions.extend(shares.iter().map(|Share { head, source_end }| {
         let mut one = ForkedPartition::default();
-        (one.start, one.end, one.bytes, one.source_end) =
-            (head.start, head.end, head.bytes, Some(*source_end));
+        (one.start, one.end, one.bytes, one.source_end) = (head.start, head.end, head.bytes, *source_end);
         one
     }));
     report

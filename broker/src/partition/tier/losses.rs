@@ -1,0 +1,75 @@
+//! What a leader knows of its lost parts. It uploads the log anew from the first lost offset that it has.
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_tier::loss::{self, Loss};
+use loggos_tier::{History, TierError};
+
+use super::Partition;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    found: Vec<Loss>,
+    /// The listing that the last check has followed.
+    listing: Option<Timestamp>,
+    /// Whether an upload has met a lost root since then.
+    pub is_suspected: bool,
+    /// Counts the rewrites, each of which outdates a running check.
+    rewrites: u64,
+}
+
+impl Losses {
+    pub(super) fn rewritten_from(&mut self, start: Offset) {
+        self.found.retain_mut(|loss| {
+            loss.offsets.end = loss.offsets.end.min(start);
+            !loss.offsets.is_empty()
+        });
+        self.rewrites += 1;
+    }
+}
+
+impl Partition {
+    /// Whether it has to look for losses, given the time of the last `listing` if that has missed objects.
+    pub fn suspects_losses(&self, listing: Option<Timestamp>) -> bool {
+        let has_parts = self.led_head().is_some_and(|(_, head)| head.root.is_some());
+        let known = &self.tiering.state.lock().losses;
+        let is_news = known.listing != listing && (listing.is_some() || !known.found.is_empty());
+        has_parts && (is_news || known.is_suspected)
+    }
+
+    /// Compares its head with the store. Waits for that.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn check_parts(&self, history: &History, listing: Option<Timestamp>) -> Result<(), TierError> {
+        let rewrites = self.tiering.state.lock().losses.rewrites;
+        let Some((_, head)) = self.led_head() else { return Ok(()) };
+        let found = loss::unaccepted(&head, loss::find(history, &head, false)?);
+        let known = &mut self.tiering.state.lock().losses;
+        if known.rewrites == rewrites {
+            *known = Losses { found, listing, is_suspected: false, rewrites };
+        }
+        Ok(())
+    }
+
+    /// The offsets from the log start on that the store is known to lack.
+    pub fn tier_losses(&self) -> Vec<Loss> {
+        let mut found = self.tiering.state.lock().losses.found.clone();
+        found.retain(|loss| {
+            self.led_head().is_some_and(|(_, head)| head.root.is_some() && loss.offsets.end > head.start)
+        });
+        found
+    }
+
+    /// The offset from which an upload repairs the tier.
+    pub(super) fn repair_start(&self) -> Option<Offset> {
+        let local_start = self.log.log_start();
+        let loss = self.tier_losses().into_iter().find(|loss| loss.offsets.end > local_start)?;
+        let start = loss.offsets.start.max(local_start);
+        if self.config().cleanup_policy.compact || self.log.has_cleaned_from(start) {
+            // Earlier parts may have records whose tombstones the cleaner has removed.
+            self.head().map(|head| head.start).filter(|start| *start >= local_start)
+        } else {
+            Some(start)
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! After a listing has missed objects, each leader finds out which are its own. The uploader then repairs
+//! what the log still has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use loggos_protocol::ids::Timestamp;
+
+use super::Backup;
+use crate::partition::Partition;
+use crate::tier::blocking;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Partitions that are checked at once.
+const CHECKS_MAX: usize = 8;
+
+impl Backup {
+    pub(super) async fn check_for_losses(&self) {
+        loop {
+            let mut partitions = self.tier.next_round(INTERVAL).await;
+            let listing = *self.tier.incomplete_listing.lock();
+            let is_owner = self.tier.generation().is_some();
+            partitions.retain(|partition| is_owner && partition.suspects_losses(listing));
+            futures::stream::iter(partitions)
+                .for_each_concurrent(CHECKS_MAX, |partition| self.check_parts(partition, listing))
+                .await;
+        }
+    }
+
+    async fn check_parts(&self, partition: Arc<Partition>, listing: Option<Timestamp>) {
+        let (leader, history) = (Arc::clone(&partition), self.tier.history.retrying());
+        let (topic, id) = (partition.topic(), partition.id());
+        if let Err(error) = blocking(move || leader.check_parts(&history, listing)).await {
+            tracing::debug!(%topic, partition = %id, %error, "can't check the parts in the tier; retrying");
+        } else if let Some(first) = partition.tier_losses().first() {
+            tracing::error!(%topic, partition = %id, %first, "the tier has lost records; those on the disk are uploaded again");
+        }
+    }
+}

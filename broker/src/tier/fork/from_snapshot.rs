@@ -1,0 +1,211 @@
+//! A fork of a snapshot, whose tails become parts. Those bear the id of no topic, and garbage collection
+//! spares them while that id has a node among the heads.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicName, TopicPartition};
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{ConfigRecord, Record, TopicRecord};
+use loggos_registry::{NewTopic, Op, Registry};
+use loggos_tier::catalog::{self, CATALOG, ROUND};
+use loggos_tier::decisions::Decisions;
+use loggos_tier::heads;
+use loggos_tier::loss::UNKNOWN_END;
+use loggos_tier::retention::keep_retention;
+use loggos_tier::snapshot::{self, PartitionSnapshot, SnapshotError, Summary};
+use loggos_tier::store::Retrying;
+use loggos_tier::tails::{Conversion, Converter};
+use tokio::time::timeout_at;
+
+use super::{ForkError, Forker, Originals, Share, Source};
+use crate::config::TopicConfig;
+use crate::controller::AdminError;
+
+/// The bytes of a snapshot's tails in memory.
+const TAIL_BYTES_MAX: u32 = 16 << 20;
+
+/// What a snapshot has of a topic.
+pub(super) struct Kept {
+    /// It is exact if this topic is.
+    pub summary: Summary,
+    /// Each with the source's end at that time, if that is known.
+    partitions: Vec<(PartitionSnapshot, Option<Offset>)>,
+    decisions: Arc<Decisions>,
+    is_partial: bool,
+}
+
+/// What keeps the parts of a fork from garbage collection until it has heads.
+pub(super) struct Guard {
+    snapshot: u64,
+    parts_id: TopicId,
+    /// The version of the round's node before the upload.
+    round: i32,
+}
+
+impl Guard {
+    pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
+        let (catalog, version) = catalog::read(registry).await?;
+        let version = version.filter(|_| catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot));
+        let of_parts = match catalog.newest.owner {
+            Some(_) => Op::Check { path: heads::topic_path(self.parts_id), version: -1 },
+            // A controller of release 0.2.0 spares the new parts only until its next round.
+            None => Op::Check { path: ROUND.to_owned(), version: self.round },
+        };
+        Ok(vec![
+            Op::Check { path: CATALOG.to_owned(), version: version.ok_or(ForkError::Overtaken)? },
+            of_parts,
+        ])
+    }
+}
+
+impl Forker<'_> {
+    /// The topic in the last snapshot up to `at` that has it.
+    pub(super) async fn in_snapshot(
+        &self,
+        name: TopicName,
+        at: Timestamp,
+        is_partial: bool,
+    ) -> Result<Source, AdminError> {
+        let kept = catalog::read(self.registry()).await?.0.newest.kept;
+        let (store, credentials) =
+            (Retrying::new(Arc::clone(self.reporter.tier.history.store())), self.trust.credentials());
+        let (wanted, defaults) = (name.clone(), self.reporter.tier.table.configs());
+        let search = move || -> Result<Option<Source>, SnapshotError> {
+            for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
+                let snapshot = snapshot::load(&store, summary.number)?;
+                let topic = snapshot.topics.get(&wanted);
+                let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
+                let secret = credentials.as_ref().map(|credentials| credentials.secret());
+                let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
+                let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
+                let (Ok(record), Ok(mut configs), Ok(decisions)) = (
+                    TopicRecord::from_bytes(node(path::topic(&wanted))),
+                    ConfigRecord::from_bytes(node(path::topic_config(&wanted))),
+                    Decisions::of(&snapshot, &nodes),
+                ) else {
+                    continue;
+                };
+                keep_retention(&mut configs.config, &topic.retention, &defaults);
+                let short = |id| {
+                    snapshot.inexact.iter().find(|one| {
+                        one.partition.as_ref().is_some_and(|(name, other)| (name, *other) == (&wanted, id))
+                    })
+                };
+                let partitions = Vec::from_iter(topic.partitions.iter().map(|(id, old)| {
+                    let end = short(*id)
+                        .and_then(|one| snapshot.shortfall(one))
+                        .map_or(old.tail.end, |loss| loss.offsets.end);
+                    (old.clone(), (end != UNKNOWN_END).then_some(end))
+                }));
+                let is_exact = snapshot
+                    .inexact
+                    .iter()
+                    .all(|one| one.partition.as_ref().is_some_and(|(name, _)| *name != wanted));
+                return Ok(Some(Source {
+                    name: wanted,
+                    id: topic.id,
+                    configs: configs.config,
+                    replication_factor: record.partitions.values().map(Vec::len).min().unwrap_or(1),
+                    leader_epoch: topic
+                        .partitions
+                        .values()
+                        .map(|one| one.leader_epoch)
+                        .max()
+                        .unwrap_or_default(),
+                    partitions: topic.partitions.keys().copied().collect(),
+                    snapshot: Some(Kept {
+                        summary: Summary { is_exact, ..summary },
+                        partitions,
+                        is_partial,
+                        decisions: Arc::new(decisions),
+                    }),
+                }));
+            }
+            Ok(None)
+        };
+        let found = match timeout_at(self.deadline, tokio::task::spawn_blocking(search)).await {
+            Ok(Ok(found)) => found.map_err(|error| ForkError::Store(error.to_string()))?,
+            _ => return Err(ForkError::Timeout.into()),
+        };
+        Ok(found.ok_or(ForkError::NoSnapshot(name))?)
+    }
+
+    /// Uploads the tails once, and writes the fork's heads.
+    pub(super) async fn copy_snapshot(
+        &self,
+        topic: &NewTopic,
+        source: &Source,
+        kept: &Kept,
+    ) -> Result<Vec<Share>, AdminError> {
+        let (session, starts) = (self.registry().session(), self.permitted_starts(source).await?);
+        let round = session.get_latest(ROUND).await?.ok_or(ForkError::Overtaken)?.version;
+        let parts_id = TopicId::from_bytes(rand::random());
+        session.create_path(&heads::topic_path(parts_id)).await?;
+        let copy = async {
+            let mut shares = self.convert(topic, source, kept, parts_id).await?;
+            for (share, start) in shares.iter_mut().zip(starts) {
+                share.head = share.head.starting_at(start.min(share.head.end));
+            }
+            let guard = Guard { snapshot: kept.summary.number, parts_id, round };
+            self.copy_heads(topic.id, source, &Originals::Converted(shares, guard)).await
+        };
+        let copied = copy.await;
+        let _ = session.delete(&heads::topic_path(parts_id)).await;
+        copied
+    }
+
+    /// The source's log starts, unless the client may go below them.
+    async fn permitted_starts(&self, source: &Source) -> Result<Vec<Offset>, AdminError> {
+        if self.may_undelete {
+            return Ok(Vec::new());
+        }
+        let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
+        let heads = heads::read(self.registry(), &keys).await?;
+        // Checked last, since a deleted topic loses its heads.
+        if !self.live(source.name.clone()).await.is_ok_and(|live| live.id == source.id) {
+            return Err(ForkError::Deleted(source.name.clone()).into());
+        }
+        Ok(heads.iter().map(|stored| stored.head.start).collect())
+    }
+
+    async fn convert(
+        &self,
+        topic: &NewTopic,
+        source: &Source,
+        kept: &Kept,
+        topic_id: TopicId,
+    ) -> Result<Vec<Share>, ForkError> {
+        let tier = &self.reporter.tier;
+        let writer = (tier.generation().ok_or(ForkError::NotOwner)?, source.leader_epoch);
+        let is_compacted = TopicConfig::new(&topic.configs, &tier.table.configs()).cleanup_policy.compact;
+        let conversions =
+            Vec::from_iter(source.partitions.iter().zip(&kept.partitions).map(|(id, (old, _))| {
+                let partition = TopicPartition::new(source.name.clone(), *id);
+                Conversion {
+                    partition,
+                    old: old.clone(),
+                    topic_id,
+                    writer,
+                    reads_all: is_compacted && kept.is_partial,
+                }
+            }));
+        let (history, decisions) = (Arc::new(tier.history.retrying()), Arc::clone(&kept.decisions));
+        let converter = Converter { history, decisions, is_read_only: false };
+        let converted = timeout_at(self.deadline, converter.convert_all(conversions, TAIL_BYTES_MAX)).await;
+        let converted = converted
+            .map_err(|_| ForkError::Timeout)?
+            .map_err(|(_, error)| ForkError::Store(error.to_string()))?;
+        let mut losses = converted
+            .iter()
+            .zip(&source.partitions)
+            .flat_map(|(one, id)| one.losses.iter().map(move |loss| format!("{}-{id}, {loss}", source.name)));
+        if let Some(first) = losses.next().filter(|_| !kept.is_partial) {
+            return Err(ForkError::Lost(1 + losses.count(), first));
+        }
+        Ok(converted
+            .iter()
+            .zip(&kept.partitions)
+            .map(|(one, (_, end))| Share { head: one.head, source_end: *end })
+            .collect())
+    }
+}
