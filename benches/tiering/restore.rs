@@ -68,7 +68,7 @@ fn main() {
         let began = Instant::now();
         let new = start(&url);
         let started = began.elapsed();
-        run(&format!("restore {url}"), &new.0[0]);
+        run(&format!("restore {url} --force"), &new.0[0]);
         figures.note("Servers are started, s", started.as_secs_f64());
         figures.note("All partitions are served, s", began.elapsed().as_secs_f64());
         assert_eq!(run("consume history --stop-at-end", &new.0[0]).lines().count(), records);

@@ -181,6 +181,12 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} uploads less than it receives, and keeps the rest on its disk. Check the object store.'
           console: 'http://127.0.0.1:9644/ui/'
+      - alert: LoggosTierObjectsMissing
+        expr: max by (job) (loggos_tier_missing_objects) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The backup lacks objects. loggos tier verify --all names them.'
+          console: 'http://127.0.0.1:9644/ui/'
       - alert: LoggosTierObjectLost
         expr: increase(loggos_tier_corrupt_reads_total[10m]) > 0 or (loggos_tier_corrupt_reads_total unless loggos_tier_corrupt_reads_total offset 10m) > 0
         labels: {severity: page}

@@ -212,6 +212,7 @@ tests:
       - {series: 'loggos_tier_exact_snapshot_age_seconds{job="loggos",instance="b"}', values: 0+60x80}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="a"}', values: 0x19 0+100000000x60}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="b"}', values: 0x4 900000000000-1000000000x75}
+      - {series: 'loggos_tier_missing_objects{job="loggos",instance="a"}', values: 0x19 2x60}
       - {series: 'loggos_tier_corrupt_reads_total{job="loggos",instance="a"}', values: 0x19 1+1x60}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 19m, exp_samples: []}
@@ -222,6 +223,13 @@ tests:
           - exp_labels: {job: loggos, severity: page}
             exp_annotations:
               summary: A restore would lose the last 41m 0s. loggos tier status has the reason.
+              console: http://127.0.0.1:9644/ui/
+      - alertname: LoggosTierObjectsMissing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: The backup lacks objects. loggos tier verify --all names them.
               console: http://127.0.0.1:9644/ui/
       - alertname: LoggosTierBacklogGrows
         eval_time: 60m

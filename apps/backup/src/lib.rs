@@ -3,7 +3,7 @@
 //! | file | command |
 //! |---|---|
 //! | `restore` | `loggos restore` |
-//! | `tier` | `loggos tier status, verify, snapshot` |
+//! | `tier` | `loggos tier status, verify, snapshot, reset` |
 
 mod restore;
 mod tier;

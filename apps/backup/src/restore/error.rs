@@ -1,7 +1,7 @@
 //! Why a restore is refused, or fails.
 
 use loggos_client::ClientError;
-use loggos_protocol::ids::{BrokerId, TopicPartition};
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicPartition};
 use loggos_protocol::registry::record::RecordError;
 use loggos_registry::RegistryError;
 use loggos_runtime::exit::Failure;
@@ -26,7 +26,7 @@ pub enum RestoreError {
     )]
     WouldBeOpen,
     #[error(
-        "only an administrator may restore a secured cluster: run this on one of its servers, with --data-dir"
+        "only an administrator may do this to a secured cluster: run this on one of its servers, with --data-dir"
     )]
     NotAdministrator,
     #[error("the coordinator at {0} is not that of the brokers; name theirs with --coordinator")]
@@ -46,6 +46,20 @@ pub enum RestoreError {
     )]
     OtherSnapshot(u64),
     #[error(
+        "the cluster has begun a restore with other topics or another --read-only; repeat that command, or start with empty data directories"
+    )]
+    OtherOptions,
+    #[error("the snapshot has no topic {0}; an earlier one may, with --at")]
+    NoTopic(String),
+    #[error(
+        "cluster {0} owns the store and is running. Rehearse with --read-only, stop that cluster, or take the store from it for good with --force"
+    )]
+    OwnerRuns(String),
+    #[error(
+        "the newest snapshot may have only parts of transactions ({reason}), and the last consistent one is from {date}. Choose: --at now, --at @{consistent}, or --skip-topic"
+    )]
+    Setback { consistent: Timestamp, date: String, reason: String },
+    #[error(
         "cluster {0} has taken the store over since this restore began; start with empty data directories"
     )]
     TakenOver(String),
@@ -63,6 +77,8 @@ pub enum RestoreError {
     Registry(#[from] RegistryError),
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error("can't read a broker's default retention: {0}")]
+    Defaults(#[from] loggos_config::StartupConfigError),
     #[error("the cluster is restored, but has no leader that serves {0}; see `loggos tier status`")]
     NotServed(String),
     #[error("the cluster is restored, but could give a schema id twice; repeat the command. {0}")]

@@ -2,59 +2,63 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | the sequence, and the choice of the snapshot |
+//! | `mod` | the sequence |
 //! | `target` | the new cluster, and whether it can take a restore |
 //! | `plan` | what a snapshot becomes there (pure) |
 //! | `shares` | the same for the states of share groups (pure) |
-//! | `tails` | turns tails into parts |
-//! | `retrying` | repeats failed requests to the store |
+//! | `heads` | checks the objects, and turns tails into parts |
 //! | `writer` | writes the plan to the registry |
 
 mod error;
+mod heads;
 mod plan;
-mod retrying;
 mod shares;
-mod tails;
-mod target;
+
+pub mod target;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::PathBuf;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use loggos_inspect::model::humanize;
-use loggos_protocol::ids::Timestamp;
+use loggos_protocol::acl::{ResourcePattern, ResourceType};
+use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::registry::access;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 use loggos_runtime::exit::Failure;
-use loggos_runtime::options::{self, Bootstrap};
+use loggos_runtime::options;
 use loggos_runtime::{instant, terminal};
 use loggos_tier::catalog::{self, Catalog};
+use loggos_tier::choice::{self, Choice, ChoiceError, Missing, Wanted};
 use loggos_tier::snapshot::{self, Header, Summary};
-use loggos_tier::store::blocking;
-use loggos_tier::{History, ownership, store};
+use loggos_tier::store::{Retrying, blocking};
+use loggos_tier::{History, liveness, ownership, store};
 use loggos_trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
-use error::RestoreError;
-use plan::{Brokers, Plan};
-use retrying::Retrying;
-use target::Target;
+use error::{RestoreError, some_of};
+use heads::Heads;
+use plan::{Brokers, Ends, Plan};
+use target::{Target, TargetOptions};
 
 /// The node of the [`Progress`].
 const PROGRESS: &str = "/tier/restore";
+const STORED_MISSING_MAX: usize = 1000;
 
 const STEPS: &str = "\
 Steps:
   1. Start the new cluster on empty data directories, with the same --tier URL. If the old one was secured, add
      --secure --secret FILE with a copy of its secret. Keep clients away.
-  2. loggos restore URL --dry-run --data-dir DIR    shows what comes back, and checks the latest records
+  2. loggos restore URL --dry-run --data-dir DIR    shows what comes back, and what is missing
   3. loggos restore URL --data-dir DIR              takes the store from the old cluster, for good
 
-After a failure, repeat the command.";
+For a drill, add --read-only. After a failure, repeat the command. If records are missing, it restores the rest, lists
+them and exits with 1.";
 
 /// Options of `loggos restore`.
 #[derive(Args)]
@@ -65,7 +69,7 @@ pub struct Options {
     url: String,
 
     /// Take the last snapshot up to this time, such as 2h or 2024-01-31 12:00, even if it is inexact
-    /// [default: the newest exact one]
+    /// [default: the newest in which all transactions are whole]
     #[arg(long, value_name = "TIME", value_parser = options::time)]
     at: Option<Timestamp>,
 
@@ -73,26 +77,62 @@ pub struct Options {
     #[arg(long)]
     dry_run: bool,
 
+    /// Take the store even if its owner still runs, and don't wait to find out
+    #[arg(long, conflicts_with = "read_only")]
+    force: bool,
+
+    /// Read every part, instead of looking the older ones up in a listing
+    #[arg(long)]
+    verify: bool,
+
+    #[command(flatten)]
+    scope: Scope,
+
     /// How long to wait until all partitions are served; compacted topics are downloaded first
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = instant::duration)]
     wait: Duration,
 
     #[command(flatten)]
-    bootstrap: Bootstrap,
+    cluster: TargetOptions,
+}
 
-    /// The new cluster's ensemble [default: that of the data directory, or the one that the brokers name]
-    #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…[/CHROOT]")]
-    coordinator: Option<String>,
+/// The options that a repeated command must keep.
+#[derive(Args, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Scope {
+    /// A drill: neither this command nor the cluster ever writes to the store
+    #[arg(long)]
+    read_only: bool,
 
-    /// TLS and login for an external ZooKeeper
-    #[arg(long, env = "LOGGOS_COORDINATOR_CONFIG", value_name = "FILE")]
-    coordinator_config: Option<PathBuf>,
+    /// Restore only these topics; a name may end with *
+    #[arg(long, short, value_name = "TOPIC,…", value_delimiter = ',')]
+    topic: Vec<String>,
+
+    /// Leave these topics out; a name may end with *
+    #[arg(long, value_name = "TOPIC,…", value_delimiter = ',')]
+    skip_topic: Vec<String>,
+}
+
+impl Scope {
+    fn selects(&self, topic: &TopicName) -> bool {
+        let is_in = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, topic));
+        // The chosen topics may need their schemas.
+        (self.topic.is_empty() || is_in(&self.topic) || topic.as_str() == loggos_schema_registry::TOPIC)
+            && !is_in(&self.skip_topic)
+    }
+}
+
+fn matches(pattern: &str, topic: &TopicName) -> bool {
+    ResourcePattern::parse(ResourceType::Topic, pattern).matches(topic.as_str())
 }
 
 /// Written before anything else in the registry, so that a repeated command continues with the same snapshot.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct Progress {
     snapshot: u64,
+    scope: Scope,
+    /// The first of what is missing, so that a repeated command fails too.
+    missing: Vec<String>,
 }
 
 impl Record for Progress {
@@ -105,11 +145,21 @@ struct Restore {
     history: Arc<History>,
 }
 
+/// A restore that has changed nothing yet.
+struct Prepared {
+    chosen: Summary,
+    plan: Plan,
+    heads: Heads,
+}
+
 pub async fn run(options: Options) -> Result<(), Failure> {
-    let store = Retrying(store::open(&options.url).map_err(Failure::usage)?);
+    let store = Retrying::new(store::open(&options.url).map_err(Failure::usage)?);
     let history = Arc::new(History::new(Arc::new(store)));
-    let target = Target::connect(&options).await?;
-    Ok(Restore { options, target, history }.run().await?)
+    let target = Target::connect(&options.cluster).await?;
+    let verdict =
+        if options.dry_run { "a restore would lack records" } else { "the restored cluster lacks records" };
+    let missing = Restore { options, target, history }.run().await?;
+    if missing.is_empty() { Ok(()) } else { Err(Failure::Listed(verdict.to_owned(), missing)) }
 }
 
 /// A closed stdout must not end a restore.
@@ -118,131 +168,215 @@ fn say(line: &str) {
 }
 
 impl Restore {
-    async fn run(&self) -> Result<(), RestoreError> {
-        let Self { options, target, history } = self;
-        let (registry, store) = (&target.registry, Arc::clone(history.store()));
-        let newest = blocking(move || snapshot::newest_header(&*store)).await?;
-        let newest = newest.ok_or_else(|| RestoreError::NoSnapshot(store::redacted(&options.url)))?;
+    /// Returns what is missing.
+    async fn run(&self) -> Result<Vec<String>, RestoreError> {
+        let Self { options, target, .. } = self;
+        let (newest, is_read_only) = (self.newest().await?, options.scope.read_only);
         let brokers = target.brokers(&options.url).await?;
         let begun = self.progress().await?;
-        let (catalog, _) = catalog::read(registry).await?;
-        let owns_store = catalog.newest.number > 0 && !catalog.is_restoring;
-        match begun {
-            None if owns_store => return Err(RestoreError::OwnsStore),
-            Some(_) if newest.cluster_id != target.cluster_id => {
+        let (catalog, _) = catalog::read(&target.registry).await?;
+        let is_done = (catalog.newest.number > 0 || catalog.is_read_only) && !catalog.is_restoring;
+        let (ends, missing) = match begun {
+            None if is_done => return Err(RestoreError::OwnsStore),
+            Some(begun) if begun.scope != options.scope => return Err(RestoreError::OtherOptions),
+            Some(_) if !is_read_only && newest.cluster_id != target.cluster_id => {
                 return Err(RestoreError::TakenOver(newest.cluster_id));
             }
-            Some(_) if owns_store && options.at.is_some() => return Err(RestoreError::OwnsStore),
-            Some(number) if owns_store => {
-                say(&format!("The cluster was restored from snapshot {number} already."))
+            Some(_) if is_done && options.at.is_some() => return Err(RestoreError::OwnsStore),
+            Some(begun) if is_done => {
+                say(&format!("The cluster was restored from snapshot {} already.", begun.snapshot));
+                (Ends::new(), begun.missing)
             }
-            _ => self.restore(&newest, &brokers, begun).await?,
-        }
+            begun => self.restore(&newest, &brokers, begun).await?,
+        };
         if options.dry_run {
             say("Nothing was changed.");
-        } else {
-            target.await_leaders(options.wait).await?;
-            if let Some(greatest) = target.skip_schema_ids().await? {
-                say(&format!(
-                    "Schema ids up to {greatest} are skipped, since the old cluster may have given them."
-                ));
-            }
-            say("All partitions are served, and the cluster owns the store.");
+            return Ok(missing);
         }
-        Ok(())
+        target.await_leaders(&ends, options.wait).await?;
+        if let Some(greatest) = target.skip_schema_ids().await? {
+            say(&format!(
+                "Schema ids up to {greatest} are skipped, since the old cluster may have given them."
+            ));
+        }
+        let relation = if is_read_only { "never writes to" } else { "owns" };
+        say(&format!("All partitions are served, and the cluster {relation} the store."));
+        Ok(missing)
     }
 
-    /// The snapshot of an earlier attempt.
-    async fn progress(&self) -> Result<Option<u64>, RegistryError> {
+    async fn on_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn store::Store) -> T + Send + 'static,
+    ) -> T {
+        let store = Arc::clone(self.history.store());
+        blocking(move || work(&*store)).await
+    }
+
+    async fn newest(&self) -> Result<Header, RestoreError> {
+        let newest = self.on_store(snapshot::newest_header).await?.filter(|header| !header.kept.is_empty());
+        newest.ok_or_else(|| RestoreError::NoSnapshot(store::redacted(&self.options.url)))
+    }
+
+    /// That of an earlier attempt.
+    async fn progress(&self) -> Result<Option<Progress>, RegistryError> {
         let node = self.target.registry.session().get_latest(PROGRESS).await?;
-        Ok(node.map(|node| Progress::from_bytes(&node.data)).transpose()?.map(|progress| progress.snapshot))
+        Ok(node.map(|node| Progress::from_bytes(&node.data)).transpose()?)
     }
 
     async fn restore(
         &self,
         newest: &Header,
         brokers: &Brokers,
-        begun: Option<u64>,
-    ) -> Result<(), RestoreError> {
-        let Self { options, target, history } = self;
-        let mut chosen = self.choose(&newest.kept, begun)?;
-        let mut plan = self.plan((chosen, &newest.kept), brokers, begun).await?;
-        let mut claim = None;
-        if !options.dry_run {
-            let (store, cluster_id) = (Arc::clone(history.store()), target.cluster_id.clone());
-            let stamp = (rand::random(), clock::now());
-            let claimed = blocking(move || ownership::claim_for_restore(&*store, &cluster_id, stamp)).await?;
-            // An old cluster that still ran may have taken and dropped snapshots meanwhile.
-            let latest = self.choose(&claimed.kept, begun)?;
-            if latest != chosen {
-                (chosen, plan) = (latest, self.plan((latest, &claimed.kept), brokers, begun).await?);
-            }
-            claim = Some(claimed);
+        earlier: Option<Progress>,
+    ) -> Result<(Ends, Vec<String>), RestoreError> {
+        let Self { options, target, .. } = self;
+        let begun = earlier.as_ref().map(|earlier| earlier.snapshot);
+        let mut missing = earlier.map(|earlier| earlier.missing).unwrap_or_default();
+        missing.extend(self.unreadable_after(newest).await?.map(|one| one.to_string()));
+        let has_claimed =
+            newest.cluster_id == target.cluster_id && newest.claims.last() == Some(&newest.number);
+        let mut generation = newest.generation.saturating_add(u32::from(!has_claimed));
+        let planned = self.plan(&newest.kept, brokers, begun).await?;
+        if self.writes() && !has_claimed && !options.force {
+            self.check_owner_is_gone(newest).await?;
         }
+        let mut prepared = self.prepare(planned, generation).await?;
+        let mut catalog = Catalog { is_read_only: true, ..Catalog::default() };
+        target.check_empty(&prepared.plan, begun.is_some()).await?;
+        if self.writes() {
+            let (cluster_id, stamp) = (target.cluster_id.clone(), (rand::random(), clock::now()));
+            let claim =
+                self.on_store(move |store| ownership::claim_for_restore(store, &cluster_id, stamp)).await?;
+            // An old cluster that still ran may have taken and dropped snapshots meanwhile.
+            if claim.number != newest.number + u64::from(!has_claimed) {
+                generation = claim.generation;
+                prepared = self.prepare(self.plan(&claim.kept, brokers, begun).await?, generation).await?;
+            }
+            catalog = Catalog::of(claim);
+        }
+        let Prepared { chosen, plan, heads } = prepared;
         say(&format!("Snapshot {} of {}", chosen.number, date(chosen.time)));
         say(&plan.summary());
-        if let Some(last) = claim.as_ref().unwrap_or(newest).kept.last().filter(|last| **last != chosen)
-            && options.at.is_none()
-            && !last.is_exact
-        {
-            say(&format!("The snapshot of {} is newer but inexact; `--at now` takes it", date(last.time)));
+        let (offsets, lowered) = plan.offsets(&heads.ends);
+        plan.notes.iter().chain(&lowered).for_each(|note| say(note));
+        if !options.verify {
+            say("Older parts are only looked up in a listing; --verify also finds the corrupt ones");
         }
-        plan.notes.iter().for_each(|note| say(note));
-        let generation = claim.as_ref().map(|claim| claim.generation);
-        let (heads, ends) = tails::convert(history, &plan, generation).await?;
-        let (offsets, lowered) = plan.offsets(&ends);
-        lowered.iter().for_each(|note| say(note));
-        let Some(claim) = claim else { return Ok(()) };
-        target.check_empty(&plan, begun.is_some()).await?;
-        let progress = [(PROGRESS.to_owned(), Progress { snapshot: chosen.number }.to_bytes())];
-        writer::write_nodes(&target.registry, progress.into(), |_, _, found| found.to_vec()).await?;
-        if let Some(other) = self.progress().await?.filter(|other| *other != chosen.number) {
-            return Err(RestoreError::OtherSnapshot(other));
+        if options.dry_run && !options.scope.read_only && !has_claimed {
+            let (owner, age) = (&newest.cluster_id, humanize::elapsed(newest.time, clock::now()));
+            say(&format!(
+                "Cluster {owner} wrote its last snapshot {age} ago, and would lose the store for good"
+            ));
         }
-        self.hand_over(&claim, true).await?;
-        writer::write(&target.registry, &plan, (heads, offsets), claim.generation).await?;
-        let store = Arc::clone(history.store());
-        match blocking(move || snapshot::newest_header(&*store)).await? {
-            Some(newest) if newest.cluster_id != target.cluster_id => {
-                Err(RestoreError::TakenOver(newest.cluster_id))
+        missing.extend(heads.missing.iter().map(ToString::to_string));
+        let mut seen = BTreeSet::new();
+        missing.retain(|one| seen.insert(one.clone()));
+        if !options.dry_run {
+            let stored = missing.iter().take(STORED_MISSING_MAX).cloned().collect();
+            self.begin(Progress { snapshot: chosen.number, scope: options.scope.clone(), missing: stored })
+                .await?;
+            self.hand_over(&catalog, true).await?;
+            writer::write(&target.registry, &plan, (heads.nodes, offsets), generation).await?;
+            let owner = self.newest().await?.cluster_id;
+            if self.writes() && owner != target.cluster_id {
+                return Err(RestoreError::TakenOver(owner));
             }
-            _ => Ok(self.hand_over(&claim, false).await?),
+            self.hand_over(&catalog, false).await?;
+        }
+        Ok((heads.ends, missing))
+    }
+
+    /// Whether it writes to the store.
+    const fn writes(&self) -> bool {
+        !self.options.dry_run && !self.options.scope.read_only
+    }
+
+    /// A snapshot that would have been taken, had its header been intact.
+    async fn unreadable_after(&self, newest: &Header) -> Result<Option<Missing>, RestoreError> {
+        let highest = self.on_store(snapshot::numbers).await?.pop();
+        let is_wanted = self.options.at.is_none_or(|at| at > newest.time);
+        let Some(number) = highest.filter(|number| is_wanted && *number > newest.number) else {
+            return Ok(None);
+        };
+        let header = self.on_store(move |store| snapshot::load_header(store, number)).await;
+        Ok(header.err().map(|error| Missing::Snapshot(error.to_string())))
+    }
+
+    async fn check_owner_is_gone(&self, newest: &Header) -> Result<(), RestoreError> {
+        let (owner, timeout) = (&newest.cluster_id, liveness::timeout(newest, clock::now()));
+        say(&format!("Waiting {} s to see whether cluster {owner} still runs", timeout.as_secs()));
+        if newest.owner.is_none() {
+            say("It is of release 0.2.0, which gives no sign while it is idle");
+        }
+        let is_alive = self.on_store(move |store| liveness::probe(store, timeout)).await?;
+        if is_alive { Err(RestoreError::OwnerRuns(owner.clone())) } else { Ok(()) }
+    }
+
+    /// The old owner neither reads nor collects the parts of a later `generation`.
+    async fn prepare(
+        &self,
+        (chosen, plan, missing): (Summary, Plan, Vec<Missing>),
+        generation: u32,
+    ) -> Result<Prepared, RestoreError> {
+        let mut heads =
+            heads::convert(&self.history, &plan, generation, !self.writes(), self.options.verify).await?;
+        heads.missing.extend(missing);
+        Ok(Prepared { chosen, plan, heads })
+    }
+
+    /// Fixes the snapshot, unless a concurrent command has fixed another.
+    async fn begin(&self, progress: Progress) -> Result<(), RestoreError> {
+        let nodes = [(PROGRESS.to_owned(), progress.to_bytes())].into();
+        writer::write_nodes(&self.target.registry, nodes, |_, _, found| found.to_vec()).await?;
+        match self.progress().await? {
+            Some(other) if other.snapshot != progress.snapshot => {
+                Err(RestoreError::OtherSnapshot(other.snapshot))
+            }
+            Some(other) if other.scope != progress.scope => Err(RestoreError::OtherOptions),
+            _ => Ok(()),
         }
     }
 
-    fn choose(&self, kept: &[Summary], begun: Option<u64>) -> Result<Summary, RestoreError> {
-        let oldest =
-            kept.first().ok_or_else(|| RestoreError::NoSnapshot(store::redacted(&self.options.url)))?;
-        let chosen = match (self.options.at, begun) {
-            (Some(at), _) => kept.iter().rfind(|one| one.time <= at),
-            (None, Some(number)) => kept.iter().find(|one| one.number == number),
-            (None, None) => kept.iter().rfind(|one| one.is_exact).or(kept.last()),
-        };
-        match begun {
-            Some(number) if chosen.is_none_or(|one| one.number != number) => {
+    async fn choose(&self, kept: &[Summary], begun: Option<u64>) -> Result<Choice, RestoreError> {
+        let Self { options, target, .. } = self;
+        let wanted = options.at.map(Wanted::UpTo).or(begun.map(Wanted::Number)).unwrap_or(Wanted::Consistent);
+        let (all, scope, secret) = (kept.to_vec(), options.scope.clone(), target.secret.clone());
+        let chosen = self.on_store(move |store| {
+            choice::choose(store, &all, wanted, &|topic| scope.selects(topic), secret.as_ref())
+        });
+        match (chosen.await, begun) {
+            (Ok(choice), Some(number)) if choice.summary.number != number => {
                 Err(RestoreError::OtherSnapshot(number))
             }
-            _ => chosen.copied().ok_or_else(|| RestoreError::TooEarly(date(oldest.time))),
+            (Ok(choice), _) => Ok(choice),
+            (Err(ChoiceError::NoSnapshot), Some(number)) => Err(RestoreError::OtherSnapshot(number)),
+            (Err(ChoiceError::NoSnapshot), None) => {
+                Err(RestoreError::TooEarly(some_of(kept.first().map(|oldest| date(oldest.time)))))
+            }
+            (Err(ChoiceError::Setback { consistent, reason }), _) => {
+                Err(RestoreError::Setback { consistent, date: date(consistent), reason })
+            }
+            (Err(ChoiceError::Snapshot(error)), _) => {
+                Err(RestoreError::of_snapshot(error, target.secret.as_ref().map(ClusterSecret::ids)))
+            }
         }
     }
 
-    /// Loads a snapshot, and checks that the cluster may take it.
+    /// Chooses a snapshot, and checks that the cluster may take it.
     async fn plan(
         &self,
-        (chosen, kept): (Summary, &[Summary]),
+        kept: &[Summary],
         brokers: &Brokers,
         begun: Option<u64>,
-    ) -> Result<Plan, RestoreError> {
-        let (target, store) = (&self.target, Arc::clone(self.history.store()));
-        let secret = target.secret.clone();
-        let loaded = blocking(move || {
-            Ok((
-                snapshot::load(&*store, chosen.number)?,
-                snapshot::load_nodes(&*store, chosen.number, secret.as_ref())?,
-            ))
-        });
-        let secret_ids = target.secret.as_ref().map(ClusterSecret::ids);
-        let (snapshot, nodes) = loaded.await.map_err(|error| RestoreError::of_snapshot(error, secret_ids))?;
+    ) -> Result<(Summary, Plan, Vec<Missing>), RestoreError> {
+        let Self { options, target, .. } = self;
+        let Choice { summary: chosen, snapshot, nodes, skipped, missing, paused } =
+            self.choose(kept, begun).await?;
+        let is_unknown = |pattern: &&String| !snapshot.topics.keys().any(|topic| matches(pattern, topic));
+        if let Some(pattern) = options.scope.topic.iter().find(is_unknown) {
+            return Err(RestoreError::NoTopic(pattern.clone()));
+        }
+        let claim = snapshot.header.claims.last().copied().unwrap_or_default();
         // Only a secured cluster seals its snapshots.
         if !target.is_secured && kept.iter().any(|one| one.is_sealed && one.number >= chosen.number) {
             return Err(RestoreError::WouldBeOpen);
@@ -253,19 +387,29 @@ impl Restore {
         } else if target.is_secured && !chosen.is_sealed {
             plan.notes.push("The snapshot isn't sealed, so review its users and ACLs".to_owned());
         }
+        let defaults = futures::future::try_join_all(brokers.keys().map(|id| target.defaults(*id))).await?;
+        plan.keep_retention(&defaults, chosen.time);
+        plan.note("These topics are skipped, and expire with the old snapshots", skipped);
+        plan.notes.extend(paused.iter().map(|one| format!("Never uploaded: {one}")));
+        let inherited = kept.iter().rfind(|one| one.number < claim);
+        plan.note(
+            "The last snapshot of the owner before is still kept",
+            inherited.map(|one| format!("{}, --at @{}", date(one.time), one.time)),
+        );
         target.check_empty(&plan, begun.is_some()).await?;
-        Ok(plan)
+        Ok((chosen, plan, missing))
     }
 
-    /// Makes the cluster the store's owner. While `is_restoring`, it neither takes snapshots nor deletes
-    /// objects.
-    async fn hand_over(&self, claim: &Header, is_restoring: bool) -> Result<(), RegistryError> {
+    /// Gives the cluster its catalog. While `is_restoring`, it neither takes snapshots nor deletes objects.
+    async fn hand_over(&self, new: &Catalog, is_restoring: bool) -> Result<(), RegistryError> {
         let registry = &self.target.registry;
         writer::retry(async || {
             let (found, version) = catalog::read(registry).await?;
-            if found.is_restoring || found.newest.number < claim.number {
-                catalog::write(registry, &Catalog { is_restoring, ..Catalog::of(claim.clone()) }, version)
-                    .await?;
+            if found.is_restoring
+                || found.newest.number < new.newest.number
+                || (new.is_read_only && !found.is_read_only)
+            {
+                catalog::write(registry, &Catalog { is_restoring, ..new.clone() }, version).await?;
             }
             Ok(())
         })

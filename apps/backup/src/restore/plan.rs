@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use loggos_config::{Configs, keys};
+use loggos_config::{BrokerConfig, Configs, TopicConfig, keys};
 use loggos_control::controller::placement::{self, Leads};
 use loggos_control::group::offsets_topic;
 use loggos_control::group::record::HeadRecord;
@@ -22,6 +22,7 @@ use loggos_protocol::registry::record::{ConfigRecord, ProducerIdBlock, Record, T
 use loggos_protocol::registry::transaction::{Outcome, Producer, TransactionRecord, TransactionState};
 use loggos_registry::NewTopic;
 use loggos_tier::decisions::Decisions;
+use loggos_tier::retention::keep_retention;
 use loggos_tier::snapshot::{Nodes, Snapshot, TopicSnapshot};
 use loggos_trust::{ClusterSecret, RegistryUser};
 
@@ -104,7 +105,7 @@ impl Plan {
             first_producer_id: block.map_or(0, |(_, last)| last.saturating_add(PRODUCER_ID_GAP)),
             notes: Vec::new(),
         };
-        plan.note("The snapshot is inexact, so transactions may be incomplete", &snapshot.inexact);
+
         plan.add_settings(nodes, brokers.len(), secret)?;
         plan.add_topics(snapshot.topics, nodes, brokers)?;
         plan.add_groups(nodes);
@@ -119,7 +120,7 @@ impl Plan {
         Ok(plan)
     }
 
-    fn note(&mut self, what: &str, items: impl IntoIterator<Item = impl ToString>) {
+    pub fn note(&mut self, what: &str, items: impl IntoIterator<Item = impl ToString>) {
         let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
         self.notes.extend((!items.is_empty()).then(|| format!("{what}: {}", items.join(", "))));
     }
@@ -196,6 +197,37 @@ impl Plan {
         self.note("These topics weren't tiered, and come back empty", empty);
         fitted.into_iter().for_each(|(change, topics)| self.note(&change, [some_of(topics)]));
         Ok(())
+    }
+
+    /// Gives each topic its old retention, where a broker would default to another. `time` is the snapshot's.
+    pub fn keep_retention(&mut self, brokers: &[BrokerConfig], time: Timestamp) {
+        let (mut changes, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let key = keys::topic::retention_ms.name;
+        for Topic { new, old, .. } in self.topics.values_mut() {
+            for broker in brokers {
+                let mut retention = old.retention.clone();
+                if retention.is_empty() && old.is_tiered && !new.configs.contains_key(key) {
+                    // Release 0.2.0 didn't record it, but older records show that it was longer.
+                    let config = TopicConfig::new(&new.configs, broker);
+                    let limit = config.retention_ms.filter(|_| config.cleanup_policy.delete);
+                    let mut heads =
+                        old.partitions.values().map(|one| one.head).filter(|head| head.root.is_some());
+                    if limit
+                        .is_some_and(|ms| heads.any(|head| head.oldest.raw() < time.raw().saturating_sub(ms)))
+                    {
+                        retention.insert(key.to_owned(), "-1".to_owned());
+                    }
+                    unknown.insert(new.name.clone());
+                }
+                for change in keep_retention(&mut new.configs, &retention, broker) {
+                    changes.entry(change).or_default().push(new.name.clone());
+                }
+            }
+        }
+        self.note("The snapshot lacks the old brokers' default retention, so check that of", unknown);
+        for ((key, value), topics) in changes {
+            self.note(&format!("To keep their retention, these topics get {key}={value}"), [some_of(topics)]);
+        }
     }
 
     /// The new cluster has an audit topic of its own. The old one gets another name, and an ACL in place of
@@ -362,7 +394,11 @@ mod tests {
     fn plan(brokers: i32) -> Plan {
         let (name, partition) = (TopicName::new("t"), PartitionId::new(0));
         let partitions = [(partition, PartitionSnapshot::default())].into();
-        let topics = [(name.clone(), TopicSnapshot { id: ID, is_tiered: true, partitions })].into();
+        let topics = [(
+            name.clone(),
+            TopicSnapshot { id: ID, is_tiered: true, partitions, ..TopicSnapshot::default() },
+        )]
+        .into();
         let configs = [("remote.storage.enable", "true"), ("min.insync.replicas", "4")];
         let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let replicas = [(partition, (1..=5).map(BrokerId::new).collect())].into();

@@ -1,11 +1,13 @@
 //! The new cluster: the connections to it, and whether it can take a restore.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use loggos_client::Isolation;
 use loggos_client::admin::{Admin, ConfigOwner, LATEST};
+use loggos_config::{BrokerConfig, TOPIC_KEYS};
 use loggos_control::features::TIER_STORE;
 use loggos_control::group::offsets_topic;
 use loggos_control::security::audit;
@@ -16,18 +18,34 @@ use loggos_protocol::registry::record::{ClusterIdRecord, Record};
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use loggos_registry::Registry;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::registry_access;
 use loggos_schema_registry::Store;
+use loggos_tier::snapshot::RETENTION_KEYS;
 use loggos_tier::store;
 use loggos_trust::{ClusterSecret, Mode, Policy};
 
-use super::Options;
 use super::error::{RestoreError, some_of};
-use super::plan::{self, Brokers, Plan};
+use super::plan::{self, Brokers, Ends, Plan};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const SKIPPED_SCHEMA_IDS: i32 = 1_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A cluster and its registry.
+#[derive(Args)]
+pub struct TargetOptions {
+    #[command(flatten)]
+    pub bootstrap: Bootstrap,
+
+    /// The cluster's ensemble [default: that of the data directory, or the one that the brokers name]
+    #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…[/CHROOT]")]
+    coordinator: Option<String>,
+
+    /// TLS and login for an external ZooKeeper
+    #[arg(long, env = "LOGGOS_COORDINATOR_CONFIG", value_name = "FILE")]
+    coordinator_config: Option<PathBuf>,
+}
 
 pub struct Target {
     admin: Admin,
@@ -39,7 +57,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub async fn connect(options: &Options) -> Result<Self, Failure> {
+    pub async fn connect(options: &TargetOptions) -> Result<Self, Failure> {
         let (cluster, access) = options.bootstrap.connect().await?;
         let (admin, file) = (Admin::new(cluster), options.coordinator_config.as_deref());
         let secret = access.server.as_ref().map(|server| server.secret().clone());
@@ -91,6 +109,17 @@ impl Target {
             brokers.insert(broker, stored.record.rack);
         }
         if brokers.is_empty() { Err(RestoreError::NoBroker) } else { Ok(brokers) }
+    }
+
+    /// A broker's defaults for retention.
+    pub async fn defaults(&self, broker: BrokerId) -> Result<BrokerConfig, RestoreError> {
+        let keys = TOPIC_KEYS.iter().filter(|key| RETENTION_KEYS.contains(&key.name));
+        let names = Vec::from_iter(keys.flat_map(|key| key.synonyms).map(|key| key.name));
+        let configs = self.admin.describe_configs(&ConfigOwner::Broker(broker)).await?.into_iter();
+        let configs = configs.filter(|config| names.contains(&config.name.as_str()));
+        Ok(BrokerConfig::from_startup(
+            configs.filter_map(|config| Some((config.name, config.value?))).collect(),
+        )?)
     }
 
     async fn store_url(&self, broker: BrokerId) -> Result<Option<String>, RestoreError> {
@@ -147,8 +176,8 @@ impl Target {
         }
     }
 
-    /// Waits until every partition has a leader that serves.
-    pub async fn await_leaders(&self, timeout: Duration) -> Result<(), RestoreError> {
+    /// Waits until every partition has a leader that serves, up to its restored end.
+    pub async fn await_leaders(&self, restored: &Ends, timeout: Duration) -> Result<(), RestoreError> {
         let (began, mut waiting) = (Instant::now(), BTreeSet::new());
         for name in self.registry.topic_names().await? {
             let partitions =
@@ -167,8 +196,13 @@ impl Target {
                 let led: Vec<_> = led.cloned().collect();
                 let ends =
                     self.admin.broker(*broker).list_offsets(&led, LATEST, Isolation::ReadUncommitted).await;
-                for (partition, _) in ends.into_iter().flatten().filter(|(_, end)| end.is_ok()) {
-                    waiting.remove(&partition);
+                for (partition, end) in ends.into_iter().flatten() {
+                    // The old audit log has another name here.
+                    let expected =
+                        restored.get(&partition).filter(|_| partition.topic.as_str() != audit::TOPIC);
+                    if end.is_ok_and(|(end, _)| Some(&end) >= expected) {
+                        waiting.remove(&partition);
+                    }
                 }
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | the subcommands; `snapshot` |
+//! | `mod` | the subcommands; `snapshot` and `reset` |
 //! | `status` | what the brokers report |
 //! | `verify` | checks the objects that a snapshot reaches |
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_client::{ClientError, Cluster};
+use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
@@ -22,6 +23,9 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::json::Shown;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
+use loggos_tier::catalog::{self, Purpose};
+
+use crate::restore::target;
 
 /// How long a broker waits for a requested snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,6 +38,18 @@ pub enum Command {
     Verify(verify::Options),
     /// Take a snapshot now and wait for it; exits with 1 unless it is exact
     Snapshot(Target),
+    /// Begin anew in a store that has lost the cluster's snapshots, and upload what the disks still have
+    Reset(Reset),
+}
+
+#[derive(Args)]
+pub struct Reset {
+    /// Give up the records and snapshots that only the lost store had
+    #[arg(long)]
+    execute: bool,
+
+    #[command(flatten)]
+    cluster: target::TargetOptions,
 }
 
 /// A cluster.
@@ -54,6 +70,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             let verified = tokio::task::spawn_blocking(move || verify::run(&url, &options)).await;
             verified.map_err(Failure::failed)?
         }
+        Command::Reset(options) => reset(&options).await,
         Command::Snapshot(target) => snapshot(&target.bootstrap.cluster().await?).await,
     }
 }
@@ -77,7 +94,48 @@ async fn snapshot(cluster: &Cluster) -> Result<(), Failure> {
     if !last.is_exact {
         return Err(Failure::Listed(format!("{} is inexact", named(last)), store.snapshot_problems));
     }
-    Ok(writeln!(terminal::stdout(), "{} is exact and current", named(last))?)
+    let collect = async |inspector: &Inspector| Ok(inspector.tiering(&TierQuery::default()).await);
+    let brokers = Inspector::collect(cluster, collect).await?.brokers.into_values();
+    let lost = Vec::from_iter(brokers.flat_map(|store| store.lost_objects));
+    if !lost.is_empty() {
+        return Err(Failure::Listed(format!("{} lacks records that the store has lost", named(last)), lost));
+    }
+    let mut out = terminal::stdout();
+    writeln!(out, "{} is exact and current", named(last))?;
+    Ok(store.snapshot_problems.iter().try_for_each(|problem| writeln!(out, "note: {problem}"))?)
+}
+
+async fn reset(options: &Reset) -> Result<(), Failure> {
+    let cluster = options.cluster.bootstrap.cluster().await?;
+    let collect = async |inspector: &Inspector| Ok(inspector.tiering(&TierQuery::partitions_of(None)).await);
+    let tiering = Inspector::collect(&cluster, collect).await?;
+    let url = &tiering.store().ok_or_else(|| Failure::failed(status::UNUSED))?.url;
+    if let Some((id, store)) = tiering.brokers.iter().find(|(_, store)| store.is_owner) {
+        return Err(Failure::Failed(format!(
+            "broker {id} finds the snapshots in {}, so that store isn't lost",
+            store.url
+        )));
+    }
+    let mut out = terminal::stdout();
+    for (topic, partitions) in &tiering.topics {
+        for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
+            writeln!(
+                out,
+                "{topic}-{id}, offsets {}-{}: on no disk",
+                one.log_start,
+                one.local_start.plus(-1)
+            )?;
+        }
+    }
+    if !options.execute {
+        return Ok(writeln!(out, "Nothing was changed. With --execute, the cluster begins anew in {url}.")?);
+    }
+    let registry = target::Target::connect(&options.cluster).await?.registry;
+    let status = catalog::request_snapshot(&registry, Purpose::Reset, SNAPSHOT_TIMEOUT).await;
+    match status.map_err(Failure::failed)?.obstacle {
+        Some(obstacle) => Err(Failure::Failed(obstacle)),
+        None => Ok(writeln!(out, "The cluster owns {url}, and uploads what its disks have.")?),
+    }
 }
 
 /// The store as any broker sees it.

@@ -10,9 +10,9 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use loggos_tier::pack::PACKS;
-use loggos_tier::snapshot::{self, PartitionSnapshot, SnapshotError, Summary};
+use loggos_tier::snapshot::{self, PartitionSnapshot, PinCause, SnapshotError, Summary};
 use loggos_tier::store::{self, Store, StoreError};
-use loggos_tier::{History, Location, PARTS, TierError};
+use loggos_tier::{Entry, History, Location, PARTS, TierError};
 use parking_lot::Mutex;
 
 /// The requests at once.
@@ -51,7 +51,7 @@ struct Survey {
 }
 
 pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
-    let history = History::new(store::open(url).map_err(Failure::usage)?);
+    let history = History::new(store::open(url).map_err(Failure::usage)?).retrying();
     let url = store::redacted(url);
     let (snapshots, survey) = verify(&history, options.all, options.quick).map_err(Failure::failed)?;
     if !survey.lost.is_empty() {
@@ -61,9 +61,15 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
         return Err(Failure::Failed(format!("{url} has no snapshot")));
     }
     let mut out = terminal::stdout();
-    for Summary { number, time, is_exact, .. } in snapshots {
+    for Summary { number, time, is_exact, pin, .. } in snapshots {
         let kind = if is_exact { "exact" } else { "inexact" };
-        writeln!(out, "snapshot {number} of {}, {kind}", humanize::time(time, "%F %T UTC"))?;
+        let pin = pin.map_or("", |pin| match pin.cause {
+            PinCause::Shutdown => ", before a shutdown",
+            PinCause::RecordDeletion => ", before a deletion of records",
+            PinCause::TopicDeletion => ", before the deletion of a topic",
+            PinCause::Restore => ", before a restore",
+        });
+        writeln!(out, "snapshot {number} of {}, {kind}{pin}", humanize::time(time, "%F %T UTC"))?;
     }
     let pieces = survey.reached.values().flat_map(|(pieces, _)| pieces);
     let bytes =
@@ -104,7 +110,9 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         }
         passes += 1;
         let kept = if lost.is_empty() { chosen.clone() } else { snapshot::list(store)? };
-        if passes == PASSES_MAX || chosen.iter().all(|one| kept.contains(one)) {
+        if passes == PASSES_MAX
+            || chosen.iter().all(|one| kept.iter().any(|other| other.number == one.number))
+        {
             return Ok((chosen, Survey { reached, lost }));
         }
         intact.extend(reached.into_keys().filter(|name| !lost.contains_key(name)));
@@ -135,7 +143,6 @@ fn reach_snapshot(history: &History, number: u64, survey: &Mutex<Survey>) -> Res
     in_parallel(partitions, |(label, partition)| reach_partition(history, &label, partition, survey))
 }
 
-/// Unlike [`History::walk`], it goes on behind a lost page.
 fn reach_partition(
     history: &History,
     label: &str,
@@ -152,17 +159,17 @@ fn reach_partition(
         reach(range.pack.to_string(), range.position, range.len, range.crc);
     }
     for head in [Some(partition.head), partition.tail.parts].into_iter().flatten() {
-        let mut pages = Vec::from_iter(head.root);
-        while let Some(location) = pages.pop() {
-            reach_part(&location);
-            let Some(page) = note(survey, &location.part.to_string(), history.page(&location))? else {
-                continue;
-            };
-            page.producers.iter().for_each(reach_part);
-            for entry in page.entries.iter().filter(|entry| entry.end > head.start) {
-                if entry.level > 0 { pages.push(entry.location) } else { reach_part(&entry.location) }
+        head.root.iter().chain(&history.root(&head)?.producers).for_each(reach_part);
+        let page = |entry: &Entry| {
+            if entry.location.len > 0 {
+                note(survey, &entry.location.part.to_string(), history.page(&entry.location))?;
             }
-        }
+            history.page_of(&head, entry)
+        };
+        History::walk_pages::<(), _>(&head, page, |entry| {
+            reach_part(&entry.location);
+            ControlFlow::Continue(entry.is_page())
+        })?;
     }
     Ok(())
 }

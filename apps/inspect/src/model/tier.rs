@@ -60,7 +60,28 @@ impl Tiering {
 
     pub fn findings(&self, now: Timestamp) -> Vec<Finding> {
         let of_brokers = self.brokers.iter().flat_map(|(id, store)| broker_findings(*id, store));
-        of_brokers.chain(self.snapshot_finding(now)).chain(self.obstacle_findings()).collect()
+        of_brokers
+            .chain(self.snapshot_finding(now))
+            .chain(self.listing_findings())
+            .chain(self.obstacle_findings())
+            .collect()
+    }
+
+    /// The problems of the last garbage collection, which brokers report among those of snapshots.
+    fn listing_findings(&self) -> impl Iterator<Item = Finding> {
+        self.store().into_iter().flat_map(|store| &store.snapshot_problems).filter_map(|problem| {
+            let (reason, remedy) = match problem.split_once(':')?.0 {
+                "garbage is left" => {
+                    ("tier_garbage", "Deleted records stay in the store until the cause is gone.")
+                }
+                "objects are missing" => (
+                    "tier_missing_objects",
+                    "Brokers upload what their disks have; loggos tier verify --all names the rest.",
+                ),
+                _ => return None,
+            };
+            Some(Finding::new(Severity::Warning, reason, format!("In the object store, {problem}."), remedy))
+        })
     }
 
     fn snapshot_finding(&self, now: Timestamp) -> Option<Finding> {
@@ -108,7 +129,7 @@ fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Fin
     });
     let refused = store.refusal.as_ref().map(|why| {
         let message = format!("Broker {id} uploads and evicts nothing: {why}.");
-        let remedy = "Give all brokers the same --tier, which no other cluster uses.";
+        let remedy = "Give all brokers the same --tier, which no other cluster uses. If its bucket is lost, run loggos tier reset.";
         Finding::new(Severity::Warning, "tier_refused", message, remedy)
     });
     let backlog = (store.backlog_bytes > BACKLOG_BYTES_MAX).then(|| {
