@@ -67,7 +67,11 @@ fn schemas_survive_a_restore_and_a_lost_id_is_not_given_again() {
     let new = Tiered::start(1, Some(&url), &rarely);
     let api = Schemas::of(&new.servers[0]);
     assert_eq!(api.get("/subjects"), json!([]));
-    Scratch::new().run(&format!("restore {url} {}", new.servers[0].as_server()), 0, &["Schema ids up to"]);
+    Scratch::new().run(
+        &format!("restore {url} --force {}", new.servers[0].as_server()),
+        0,
+        &["Schema ids up to"],
+    );
     assert_eq!(api.get("/schemas"), before);
     assert_eq!(api.get("/config/kept")["compatibilityLevel"], "FULL");
     assert_eq!(api.register("kept", &record("Kept", ["a"])), ids[0]);

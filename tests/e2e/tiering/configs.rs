@@ -42,15 +42,19 @@ fn new_topics_are_tiered_and_stay_so_unless_their_history_may_go() {
     let described = tiered.cli("topic describe events");
     assert!(described.contains("21600000") && described.contains("1073741824"), "{described}");
 
-    for change in ["-c remote.storage.enable=false", "--delete-config remote.storage.enable"] {
-        is_refused(&tiered, &format!("topic alter events {change}"), "remote.log.delete.on.disable=true");
-    }
+    is_refused(
+        &tiered,
+        "topic alter events -c remote.storage.enable=false",
+        "remote.log.delete.on.disable=true",
+    );
+    tiered.cli("topic alter events --delete-config remote.storage.enable");
     let emptied = alter_configs_request::AlterConfigsResource::default()
         .with_resource_type(2)
-        .with_resource_name(text("events"));
+        .with_resource_name(text("created"));
     let request = AlterConfigsRequest::default().with_resources(vec![emptied]);
     let response = Client::connect(&tiered.servers[0]).call(2, &request);
-    assert_eq!(ErrorCode::new(response.responses[0].error_code), ErrorCode::INVALID_CONFIG);
+    assert_eq!(ErrorCode::new(response.responses[0].error_code), ErrorCode::NONE);
+    assert!(is_tiered(&tiered, "events") && is_tiered(&tiered, "created"));
     is_refused(&tiered, "topic alter events -c local.retention.ms=60001", "more than retention.ms");
     is_refused(&tiered, "topic create b -c retention.bytes=5 -c local.retention.bytes=-1", "retention.bytes");
 }

@@ -354,10 +354,20 @@ fn a_fork_needs_read_on_its_source_and_a_snapshot_an_administrator() {
     // The configs of a deleted topic are in the sealed part of a snapshot.
     scratch.run(&format!("tier snapshot {admin}"), 0, &["is exact"]);
     scratch.ok("tier verify store");
+    let before = loggos_registry::clock::now();
+    scratch.ok(&format!("topic delete-records public --before now --execute {admin}"));
+    scratch.ok(&format!("topic fork public ann-erased --at @{before} {ann}"));
+    assert_eq!(
+        loggos_ok(&Vec::from_iter(
+            format!("consume ann-erased --from beginning --stop-at-end {admin}").split(' ')
+        )),
+        ""
+    );
     for topic in ["public", "private"] {
         scratch.ok(&format!("topic delete {topic} {admin}"));
     }
     scratch.run(&format!("topic fork private ann-2 --at now {ann}"), 1, &["may not read", "private"]);
-    scratch.ok(&format!("topic fork public ann-2 --at now {ann}"));
+    scratch.run(&format!("topic fork public ann-2 --at @{before} {ann}"), 1, &["needs delete or alter"]);
+    scratch.ok(&format!("topic fork public ann-2 --at @{before} {admin}"));
     scratch.run(&format!("consume ann-2 --from beginning --stop-at-end {ann}"), 0, &["of public"]);
 }

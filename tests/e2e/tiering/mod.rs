@@ -6,6 +6,7 @@ mod configs;
 pub mod fixture;
 #[cfg(feature = "librdkafka-tests")]
 mod forks;
+mod mistakes;
 #[cfg(feature = "librdkafka-tests")]
 mod replay;
 mod reports;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use loggos_client::{Message, TransactionError, TransactionalConfig, TransactionalProducer};
 use loggos_harness::brokers::Brokers;
 use loggos_harness::share::{ACCEPT, RELEASE, ack};
-use loggos_harness::{DEADLINE, Minio, Server, eventually, loggos, loggos_ok};
+use loggos_harness::{DEADLINE, Minio, Server, StoreFault, StoreProxy, eventually, loggos, loggos_ok};
 use loggos_registry::Registry;
+use loggos_tier::snapshot;
 use rand::RngExt;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -20,22 +21,22 @@ use crate::support::scratch::Scratch;
 
 const FREQUENT: [&str; 4] =
     ["--set", "loggos.tier.snapshot.interval.ms=500", "--set", "group.consumer.heartbeat.interval.ms=100"];
-const ON_REQUEST: [&str; 2] = ["--set", "loggos.tier.snapshot.interval.ms=3600000"];
+pub(super) const ON_REQUEST: [&str; 2] = ["--set", "loggos.tier.snapshot.interval.ms=3600000"];
 
 /// A directory store that outlives its clusters, and its URL.
-fn store() -> (TempDir, String) {
+pub(super) fn store() -> (TempDir, String) {
     let dir = TempDir::with_prefix("loggos-store-").expect("a directory");
     let url = dir.path().display().to_string();
     (dir, url)
 }
 
-/// The command line that restores into the cluster of `server`.
+/// The command line that restores into the cluster of `server`, without waiting for the old owner.
 fn restore(url: &str, server: &Server) -> String {
-    format!("restore {url} {}", server.as_server())
+    format!("restore {url} --force {}", server.as_server())
 }
 
 /// A new cluster, restored by a command that says `words`.
-fn restored(count: usize, url: &str, options: &[&str], words: &[&str]) -> Tiered {
+pub(super) fn restored(count: usize, url: &str, options: &[&str], words: &[&str]) -> Tiered {
     let cluster = Tiered::start(count, Some(url), options);
     eventually("all brokers are live", || cluster.cli("broker list").lines().count() > count);
     Scratch::new().run(&restore(url, &cluster.servers[0]), 0, words);
@@ -46,11 +47,23 @@ fn run(line: &str) -> String {
     loggos_ok(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn take_exact_snapshot(server: &Server) {
+pub(super) fn take_exact_snapshot(server: &Server) {
     let data_dir = server.data_dir().to_string_lossy();
     eventually("an exact snapshot", || {
         loggos(&["tier", "snapshot", "--data-dir", &data_dir]).status.success()
     });
+}
+
+/// A cluster that dies server by server may leave an inexact snapshot, which the restore passes over.
+fn restored_with_transfers(count: usize, url: &str) -> Tiered {
+    let cluster = Tiered::start(count, Some(url), &FREQUENT);
+    eventually("all brokers are live", || cluster.cli("broker list").lines().count() > count);
+    let kept = snapshot::list(&*loggos_tier::store::open(url).expect("a store")).expect("snapshots");
+    let output = loggos(&Vec::from_iter(restore(url, &cluster.servers[0]).split_whitespace()));
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("groups: 1, transactional ids: 3") && said.contains("are served"), "{output:?}");
+    assert!(output.status.success() || kept.last().is_some_and(|last| !last.is_exact), "{output:?}");
+    cluster
 }
 
 /// Loses a cluster under traffic, and restores it into one of each of the sizes in turn.
@@ -65,7 +78,7 @@ fn transfers_balance(url: &str, sizes: impl IntoIterator<Item = usize>) {
         transfers::wait_for(&cluster, committed + random.random_range(0..30));
         drop(cluster);
         drop(traffic);
-        cluster = restored(size, url, &FREQUENT, &["groups: 1, transactional ids: 3"]);
+        cluster = restored_with_transfers(size, url);
         balanced = transfers::assert_balanced(&cluster);
         assert!(
             balanced >= committed,
@@ -98,6 +111,49 @@ fn chaos_of_restores_from_a_directory() {
 fn chaos_of_restores_from_minio() {
     let Some(minio) = Minio::start() else { return };
     transfers_balance(&minio.url("restores"), many_restores());
+}
+
+#[test]
+#[ignore = "takes minutes, and needs MinIO: make chaos"]
+fn chaos_of_servers_and_minio_ends_in_a_restore_that_balances() {
+    let Some(minio) = Minio::start() else { return };
+    let (proxy, mut random) = (StoreProxy::start(minio.address()), seeded("faults"));
+    let url = format!("{}&timeout=3s", proxy.url("chaos"));
+    let mut cluster = Tiered::start(
+        3,
+        Some(&url),
+        &[&FREQUENT[..], &["--set", "loggos.tier.orphan.scan.interval.ms=5000"]].concat(),
+    );
+    transfers::create_topics(&cluster);
+    let seconds = loggos_seeds::number("LOGGOS_CHAOS_SECONDS").unwrap_or(120);
+    let traffic = transfers::start(&cluster);
+    let (began, mut committed) = (std::time::Instant::now(), 0);
+    while began.elapsed().as_secs() < seconds {
+        transfers::add_orders(&cluster);
+        committed = transfers::wait_for(&cluster, committed + 10);
+        let faults = [
+            StoreFault::None,
+            StoreFault::Throttle,
+            StoreFault::Hang,
+            StoreFault::Drop,
+            StoreFault::LoseResponse,
+        ];
+        proxy.set(faults[random.random_range(0..faults.len())]);
+        let victim = &mut cluster.servers[random.random_range(0..3)];
+        if random.random() {
+            victim.kill();
+        } else {
+            victim.stop();
+        }
+        std::thread::sleep(Duration::from_millis(random.random_range(0..6000)));
+        victim.restart();
+        proxy.set(StoreFault::None);
+    }
+    take_exact_snapshot(&cluster.servers[0]);
+    drop((cluster, traffic));
+    run(&format!("tier verify {url} --all"));
+    let balanced = transfers::assert_balanced(&restored_with_transfers(3, &url));
+    assert!(balanced >= committed, "{balanced} of {committed} transfers are restored");
 }
 
 async fn send(producer: &mut TransactionalProducer, value: &str) -> Result<(), TransactionError> {
@@ -148,6 +204,13 @@ fn history_is_readable_from_the_log_start_and_no_aborted_record_appears_at_the_s
     old.cli("group reset-offsets readers -t local -t history --to-latest --execute");
     take_exact_snapshot(&old.servers[0]);
     drop((old, aborted, open));
+
+    let drill = Tiered::start(1, Some(&url), &ON_REQUEST);
+    scratch.ok(&format!("restore {url} --read-only {}", drill.servers[0].as_server()));
+    let rehearsed =
+        |topic: &str| drill.cli(&format!("consume {topic} --from beginning --stop-at-end --read-committed"));
+    assert_eq!(rehearsed("seam"), "first\ncommitted\n");
+    assert!(rehearsed("prices").ends_with("2\n3\n") && rehearsed("history").lines().eq((42..310).map(value)));
 
     let new = restored(1, &url, &ON_REQUEST, &["come back empty: local", "readers in local-0 from 5 to 0"]);
     let read =
@@ -222,7 +285,7 @@ fn refusals_and_dry_runs_change_nothing_and_the_old_cluster_stops_uploading() {
     let pack = old.objects("packs").pop().expect("a pack");
     let intact = std::fs::read(&pack).expect("a pack");
     std::fs::write(&pack, vec![0; intact.len()]).expect("writable");
-    scratch.run(&format!("{line} --dry-run"), 1, &["can't restore orders-0", "is corrupt"]);
+    scratch.run(&format!("{line} --dry-run"), 1, &["orders-0, offsets 0-9", "is corrupt"]);
     std::fs::write(&pack, intact).expect("writable");
     assert_eq!(files(url.clone().into()), objects);
     assert_eq!(run(&format!("registry ls /brokers/topics {}", new.as_server())), "");
@@ -235,7 +298,7 @@ fn refusals_and_dry_runs_change_nothing_and_the_old_cluster_stops_uploading() {
 }
 
 #[test]
-fn an_inexact_snapshot_is_taken_only_on_request_and_lowers_offsets() {
+fn an_inexact_snapshot_is_restored_with_its_short_partitions_listed_and_lowers_offsets() {
     let ((_dir, url), scratch) = (store(), Scratch::new());
     let (first, mut second) = Server::pair(&[&["--tier", &url], &ON_REQUEST[..], &EAGER[..]].concat());
     let here = format!("-b {}", first.bootstrap());
@@ -250,8 +313,8 @@ fn an_inexact_snapshot_is_taken_only_on_request_and_lowers_offsets() {
     drop(first);
     let new = Tiered::start(1, Some(&url), &ON_REQUEST);
     let line = restore(&url, &new.servers[0]);
-    scratch.run(&format!("{line} --dry-run"), 0, &["groups: 0", "is newer but inexact"]);
-    scratch.run(&format!("{line} --at now"), 0, &["is inexact", "readers in orders-0 from 3 to 2"]);
+    scratch.run(&format!("{line} --dry-run"), 1, &["groups: 1", "orders-0, any offsets from 2 on"]);
+    scratch.run(&line, 1, &["orders-0, any offsets from 2 on", "readers in orders-0 from 3 to 2"]);
     assert_eq!(new.cli("consume orders --stop-at-end"), "1\n2\n");
 }
 
@@ -275,7 +338,7 @@ fn a_killed_restore_keeps_the_backup_and_can_be_repeated() {
     let registry = runtime.block_on(Registry::connect(&coordinator, DEADLINE)).expect("a session");
     let node = |path: &str| runtime.block_on(registry.session().get_latest(path)).expect("a read");
     let claims = new.objects("snapshots").len();
-    for step in ["claim", "part", "/tier/restore", "/consumers/readers", "/brokers/topics/topic0"] {
+    for step in ["part", "claim", "/tier/restore", "/consumers/readers", "/brokers/topics/topic0"] {
         let (running, began) = (scratch.start(&line), std::time::Instant::now());
         while !match step {
             "claim" => new.objects("snapshots").len() > claims,
@@ -326,7 +389,7 @@ fn a_secured_cluster_comes_back_only_secured_and_with_its_users_and_acls() {
     scratch.ok(&format!("user create clerk --consume orders {}", new.as_server()));
     scratch.run(&format!("restore {url} -F clerk.properties"), 1, &["only an administrator"]);
     let as_server = new.as_server();
-    scratch.run(&format!("restore {url} {as_server}"), 0, &["__loggos_audit_1"]);
+    scratch.run(&format!("restore {url} --force {as_server}"), 0, &["__loggos_audit_1"]);
     let shop = format!("--stop-at-end -F shop.properties -b {}", new.bootstrap());
     scratch.run(&format!("consume orders {shop}"), 0, &["tea"]);
     scratch.run(&format!("consume salaries {shop}"), 1, &[]);

@@ -3,14 +3,14 @@
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+
 use std::path::Path;
 use std::sync::Arc;
 
 use loggos_harness::wire::Client;
 use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{DEADLINE, Server, cluster, eventually, http_get};
-use loggos_protocol::batch;
+
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry};
@@ -47,7 +47,7 @@ fn coordinator(tiered: &Tiered) -> String {
 
 fn request(tiered: &Tiered) -> Status {
     with_registry(&coordinator(tiered), async |registry| {
-        catalog::request_snapshot(registry, DEADLINE).await.unwrap()
+        catalog::request_snapshot(registry, catalog::Purpose::Check, DEADLINE).await.unwrap()
     })
 }
 
@@ -74,14 +74,12 @@ fn exact_up_to(url: &str, topic: &str, end: i64) -> Snapshot {
 
 /// The offsets that a tail's batches cover.
 fn tail_offsets(url: &str, PartitionSnapshot { head, tail, .. }: &PartitionSnapshot) -> Vec<i64> {
-    let mut offsets = Vec::new();
-    let visit = |bytes: bytes::Bytes| {
-        let headers = batch::scan(&bytes).map(|view| view.unwrap().header);
-        offsets.extend(headers.flat_map(|header| header.base_offset.raw()..header.next_offset().raw()));
-        ControlFlow::Continue(())
-    };
-    tail.read(head, &History::new(open(url)), visit).unwrap();
-    offsets
+    let (batches, losses) = tail.read(head, &History::new(open(url))).unwrap();
+    assert_eq!(losses, []);
+    batches
+        .iter()
+        .flat_map(|batch| batch.header.base_offset.raw()..batch.header.next_offset().raw())
+        .collect()
 }
 
 /// The claims, the kept snapshots, and what they reach.

@@ -1,10 +1,11 @@
-//! Buckets: MinIO, with a proxy in front that makes it fail.
+//! Buckets: MinIO and Azurite, with a proxy in front that makes them fail.
 
 use bytes::Bytes;
-use loggos_harness::{Minio, StoreFault, StoreProxy, eventually, http_get};
+use loggos_harness::{Azurite, Minio, StoreFault, StoreProxy, eventually, http_get};
 use loggos_tier::store::{Store, StoreError, open};
 
 use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, Tiered};
+use super::restore::{ON_REQUEST, restored, take_exact_snapshot};
 
 fn names(store: &dyn Store, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
     let mut found = Vec::new();
@@ -34,6 +35,31 @@ fn create(store: &dyn Store, name: &str, content: &Bytes) -> Result<(), StoreErr
     outcome
 }
 
+fn assert_rejects_corruption(store: &dyn Store, proxy: &StoreProxy) {
+    proxy.set(StoreFault::Corrupt);
+    let error = store.put("parts/flipped", "content".into()).expect_err("a checksum mismatch");
+    assert!(matches!(&error, StoreError::Unavailable(text) if text.contains("responds 400")), "{error}");
+    proxy.set(StoreFault::None);
+}
+
+#[test]
+fn azure_checks_uploads_repeats_deletions_and_restores_a_cluster() {
+    let Some(azurite) = Azurite::start() else { return };
+    let proxy = StoreProxy::start(azurite.daemon.address());
+    let url = Azurite::url_at(proxy.address());
+    let store = open(&url).expect("a store");
+    assert_rejects_corruption(&*store, &proxy);
+    assert_eq!(store.delete(&["parts/absent".to_owned()]), Ok(()));
+
+    let old = Tiered::start(1, Some(&url), &ON_REQUEST);
+    old.create("events", "");
+    let end = old.produce("events", 100);
+    old.wait_until_uploaded("events");
+    take_exact_snapshot(&old.servers[0]);
+    drop(old);
+    restored(1, &url, &ON_REQUEST, &[]).assert_history("events", 0..end);
+}
+
 #[test]
 fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     let Some(minio) = Minio::start() else { return };
@@ -57,6 +83,9 @@ fn a_bucket_is_a_store_and_each_failure_names_its_cause() {
     }
 
     let url = proxy.url("faults");
+    for options in ["", "&unsigned_payload=true"] {
+        assert_rejects_corruption(&*open(&format!("{url}{options}")).expect("a store"), &proxy);
+    }
     let store = open(&url).expect("a store");
     proxy.set(StoreFault::IgnoreCondition);
     assert!(matches!(store.create("snapshots/1", content.clone()), Err(StoreError::Unconditional(_))));

@@ -27,11 +27,15 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
 }
 
+pub fn add_orders(cluster: &Tiered) {
+    let orders: String = (0..4000).map(|number| format!("{number}:order\n")).collect();
+    Scratch::new().produce(&format!("orders -K : -b {}", cluster.bootstrap()), orders);
+}
+
 /// Adds orders, and works on them until the result is dropped: in both protocol versions, beside aborts.
 pub fn start(cluster: &Tiered) -> Runtime {
     let (runtime, bootstrap) = (runtime(), cluster.bootstrap());
-    let orders: String = (0..4000).map(|number| format!("{number}:order\n")).collect();
-    Scratch::new().produce(&format!("orders -K : -b {bootstrap}"), orders);
+    add_orders(cluster);
     for role in ["v1", "v2", "aborter"] {
         let mut config = TransactionalConfig::new(&bootstrap, role);
         config.epoch_per_transaction = role == "v2";

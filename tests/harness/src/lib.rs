@@ -10,7 +10,7 @@
 //! | `cluster`, `combined` | several of them |
 //! | `coordinator`, `ensemble` | one `loggos coordinator`, and several |
 //! | `java`, `kafka`, `zookeeper` | JVMs, and the servers that Loggos is compared with |
-//! | `minio`, `store_proxy` | an object store, and faults in front of it |
+//! | `minio`, `azurite`, `store_proxy` | object stores, and faults in front of them |
 //! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
 //! | `brokers`, `share` | on top of `wire`: topics and group configs, and members of share groups |
 //! | `streams` | on top of `wire`: a member of a streams group |
@@ -20,6 +20,7 @@
 
 #![expect(clippy::print_stderr, reason = "skips and servers' logs belong in a test's output")]
 
+mod azurite;
 mod binary;
 pub mod brokers;
 pub mod cluster;
@@ -47,6 +48,7 @@ mod wait;
 pub mod wire;
 pub mod zookeeper;
 
+pub use azurite::Azurite;
 pub use binary::{
     ANY_PORT, Release, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped,
 };

@@ -27,6 +27,8 @@ pub enum StoreFault {
     LoseResponse,
     /// A conditional PUT gets 200, as from a store that ignores the condition.
     IgnoreCondition,
+    /// The first bit of its body is flipped.
+    Corrupt,
 }
 
 #[derive(Default)]
@@ -158,6 +160,10 @@ fn serve(mut client: &TcpStream, mut store: &TcpStream, state: &Mutex<State>) ->
             loses_response
                 .store(fault == StoreFault::LoseResponse && line.starts_with("PUT"), Ordering::Release);
             store.write_all(head.as_bytes())?;
+            let mut first = [0];
+            if fault == StoreFault::Corrupt && body.read(&mut first)? == 1 {
+                store.write_all(&[first[0] ^ 1])?;
+            }
             io::copy(&mut body, &mut store)?;
         }
     }

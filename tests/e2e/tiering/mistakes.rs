@@ -1,0 +1,189 @@
+//! The backup on a bad day: drills, wrong deletions and restores, lost objects and a lost bucket.
+
+use std::fs;
+
+use loggos_client::{Message, TransactionalConfig, TransactionalProducer};
+use loggos_harness::{eventually, loggos};
+use loggos_registry::clock;
+use tokio::runtime::Runtime;
+
+use super::fixture::{Tiered, files, value};
+use super::restore::{ON_REQUEST, restored, store, take_exact_snapshot};
+use crate::support::scratch::Scratch;
+
+/// Snapshots only on request, each of which displaces the one before.
+const SPARING: [&str; 4] = [ON_REQUEST[0], ON_REQUEST[1], "--set", "loggos.tier.snapshots.newest=1"];
+
+fn run(cluster: &Tiered, line: &str, code: i32, words: &[&str]) {
+    Scratch::new().run(&format!("{line} {}", cluster.servers[0].as_server()), code, words);
+}
+
+fn assert_has(cluster: &Tiered, topic: &str, offsets: impl Iterator<Item = i64>) {
+    let read = cluster.cli(&format!("consume {topic} --from beginning --stop-at-end"));
+    assert!(read.lines().eq(offsets.map(value)), "{topic} has {} records", read.lines().count());
+}
+
+/// Requests snapshots, and with them listings, until the last one is whole.
+fn wait_until_repaired(cluster: &Tiered) {
+    eventually("the backup is repaired", || {
+        loggos(&["tier", "snapshot", "-b", &cluster.bootstrap()]).status.success()
+            && loggos(&["tier", "verify", &cluster.url]).status.success()
+    });
+}
+
+#[test]
+fn a_drill_writes_nothing_and_a_restore_refuses_a_running_owner() {
+    let mut production = Tiered::lone(&["--set", "loggos.tier.snapshot.interval.ms=500"]);
+    production.cli("topic create orders --partitions 1");
+    production.produce("orders", 10);
+    take_exact_snapshot(&production.servers[0]);
+    let (mut drill, line) =
+        (Tiered::start(1, Some(&production.url), &[]), format!("restore {}", production.url));
+    run(&drill, &line, 1, &["is running", "--read-only"]);
+    take_exact_snapshot(&production.servers[0]);
+    production.servers[0].kill();
+
+    let objects = files(production.url.clone().into());
+    run(&drill, &format!("{line} --read-only"), 0, &["never writes"]);
+    run(&drill, &format!("{line} --force"), 1, &["another --read-only"]);
+    drill.alter("orders", "local.retention.ms=1");
+    drill.produce("orders", 5);
+    drill.servers[0].stop();
+    drill.servers[0].restart();
+    assert_has(&drill, "orders", 0..15);
+    drill.cli("topic delete orders");
+    run(&drill, "tier snapshot", 1, &["--read-only"]);
+    assert_eq!(files(production.url.clone().into()), objects);
+}
+
+#[test]
+fn a_deletion_a_clean_stop_and_a_wrong_restore_have_a_way_back() {
+    let (_dir, url) = store();
+    let mut old = Tiered::start(1, Some(&url), &[&SPARING[..], &["--set", "log.retention.ms=-1"]].concat());
+    take_exact_snapshot(&old.servers[0]);
+    old.cli("topic create orders --partitions 1");
+    old.produce("orders", 10);
+    old.cli("topic delete orders");
+    let early = clock::now();
+    (0..2).for_each(|_| take_exact_snapshot(&old.servers[0]));
+    old.cli("topic fork orders orders --at now");
+    old.produce("orders", 10);
+    assert_eq!(old.servers[0].stop(), Some(0));
+    let right = clock::now();
+
+    for (at, end) in [(early, 10), (right, 20)] {
+        let new = Tiered::start(
+            1,
+            Some(&url),
+            &[&SPARING[..], &["--set", "loggos.tier.snapshots.hours=0"]].concat(),
+        );
+        run(&new, &format!("restore {url} --force --at @{at}"), 0, &["get retention.ms=-1: orders"]);
+        (0..2).for_each(|_| take_exact_snapshot(&new.servers[0]));
+        assert_has(&new, "orders", 0..end);
+    }
+}
+
+#[test]
+fn a_restore_brings_back_what_is_intact_and_lists_the_rest() {
+    let ((_dir, url), scratch) = (store(), Scratch::new());
+    let old = Tiered::start(1, Some(&url), &ON_REQUEST);
+    old.create("history", "");
+    old.create("table", "cleanup.policy=compact");
+    for round in 0..3 {
+        old.produce("history", 10);
+        scratch.produce(&format!("table -K : -b {}", old.bootstrap()), format!("{round}:{}\n", value(round)));
+        ["history", "table"].iter().for_each(|topic| old.wait_until_uploaded(topic));
+    }
+    old.cli("topic create quiet --partitions 1");
+    old.cli("topic create skipped --partitions 1");
+    old.produce("quiet", 5);
+    take_exact_snapshot(&old.servers[0]);
+    let (packs, parts) = (old.objects("packs"), old.objects("parts"));
+    old.produce("quiet", 5);
+    take_exact_snapshot(&old.servers[0]);
+    drop(old);
+    let is_second = |part: &&std::path::PathBuf| part.to_string_lossy().rsplit('-').nth(1) == Some("2");
+    parts.iter().filter(|part| !is_second(part)).chain(&packs).for_each(|lost| drop(fs::remove_file(lost)));
+
+    let new = Tiered::start(1, Some(&url), &ON_REQUEST);
+    let missing = [
+        "history-0, offsets 0-9",
+        "history-0, offsets 20-29",
+        "table-0, offsets 2-2",
+        "quiet-0, offsets 0-4",
+    ];
+    run(&new, &format!("restore {url} --dry-run --topic skip*"), 0, &["Topics: 1"]);
+    for option in ["--dry-run", "--force", ""] {
+        run(&new, &format!("restore {url} --skip-topic skipped {option}"), 1, &missing);
+    }
+    assert_eq!(new.cli("topic list"), "history\nquiet\ntable\n");
+    new.produce("history", 5);
+    new.wait_until_evicted("history");
+    assert_has(&new, "history", (10..20).chain(30..35));
+    assert_has(&new, "table", 1..2);
+    assert_has(&new, "quiet", 5..10);
+    run(&new, "topic fork table copy --at now", 1, &["table-0, offsets 0-0"]);
+    new.cli("topic fork table copy --at now --config loggos.fork.partial=true");
+    assert_has(&new, "copy", 1..2);
+}
+
+#[test]
+fn a_paused_topic_sets_a_restore_back_only_if_it_splits_a_transaction() {
+    let mut old = Tiered::lone(&ON_REQUEST);
+    old.cli("topic create orders --partitions 1");
+    old.cli("topic create debug --partitions 1 --config remote.log.copy.disable=true");
+    old.produce("debug", 1);
+    old.produce("orders", 10);
+    take_exact_snapshot(&old.servers[0]);
+    let (new, line) = (Tiered::start(1, Some(&old.url), &[]), format!("restore {} --dry-run", old.url));
+    run(&new, &line, 0, &["Never uploaded: debug-0, offsets 0-0"]);
+    Runtime::new().expect("a runtime").block_on(async {
+        let mut producer = TransactionalProducer::init(TransactionalConfig::new(&old.bootstrap(), "id"))
+            .await
+            .expect("a producer");
+        for topic in ["orders", "debug"] {
+            let delivery = producer.queue(&topic.into(), None, Message::of(value(10))).await.expect("queued");
+            delivery.await.expect("written");
+        }
+        producer.commit().await.expect("committed");
+    });
+    run(&old, "tier snapshot", 1, &["inexact"]);
+    old.servers[0].kill();
+    run(&new, &line, 1, &["orders-0, offsets 10-"]);
+    run(&new, &format!("{line} --at now"), 1, &["parts of transactions"]);
+    run(&new, &format!("{line} --skip-topic debug"), 0, &["Topics: 1"]);
+}
+
+#[test]
+fn lost_objects_and_a_lost_bucket_are_uploaded_again_from_the_disk() {
+    let (_dir, url) = store();
+    let old = Tiered::start(1, Some(&url), &ON_REQUEST);
+    old.cli("topic create orders --partitions 1 --config segment.ms=1000");
+    for _ in 0..2 {
+        old.produce("orders", 10);
+        old.wait_until_uploaded("orders");
+    }
+    old.cli("topic create quiet --partitions 1");
+    old.produce("quiet", 5);
+    take_exact_snapshot(&old.servers[0]);
+    run(&old, "tier reset --execute", 1, &["isn't lost"]);
+    for directory in ["packs", "parts", "snapshots"] {
+        fs::remove_file(old.objects(directory).pop().expect("an object")).expect("removed");
+        wait_until_repaired(&old);
+    }
+
+    ["snapshots", "packs", "parts"]
+        .iter()
+        .flat_map(|directory| old.objects(directory))
+        .for_each(|lost| drop(fs::remove_file(lost)));
+    run(&old, "tier snapshot", 1, &["loggos tier reset"]);
+    // The records are overdue for eviction when the store returns.
+    old.alter("orders", "local.retention.ms=1");
+    run(&old, "tier reset", 0, &["Nothing was changed"]);
+    run(&old, "tier reset --execute", 0, &["uploads what its disks have"]);
+    wait_until_repaired(&old);
+    drop(old);
+    let new = restored(1, &url, &ON_REQUEST, &[]);
+    assert_has(&new, "orders", 0..20);
+    assert_has(&new, "quiet", 0..5);
+}
