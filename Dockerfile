@@ -2,7 +2,7 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --features json-validation --bin loggos \
+RUN cargo build --profile dist --locked --bin loggos \
     && packaging/image-root target/dist/loggos /image \
     && packaging/kafka-image/root target/dist/loggos /kafka-image
 

@@ -121,7 +121,7 @@ interop: setup build
 	$(CARGO) test --release -p loggos-coordinator --test integration differential::
 	tests/interop/conformance --release
 	$(CARGO) test --release -p loggos-schema --test schemas -- --ignored --nocapture interop_
-	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --features json-validation --lib
+	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --lib --test schemas
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_

@@ -26,7 +26,6 @@ def linked(binary: Path) -> list[dict[str, Any]]:
     # A crate's source paths are in the binary's panic messages.
     contents = binary.read_bytes()
     features = [] if re.search(rb"/object_store-\d", contents) else ["--no-default-features"]
-    features += ["--features", "json-validation"] if re.search(rb"/jsonschema-\d", contents) else []
     tree = cargo("tree", "-p", "loggos", "--edges", "normal,no-proc-macro", "--prefix", "none", *features)
     used = {tuple(line.split()[:2]) for line in tree.splitlines()}
     host = re.findall(r"host: (\S+)", cargo("--version", "--verbose"))[0]

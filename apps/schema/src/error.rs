@@ -76,6 +76,8 @@ pub enum EncodeError {
     /// `path` is like `$.items[2].price`.
     #[error("{path}: {problem}")]
     Mismatch { path: String, problem: String },
+    #[error("an object fits both {0} and {1} of a union; name its branch, as in {{\"{0}\": {{...}}}}")]
+    Ambiguous(String, String),
     /// The result could not be decoded again, or is not valid.
     #[error(transparent)]
     Undecodable(#[from] DecodeError),

@@ -115,6 +115,10 @@ impl<'a> Frame<'a> {
         Ok(Self { id, after_id, data: header.map(|_| data) })
     }
 
+    pub const fn is_in_header(&self) -> bool {
+        self.data.is_some()
+    }
+
     pub fn payload(&self, format: Format) -> Result<Payload<'a>, DecodeError> {
         let (mut rest, mut indexes) = (self.after_id, Vec::new());
         if format == Format::Protobuf {
@@ -133,11 +137,11 @@ pub(crate) fn read_zigzag(input: &mut &[u8]) -> Result<i64, DecodeError> {
     for shift in (0..64).step_by(7) {
         let byte = *input.split_off_first().ok_or(DecodeError::Truncated)?;
         number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
+        if byte < 0x80 && (shift < 63 || byte < 2) {
             return Ok((number >> 1) as i64 ^ -((number & 1) as i64));
         }
     }
-    Err(DecodeError::Invalid("an integer is longer than ten bytes".into()))
+    Err(DecodeError::Invalid("an integer is longer than 64 bits".into()))
 }
 
 pub(crate) fn write_zigzag(number: i64, out: &mut Vec<u8>) {

@@ -1,5 +1,7 @@
 //! Bounds on the memory and time that a schema or a record can take.
 
+use serde_json::Value;
+
 use crate::error::{DecodeError, TooComplex};
 
 /// The text of one new schema.
@@ -20,6 +22,25 @@ pub const RECORD_OUTPUT_BYTES: usize = 16 << 20;
 /// The fields of a [`Shape`](crate::Shape), after which further records are JSON text. A type that is used
 /// twice at each level would otherwise double them with each.
 pub const SHAPE_FIELDS: usize = 2_000;
+
+/// For estimates of memory: an entry of a map with the allocation of its key, and a map's first node.
+pub(crate) const ENTRY_BYTES: usize = 96;
+pub(crate) const MAP_BYTES: usize = 384;
+
+/// Roughly, a value's bytes in memory.
+pub fn json_memory(value: &Value) -> usize {
+    /// The first node of a map, however few entries it has.
+    const OBJECT_BYTES: usize = 640;
+    let own = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(json_memory).sum(),
+        Value::Object(entries) => {
+            OBJECT_BYTES + entries.iter().map(|(key, value)| key.len() + json_memory(value)).sum::<usize>()
+        }
+        _ => 0,
+    };
+    own + 2 * size_of::<Value>()
+}
 
 /// What one comparison has spent.
 #[derive(Default)]

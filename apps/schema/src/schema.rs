@@ -2,10 +2,11 @@
 
 use crate::error::{DecodeError, EncodeError, Incompatibility, ParseError, TooComplex};
 use crate::framing::Payload;
+use crate::identity::{Identity, hash};
 use crate::limits::{REFERENCED_BYTES, REFERENCED_SCHEMAS, SCHEMA_BYTES};
 use crate::options::{Format, JsonEncoding, Policy, Referenced, Strictness};
 use crate::shape::Shape;
-use crate::value::Value;
+use crate::value::{Partial, Value};
 use crate::{avro, json, protobuf};
 
 /// `indexes` is always the path to a Protobuf message, as in [`Payload`]; the other formats ignore it.
@@ -68,11 +69,21 @@ impl Schema {
         }
     }
 
-    /// Whether a lookup of one should find the other: the normal forms and all message indexes agree.
-    pub fn is_equivalent(&self, other: &Self) -> bool {
-        match (&self.0, &other.0) {
-            (Parsed::Protobuf(one), Parsed::Protobuf(other)) => one.is_equivalent(other),
-            _ => self.format() == other.format() && self.normalized() == other.normalized(),
+    pub fn identity(&self) -> Identity {
+        if let Parsed::Protobuf(schema) = &self.0 {
+            return schema.identity();
+        }
+        let normal = hash([&*self.normalized()]);
+        Identity { canonical: hash([self.text()]), normal, compiled: normal }
+    }
+
+    /// An estimate of its bytes in memory, in constant time. That of a JSON Schema grows when it first
+    /// validates.
+    pub fn memory(&self) -> usize {
+        match &self.0 {
+            Parsed::Avro(schema) => schema.memory,
+            Parsed::Protobuf(schema) => schema.memory,
+            Parsed::Json(schema) => schema.memory(),
         }
     }
 
@@ -113,19 +124,32 @@ impl Schema {
         if let Parsed::Protobuf(schema) = &self.0 { schema.message_indexes(name) } else { None }
     }
 
+    /// The name of a Protobuf message, unless it is the only outermost one of its schema.
+    pub fn message_name(&self, indexes: &[u32]) -> Option<String> {
+        if let Parsed::Protobuf(schema) = &self.0 { schema.message_name(or_first(indexes)) } else { None }
+    }
+
+    /// The whole record, or an error.
     pub fn decode<'a>(&'a self, payload: &Payload<'a>) -> Result<Value<'a>, DecodeError> {
+        self.decode_partial(payload)?.complete()
+    }
+
+    /// For callers that can keep the bytes beside the value.
+    pub fn decode_partial<'a>(&'a self, payload: &Payload<'a>) -> Result<Partial<'a>, DecodeError> {
         match &self.0 {
             Parsed::Avro(schema) => schema.decode(payload.bytes),
             Parsed::Protobuf(schema) => schema.decode(or_first(&payload.indexes), payload.bytes),
-            Parsed::Json(schema) => schema.decode(payload.bytes),
+            Parsed::Json(schema) => Ok(Partial { value: schema.decode(payload.bytes)?, skipped: None }),
         }
     }
 
     /// Decodes, and checks what JSON Schema demands beyond that.
     pub fn validate(&self, payload: &Payload<'_>) -> Result<(), DecodeError> {
         match &self.0 {
+            Parsed::Avro(_) => self.decode(payload).map(drop),
+            // Unknown fields are valid Protobuf.
+            Parsed::Protobuf(_) => self.decode_partial(payload).map(drop),
             Parsed::Json(schema) => schema.validate(payload.bytes),
-            _ => self.decode(payload).map(drop),
         }
     }
 

@@ -7,6 +7,24 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
 
+use crate::error::DecodeError;
+use crate::limits::ENTRY_BYTES;
+use crate::number::decimal_text;
+
+/// As much of a record as could be decoded.
+#[derive(Debug)]
+pub struct Partial<'a> {
+    pub value: Value<'a>,
+    /// The first reason why `value` does not stand for the record, whose bytes must then be kept.
+    pub skipped: Option<String>,
+}
+
+impl<'a> Partial<'a> {
+    pub fn complete(self) -> Result<Value<'a>, DecodeError> {
+        self.skipped.map_or(Ok(self.value), |reason| Err(DecodeError::Invalid(reason)))
+    }
+}
+
 /// It borrows from the schema and the payload. `Display` prints one line of JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
@@ -27,7 +45,7 @@ pub enum Value<'a> {
     },
     /// Days since 1970.
     Date(i32),
-    /// Microseconds since midnight.
+    /// Nanoseconds since midnight.
     Time(i64),
     /// Since 1970; without `utc`, on a local clock.
     Timestamp {
@@ -38,7 +56,8 @@ pub enum Value<'a> {
     List(Vec<Value<'a>>),
     /// The fields of a record or the entries of a map, in order.
     Object(Vec<(Cow<'a, str>, Value<'a>)>),
-    /// The named branch of a union of several types. It prints as its content.
+    /// A branch of a union of several types, which its content identifies. It prints as that content; an
+    /// ambiguous branch is an `Object` with its name as the only key.
     Branch(&'a str, Box<Value<'a>>),
 }
 
@@ -47,6 +66,19 @@ impl<'a> Value<'a> {
     pub fn get(&self, name: &str) -> Option<&Value<'a>> {
         let Self::Object(entries) = self else { return None };
         entries.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value)
+    }
+
+    /// Roughly, the bytes that it takes if it owns its texts.
+    pub(crate) fn memory(&self) -> usize {
+        2 * size_of::<Self>()
+            + match self {
+                Self::Number(text) | Self::Text(text) => text.len(),
+                Self::List(items) => items.iter().map(Self::memory).sum(),
+                Self::Object(entries) => {
+                    entries.iter().map(|(key, value)| ENTRY_BYTES + key.len() + value.memory()).sum()
+                }
+                _ => 0,
+            }
     }
 
     pub fn as_str(&self) -> Option<&str> {
@@ -75,9 +107,9 @@ impl fmt::Display for Value<'_> {
                 Some(date) => write!(out, "\"{date}\""),
                 None => write!(out, "{days}"),
             },
-            Self::Time(micros) => match time_of_day(*micros) {
+            Self::Time(nanos) => match time_of_day(*nanos) {
                 Some(time) => write!(out, "\"{time}\""),
-                None => write!(out, "{micros}"),
+                None => write!(out, "{nanos}"),
             },
             Self::Timestamp { seconds, nanos, utc } => match DateTime::from_timestamp(*seconds, *nanos) {
                 Some(time) => {
@@ -109,9 +141,9 @@ impl fmt::Display for Value<'_> {
     }
 }
 
-fn time_of_day(micros: i64) -> Option<NaiveTime> {
-    let seconds = u32::try_from(micros.div_euclid(1_000_000)).ok()?;
-    NaiveTime::from_num_seconds_from_midnight_opt(seconds, micros.rem_euclid(1_000_000) as u32 * 1000)
+fn time_of_day(nanos: i64) -> Option<NaiveTime> {
+    let seconds = u32::try_from(nanos.div_euclid(1_000_000_000)).ok()?;
+    NaiveTime::from_num_seconds_from_midnight_opt(seconds, nanos.rem_euclid(1_000_000_000) as u32)
 }
 
 /// Escapes as Jackson does, since GUIDs are computed from such text.
@@ -129,36 +161,4 @@ fn write_quoted(text: &str, out: &mut impl Write) -> fmt::Result {
     }
     out.write_str(rest)?;
     out.write_char('"')
-}
-
-/// Negates a big-endian two's complement number.
-pub(crate) fn negate(bytes: &mut [u8]) {
-    let mut carry = true;
-    for byte in bytes.iter_mut().rev() {
-        (*byte, carry) = (!*byte).overflowing_add(carry.into());
-    }
-}
-
-fn decimal_text(unscaled: &[u8], scale: usize) -> String {
-    const CHUNK: u64 = 10u64.pow(16);
-    let is_negative = unscaled.first().is_some_and(|&byte| byte >= 0x80);
-    let mut magnitude = unscaled.to_vec();
-    if is_negative {
-        negate(&mut magnitude);
-    }
-    let mut digits = String::new();
-    while let Some(start) = magnitude.iter().position(|&byte| byte != 0) {
-        let mut remainder = 0;
-        for byte in &mut magnitude[start..] {
-            let part = remainder << 8 | u64::from(*byte);
-            (*byte, remainder) = ((part / CHUNK) as u8, part % CHUNK);
-        }
-        digits.insert_str(0, &format!("{remainder:016}"));
-    }
-    let digits = digits.trim_start_matches('0');
-    let mut text = "0".repeat((scale + 1).saturating_sub(digits.len())) + digits;
-    if scale > 0 {
-        text.insert(text.len() - scale, '.');
-    }
-    if is_negative { format!("-{text}") } else { text }
 }

@@ -1,30 +1,43 @@
 //! From Avro's binary encoding to a value, by the writer's schema.
 
+use super::encode::Encoder;
 use super::model::{Kind, Logical, Type, Types, has_several_types};
 use crate::error::DecodeError;
 use crate::framing::{Guid, read_zigzag};
 use crate::limits::Budget;
-use crate::value::Value;
+use crate::number::{DECIMAL_MAX, fits_precision};
+use crate::value::{Partial, Value};
 
-/// More than the greatest precision needs.
-const DECIMAL_BYTES: usize = 512;
 /// About 250,000 years around 1970, which can be printed.
 const SECONDS: std::ops::Range<i64> = -8_000_000_000_000..8_000_000_000_000;
 
-pub fn decode<'a>(types: &'a Types, bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
-    let mut decoder = Decoder { types, rest: bytes, budget: Budget::default() };
+pub fn decode<'a>(types: &'a Types, bytes: &'a [u8]) -> Result<Partial<'a>, DecodeError> {
+    let mut decoder = Decoder {
+        types,
+        rest: bytes,
+        budget: Budget::default(),
+        encoder: Encoder::new(types),
+        skipped: None,
+    };
     // Confluent's serializers write a schema of bytes alone without the length.
     let value = match types.root.kind {
         Kind::Bytes => decoder.bytes(&types.root, bytes.len())?,
         _ => decoder.value(&types.root, 0)?,
     };
-    if decoder.rest.is_empty() { Ok(value) } else { Err(DecodeError::TrailingBytes(decoder.rest.len())) }
+    if decoder.rest.is_empty() {
+        Ok(Partial { value, skipped: decoder.skipped })
+    } else {
+        Err(DecodeError::TrailingBytes(decoder.rest.len()))
+    }
 }
 
 struct Decoder<'a> {
     types: &'a Types,
     rest: &'a [u8],
     budget: Budget,
+    /// It tells which branches of unions are ambiguous.
+    encoder: Encoder<'a>,
+    skipped: Option<String>,
 }
 
 #[cold]
@@ -70,12 +83,25 @@ impl<'a> Decoder<'a> {
                     self.budget.bytes(field.name.len())?;
                     entries.push((field.name.as_str().into(), self.value(&field.of, depth + 1)?));
                 }
-                Value::Object(entries)
+                match (of.logical, &entries[..]) {
+                    (
+                        Some(Logical::VariableDecimal),
+                        [(_, Value::Int(scale @ 0..)), (_, Value::Bytes(unscaled))],
+                    ) if unscaled.len().max(*scale as usize) <= DECIMAL_MAX => {
+                        self.budget.bytes(*scale as usize + 2 * unscaled.len())?;
+                        Value::Decimal { unscaled: unscaled.clone(), scale: *scale as u32 }
+                    }
+                    _ => Value::Object(entries),
+                }
             }
             Kind::Union(branches) => {
                 let branch = self.types.resolve(self.choice(branches, "index of a union's branch")?);
                 let value = self.value(branch, depth)?;
                 match !branch.is_null() && has_several_types(branches) {
+                    true if self.encoder.is_ambiguous(branches, branch, &value) => {
+                        self.budget.bytes(branch.full_name().len())?;
+                        Value::Object(vec![(branch.full_name().into(), value)])
+                    }
                     true => Value::Branch(branch.full_name(), Box::new(value)),
                     false => value,
                 }
@@ -108,8 +134,14 @@ impl<'a> Decoder<'a> {
     fn bytes(&mut self, of: &Type, length: usize) -> Result<Value<'a>, DecodeError> {
         let bytes = self.take(length)?;
         Ok(match (of.logical, bytes.try_into()) {
-            (Some(Logical::Decimal { .. }), _) if length > DECIMAL_BYTES => {
+            (Some(Logical::Decimal { .. }), _) if length > DECIMAL_MAX => {
                 return Err(invalid("length of a decimal", length));
+            }
+            (Some(Logical::Decimal { precision, .. }), _) if !fits_precision(bytes, precision) => {
+                self.skipped.get_or_insert_with(|| {
+                    format!("a decimal has more than the {precision} digits of its type")
+                });
+                Value::Null
             }
             (Some(Logical::Decimal { scale, .. }), _) => {
                 self.budget.bytes(scale as usize + 2 * length)?;
@@ -151,7 +183,7 @@ fn integer(logical: Option<Logical>, number: i64) -> Value<'static> {
     match logical {
         Some(Logical::Date) => Value::Date(number as i32),
         Some(Logical::Time { per_second }) if (0..86_400 * per_second).contains(&number) => {
-            Value::Time(number * (1_000_000 / per_second))
+            Value::Time(number * (1_000_000_000 / per_second))
         }
         Some(Logical::Timestamp { per_second, utc }) if SECONDS.contains(&(number / per_second)) => {
             let nanos = number.rem_euclid(per_second) * (1_000_000_000 / per_second);

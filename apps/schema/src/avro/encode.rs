@@ -1,17 +1,21 @@
 //! From JSON to Avro's binary encoding.
 
 use std::borrow::Cow;
+use std::ptr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
 
-use super::model::{Kind, Logical, Type, Types};
+use super::model::{Kind, Logical, Type, Types, has_several_types};
 use crate::error::EncodeError;
 use crate::framing::{Guid, read_zigzag, write_zigzag};
 use crate::limits::Budget;
+use crate::number::{self, DECIMAL_MAX, Decimal, fits_precision};
 use crate::options::JsonEncoding;
-use crate::value::{Value, negate};
+use crate::value::Value;
+
+type Entries<'a> = [(Cow<'a, str>, Value<'a>)];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Spelling {
@@ -23,7 +27,7 @@ enum Spelling {
 
 pub fn encode(types: &Types, json: &Value<'_>, encoding: JsonEncoding) -> Result<Vec<u8>, EncodeError> {
     let spelling = if encoding == JsonEncoding::Plain { Spelling::Plain } else { Spelling::Avro };
-    let mut encoder = Encoder { types, out: Vec::new(), budget: Budget::default() };
+    let mut encoder = Encoder::new(types);
     encoder.value(&types.root, json, spelling, 0).map_err(|error| within(error, || "$".into()))?;
     if types.root.kind == Kind::Bytes {
         // Confluent's serializers write a schema of bytes alone without the length.
@@ -34,7 +38,7 @@ pub fn encode(types: &Types, json: &Value<'_>, encoding: JsonEncoding) -> Result
     Ok(encoder.out)
 }
 
-struct Encoder<'a> {
+pub struct Encoder<'a> {
     types: &'a Types,
     out: Vec<u8>,
     /// It also counts the branches of unions that are tried in vain.
@@ -52,7 +56,70 @@ fn within(mut error: EncodeError, step: impl FnOnce() -> String) -> EncodeError 
     error
 }
 
-impl Encoder<'_> {
+/// Of the branches that take a scalar without a name, the first of the lowest rank gets it. Types that would
+/// round a number, take text for base64, or take `1.0` for an integer come last.
+fn rank(of: &Type, json: &Value<'_>) -> u8 {
+    match of.kind {
+        Kind::Int | Kind::Long if matches!(json, Value::Number(_)) => 3,
+        Kind::Float => 2,
+        Kind::Double | Kind::Bytes | Kind::Fixed(_) | Kind::Record { .. } | Kind::Map(_) => 1,
+        _ => 0,
+    }
+}
+
+impl<'a> Encoder<'a> {
+    pub fn new(types: &'a Types) -> Self {
+        Self { types, out: Vec::new(), budget: Budget::default() }
+    }
+
+    /// Whether a decoded value, printed without the name of its `own` branch, might be encoded as another.
+    /// Once the budget is spent it says yes, which is always safe.
+    pub fn is_ambiguous(&mut self, branches: &[Type], own: &Type, value: &Value<'_>) -> bool {
+        let types = self.types;
+        let mut all = branches.iter().map(|branch| types.resolve(branch));
+        match value {
+            Value::Bool(_) | Value::List(_) => false,
+            _ if self.budget.bytes(branches.len()).is_err() => true,
+            Value::Object(entries) => {
+                self.names_branch(branches, entries)
+                    || all.any(|other| !ptr::eq(other, own) && self.takes_keys(other, entries))
+            }
+            Value::Int(_) | Value::Number(_) | Value::Text(_) => {
+                let (mut is_later, bytes) = (false, value.as_str().map_or(0, str::len));
+                self.out.clear();
+                all.any(|other| {
+                    is_later |= ptr::eq(other, own);
+                    (rank(other, value), is_later) < (rank(own, value), true)
+                        && (self.budget.bytes(bytes).is_err()
+                            || self.scalar(other, value, Spelling::Plain).is_some()
+                            || self.budget.bytes(0).is_err())
+                })
+            }
+            _ => Value::from_json(&value.to_string())
+                .map_or(true, |json| self.is_ambiguous(branches, own, &json)),
+        }
+    }
+
+    /// Whether an object in plain JSON stands for a branch with its name.
+    fn names_branch(&self, branches: &[Type], entries: &Entries<'_>) -> bool {
+        let [(key, _)] = entries else { return false };
+        has_several_types(branches) && branches.iter().any(|of| self.types.resolve(of).full_name() == key)
+    }
+
+    /// False if an object can't be of this type, whatever its values are.
+    fn takes_keys(&mut self, of: &Type, entries: &Entries<'_>) -> bool {
+        let Kind::Record { fields, positions, .. } = &of.kind else { return matches!(of.kind, Kind::Map(_)) };
+        if self.budget.bytes(fields.len() + entries.len()).is_err() {
+            return true;
+        }
+        let given = entries
+            .iter()
+            .map(|(key, _)| Some(usize::from(fields[*positions.get(&**key)?].default.is_none())));
+        given
+            .sum::<Option<usize>>()
+            .is_some_and(|given| given >= fields.iter().filter(|field| field.default.is_none()).count())
+    }
+
     fn value(
         &mut self,
         of: &Type,
@@ -91,8 +158,11 @@ impl Encoder<'_> {
                 for (key, value) in entries {
                     self.budget.bytes(1 + key.len())?;
                     let position = positions.get(&**key);
-                    given[*position.ok_or_else(|| mismatch(format!("the schema has no field '{key}'")))?] =
-                        Some(value);
+                    let position =
+                        position.ok_or_else(|| mismatch(format!("the schema has no field '{key}'")))?;
+                    if given[*position].replace(value).is_some() {
+                        return Err(mismatch(format!("the field '{key}' is given twice")));
+                    }
                 }
                 for (field, given) in fields.iter().zip(given) {
                     match (given, &field.default) {
@@ -136,6 +206,9 @@ impl Encoder<'_> {
             (Spelling::Avro, Value::Object(entries)) if entries.len() == 1 => {
                 (Some(&entries[0].0), &entries[0].1)
             }
+            (Spelling::Plain, Value::Object(entries)) if self.names_branch(branches, entries) => {
+                (Some(&entries[0].0), &entries[0].1)
+            }
             (Spelling::Avro, json) if *json != Value::Null => {
                 return Err(mismatch("expected null, or an object with the name of a union's branch"));
             }
@@ -149,15 +222,16 @@ impl Encoder<'_> {
             })
             .collect();
         if spelling == Spelling::Plain {
-            // Types that would round a number, or take text for base64, come last.
-            candidates.sort_by_key(|(_, of)| match of.kind {
-                Kind::Float => 2,
-                Kind::Double | Kind::Bytes | Kind::Fixed(_) => 1,
-                _ => 0,
-            });
+            candidates.sort_by_key(|(_, of)| rank(of, json));
         }
-        let (start, mut deepest) = (self.out.len(), None::<(String, String)>);
+        let (mut chosen, mut deepest) = (None, None::<(String, String)>);
         for (index, of) in candidates {
+            if let (Some(_), Value::Object(entries)) = (chosen, json)
+                && !self.takes_keys(of, entries)
+            {
+                continue;
+            }
+            let start = self.out.len();
             write_zigzag(index, &mut self.out);
             match self.value(of, json, spelling, depth) {
                 Err(EncodeError::Mismatch { path, problem }) => {
@@ -165,8 +239,16 @@ impl Encoder<'_> {
                     deepest =
                         deepest.filter(|(known, _)| known.len() >= path.len()).or(Some((path, problem)));
                 }
+                Ok(()) if spelling == Spelling::Plain && matches!(json, Value::Object(_)) => {
+                    if let Some(first) = chosen.replace(of.full_name()) {
+                        return Err(EncodeError::Ambiguous(first.to_owned(), of.full_name().to_owned()));
+                    }
+                }
                 outcome => return outcome,
             }
+        }
+        if chosen.is_some() {
+            return Ok(());
         }
         let (path, problem) =
             deepest.unwrap_or_else(|| (String::new(), "the union has no such branch".into()));
@@ -181,6 +263,7 @@ impl Encoder<'_> {
             (Kind::Int | Kind::Long, _) => {
                 let number = match json {
                     Value::Int(number) => *number,
+                    Value::Number(text) => number::integer(text)?,
                     _ => time(logical?, json.as_str()?)?,
                 };
                 (of.kind == Kind::Long || i32::try_from(number).is_ok())
@@ -192,18 +275,43 @@ impl Encoder<'_> {
             (Kind::Enum { positions, .. }, Value::Text(text)) => {
                 write_zigzag(*positions.get(&**text)? as i64, &mut self.out);
             }
+            (Kind::Record { .. }, Value::Int(_) | Value::Number(_))
+                if of.logical == Some(Logical::VariableDecimal) =>
+            {
+                let decimal = Decimal::parse(&number_text(json)?)?;
+                self.budget.bytes(4 * decimal.precision()).ok()?;
+                write_zigzag(decimal.scale.into(), &mut self.out);
+                self.write_sized(&decimal.unscaled(None));
+            }
             (Kind::Bytes | Kind::Fixed(_), _) => {
                 let size = if let Kind::Fixed(size) = of.kind { Some(size) } else { None };
-                let bytes = match logical {
-                    Some(Logical::Decimal { precision, scale }) => {
-                        let bytes = unscaled(&number_text(json)?, precision, scale, size)?;
+                let bytes = match (of.logical, json) {
+                    // Far more often than bytes, "19.99" is a number in quotes.
+                    (Some(Logical::Decimal { .. }), Value::Text(text))
+                        if spelling == Spelling::Avro && is_fraction(text) =>
+                    {
+                        return None;
+                    }
+                    (_, Value::Text(text)) if spelling != Spelling::Plain => {
+                        let bytes: Vec<u8> =
+                            text.chars().map(|latin| latin.try_into().ok()).collect::<Option<_>>()?;
+                        match of.logical {
+                            Some(Logical::Decimal { precision, .. })
+                                if !fits_precision(&bytes, precision) =>
+                            {
+                                return None;
+                            }
+                            _ => bytes,
+                        }
+                    }
+                    (Some(Logical::Decimal { precision, scale }), _) if size <= Some(DECIMAL_MAX) => {
+                        let bytes =
+                            Decimal::parse(&number_text(json)?)?.rescaled(precision, scale)?.unscaled(size);
                         self.budget.bytes(8 * bytes.len()).ok().map(|()| bytes)?
                     }
-                    Some(_) => Guid::parse(json.as_str()?)?.0.to_vec(),
-                    None if spelling == Spelling::Plain => STANDARD.decode(json.as_str()?).ok()?,
-                    None => {
-                        json.as_str()?.chars().map(|latin| latin.try_into().ok()).collect::<Option<_>>()?
-                    }
+                    (Some(Logical::Uuid), Value::Text(text)) => Guid::parse(text)?.0.to_vec(),
+                    (None, Value::Text(text)) => STANDARD.decode(&**text).ok()?,
+                    _ => return None,
                 };
                 match size {
                     None => self.write_sized(&bytes),
@@ -229,9 +337,14 @@ impl Encoder<'_> {
 
 fn expectation(of: &Type, spelling: Spelling) -> String {
     let bytes = if spelling == Spelling::Plain { "bytes in base64" } else { "bytes as Latin-1 text" };
-    let expected = match (of.logical.filter(|_| spelling == Spelling::Plain), &of.kind) {
+    let logical = of
+        .logical
+        .filter(|logical| spelling == Spelling::Plain || matches!(logical, Logical::Decimal { .. }));
+    let text = if spelling == Spelling::Plain { "" } else { ", without quotes" };
+    let expected = match (logical, &of.kind) {
+        (Some(Logical::VariableDecimal), _) => "a number",
         (Some(Logical::Decimal { precision, scale }), _) => {
-            &format!("a number of up to {precision} digits, {scale} of them after the point")
+            &format!("a number of up to {precision} digits, {scale} of them after the point{text}")
         }
         (Some(Logical::Uuid), _) => "a UUID",
         (Some(Logical::Date), _) => "a date like \"2026-01-31\"",
@@ -250,6 +363,13 @@ fn expectation(of: &Type, spelling: Spelling) -> String {
         _ => &format!("a {}", of.keyword()),
     };
     format!("expected {expected}")
+}
+
+fn is_fraction(text: &str) -> bool {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    text.trim_start_matches('-')
+        .split_once('.')
+        .is_some_and(|(whole, fraction)| is_digits(whole) && is_digits(fraction))
 }
 
 fn number_text<'a>(json: &'a Value<'_>) -> Option<Cow<'a, str>> {
@@ -287,34 +407,4 @@ fn time(logical: Logical, text: &str) -> Option<i64> {
     };
     let units = (i128::from(seconds) * 1_000_000_000 + i128::from(nanos)) * i128::from(per_second);
     i64::try_from(units / 1_000_000_000).ok().filter(|_| units % 1_000_000_000 == 0)
-}
-
-/// A decimal's two's complement, in `size` bytes or as few as possible. Nothing is rounded.
-fn unscaled(text: &str, precision: u32, scale: u32, size: Option<usize>) -> Option<Vec<u8>> {
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let magnitude = mantissa.strip_prefix('-');
-    let unsigned = magnitude.unwrap_or(mantissa);
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let all = [whole, fraction].concat();
-    let significant = all.trim_end_matches('0');
-    let shift = i64::from(exponent.parse::<i32>().ok()?) + i64::from(scale) + whole.len() as i64;
-    let digits = significant.trim_start_matches('0');
-    let zeros = if digits.is_empty() { 0 } else { usize::try_from(shift - significant.len() as i64).ok()? };
-    if whole.is_empty() || digits.len() + zeros > precision as usize || size.is_some_and(|size| size > 512) {
-        return None;
-    }
-    let mut bytes = vec![0u8; size.unwrap_or((digits.len() + zeros) / 2 + 1)];
-    for digit in digits.chars().chain(std::iter::repeat_n('0', zeros)) {
-        let mut carry = digit.to_digit(10)?;
-        for byte in bytes.iter_mut().rev() {
-            carry += u32::from(*byte) * 10;
-            (*byte, carry) = (carry as u8, carry >> 8);
-        }
-    }
-    if magnitude.is_some() {
-        negate(&mut bytes);
-    }
-    let only_signs =
-        bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=0x7f] | [0xff, 0x80..=0xff])).count();
-    Some(if size.is_some() { bytes } else { bytes.split_off(only_signs) })
 }

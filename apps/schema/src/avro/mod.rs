@@ -16,16 +16,19 @@ mod parse;
 mod print;
 mod shape;
 
-use self::model::{Kind, Types};
+use self::model::{Kind, Type, Types};
 use crate::error::{DecodeError, EncodeError, Incompatibility, ParseError, TooComplex};
+use crate::json_text;
+use crate::limits::RECORD_DEPTH;
 use crate::options::{JsonEncoding, Referenced, Strictness};
 use crate::shape::Shape;
-use crate::value::Value;
+use crate::value::Partial;
 
 #[derive(Debug)]
 pub struct Schema {
     types: Types,
     text: String,
+    pub memory: usize,
 }
 
 impl Schema {
@@ -40,7 +43,9 @@ impl Schema {
             // Printing can move a definition behind a name that finds it only if it comes first.
             parse::parse(&text, references, Strictness::Lenient)?;
         }
-        Ok(Self { types, text })
+        let memory =
+            text.capacity() + types.named.iter().chain([&types.root]).map(Type::memory).sum::<usize>();
+        Ok(Self { types, text, memory })
     }
 
     pub fn text(&self) -> &str {
@@ -60,12 +65,13 @@ impl Schema {
         matches!(root.kind, Kind::Record { .. }).then(|| root.full_name().to_owned())
     }
 
-    pub fn decode<'a>(&'a self, bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
+    pub fn decode<'a>(&'a self, bytes: &'a [u8]) -> Result<Partial<'a>, DecodeError> {
         decode::decode(&self.types, bytes)
     }
 
     pub fn encode(&self, json: &str, encoding: JsonEncoding) -> Result<Vec<u8>, EncodeError> {
-        encode::encode(&self.types, &Value::from_json(json)?, encoding)
+        // The name of a union's branch takes a level of JSON.
+        encode::encode(&self.types, &json_text::parse(json, 2 * RECORD_DEPTH + 1, false)?, encoding)
     }
 
     pub fn shape(&self) -> Shape {

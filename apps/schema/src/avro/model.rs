@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::limits::{ENTRY_BYTES, MAP_BYTES};
 use crate::value::Value;
 
 /// The attributes that Avro does not define, in their order.
@@ -73,11 +74,21 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Logical {
-    Decimal { precision: u32, scale: u32 },
+    Decimal {
+        precision: u32,
+        scale: u32,
+    },
+    /// Debezium's record of a scale and an unscaled value.
+    VariableDecimal,
     Uuid,
     Date,
-    Time { per_second: i64 },
-    Timestamp { per_second: i64, utc: bool },
+    Time {
+        per_second: i64,
+    },
+    Timestamp {
+        per_second: i64,
+        utc: bool,
+    },
 }
 
 #[derive(Debug, PartialEq)]
@@ -118,6 +129,33 @@ pub fn split_name(full: &str) -> (&str, &str) {
 impl Type {
     pub fn of(kind: Kind) -> Self {
         Self { kind, ..Self::default() }
+    }
+
+    /// Roughly, its bytes in memory, without the named types that it uses.
+    pub fn memory(&self) -> usize {
+        let text = |text: &String| ENTRY_BYTES + text.len();
+        let notes = |notes: &Notes| notes.doc.iter().chain(&notes.aliases).map(text).sum::<usize>();
+        let properties = |all: &Properties| -> usize {
+            all.iter().map(|(key, value)| 2 * ENTRY_BYTES + key.len() + value.memory()).sum()
+        };
+        let field = |field: &Field| {
+            let default = field.default.as_ref().map_or(0, Value::memory);
+            size_of::<Field>()
+                + 2 * text(&field.name)
+                + field.of.memory()
+                + default
+                + notes(&field.notes)
+                + properties(&field.properties)
+        };
+        let content = match &self.kind {
+            Kind::Array(inner) | Kind::Map(inner) => inner.memory(),
+            Kind::Union(branches) => branches.iter().map(Self::memory).sum(),
+            Kind::Record { fields, .. } => MAP_BYTES + fields.iter().map(field).sum::<usize>(),
+            Kind::Enum { symbols, .. } => MAP_BYTES + 2 * symbols.iter().map(text).sum::<usize>(),
+            _ => 0,
+        };
+        let name = self.name.as_ref().map_or(0, |name| text(&name.full) + notes(&name.notes));
+        size_of::<Self>() + content + name + properties(&self.properties)
     }
 
     pub fn is_null(&self) -> bool {

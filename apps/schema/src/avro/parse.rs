@@ -154,7 +154,7 @@ impl Parser {
     }
 
     fn union(&mut self, json: &[Json], space: &str, depth: usize) -> Result<Type, ParseError> {
-        let (mut branches, mut seen) = (Vec::new(), BTreeSet::new());
+        let (mut branches, mut seen) = (Vec::with_capacity(json.len()), BTreeSet::new());
         for json in json {
             let branch = self.any(json, space, depth + 1)?;
             let index = match branch.kind {
@@ -214,7 +214,8 @@ impl Parser {
             _ => {
                 let fields =
                     list(json, "fields", &full)?.iter().map(|field| self.field(field, &full, space, depth));
-                let fields: Vec<Field> = fields.collect::<Result<_, _>>()?;
+                let mut fields: Vec<Field> = fields.collect::<Result<_, _>>()?;
+                fields.shrink_to_fit();
                 let positions = positions(fields.iter().map(|field| &field.name), &full)?;
                 Kind::Record { fields, positions, is_error: keyword == "error" }
             }
@@ -288,7 +289,7 @@ fn notes(
 fn annotated(kind: Kind, json: &Json) -> Type {
     let is_enum = matches!(kind, Kind::Enum { .. });
     let properties = properties(json, |key| TYPE_KEYS.contains(&key) || (is_enum && key == "default"));
-    Type { logical: logical(&kind, json), kind, properties, name: None }
+    Type { logical: logical(&kind, json).or_else(|| connect_type(&kind, json)), kind, properties, name: None }
 }
 
 /// The specification says to ignore an invalid one.
@@ -316,6 +317,35 @@ fn logical(kind: &Kind, json: &Json) -> Option<Logical> {
         (Kind::Long, "timestamp-millis" | "local-timestamp-millis") => timestamp(1_000),
         (Kind::Long, "timestamp-micros" | "local-timestamp-micros") => timestamp(1_000_000),
         (Kind::Long, "timestamp-nanos" | "local-timestamp-nanos") => timestamp(1_000_000_000),
+        _ => return None,
+    })
+}
+
+/// The types of Debezium and Kafka Connect that come without a logical type.
+fn connect_type(kind: &Kind, json: &Json) -> Option<Logical> {
+    // Debezium uses these for columns without a time zone.
+    let local = |per_second| Logical::Timestamp { per_second, utc: false };
+    Some(match (kind, text(json, "connect.name")?) {
+        (Kind::Int, "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date") => Logical::Date,
+        (Kind::Int, "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time") => {
+            Logical::Time { per_second: 1_000 }
+        }
+        (Kind::Long, "io.debezium.time.MicroTime") => Logical::Time { per_second: 1_000_000 },
+        (Kind::Long, "io.debezium.time.NanoTime") => Logical::Time { per_second: 1_000_000_000 },
+        (Kind::Long, "io.debezium.time.Timestamp") => local(1_000),
+        (Kind::Long, "io.debezium.time.MicroTimestamp") => local(1_000_000),
+        (Kind::Long, "io.debezium.time.NanoTimestamp") => local(1_000_000_000),
+        (Kind::Long, "org.apache.kafka.connect.data.Timestamp") => {
+            Logical::Timestamp { per_second: 1_000, utc: true }
+        }
+        (Kind::Record { fields, .. }, "io.debezium.data.VariableScaleDecimal")
+            if fields
+                .iter()
+                .map(|field| (&field.of.kind, field.of.logical))
+                .eq([(&Kind::Int, None), (&Kind::Bytes, None)]) =>
+        {
+            Logical::VariableDecimal
+        }
         _ => return None,
     })
 }

@@ -25,6 +25,8 @@ impl<'a> Walk<'a> {
         self.enclosing.push(of);
         let shape = match (of.logical, &of.kind) {
             (Some(Logical::Decimal { precision, scale }), _) => Shape::Decimal { precision, scale },
+            // Each has its own scale, so no column type holds them all.
+            (Some(Logical::VariableDecimal), _) => Shape::Json,
             (Some(Logical::Date), _) => Shape::Date,
             (Some(Logical::Time { .. }), _) => Shape::Time,
             (Some(Logical::Timestamp { utc, .. }), _) => Shape::Timestamp { utc },

@@ -73,11 +73,15 @@ impl<'a> Allowed<'a> {
     }
 
     pub fn property(&self, name: &str) -> Self {
-        Self::new(self.each().filter_map(|part| {
-            let is_unmatched =
-                || part.named("patternProperties").all(|(pattern, _)| !may_match(pattern, name));
-            part.member("properties", name)
-                .or_else(|| part.one("additionalProperties").filter(|_| is_unmatched()))
+        Self::new(self.each().flat_map(|part| {
+            let mut schemas = Vec::from_iter(part.member("properties", name));
+            let mut is_additional = schemas.is_empty();
+            for (pattern, schema) in part.named("patternProperties") {
+                let matches = part.matches(pattern, name);
+                is_additional &= matches == Some(false);
+                schemas.extend((matches == Some(true)).then_some(schema));
+            }
+            schemas.into_iter().chain(part.one("additionalProperties").filter(|_| is_additional))
         }))
     }
 
@@ -123,12 +127,4 @@ impl<'a> Allowed<'a> {
                 .values()
                 .is_some_and(|all| all.values().all(|one| within(&measure(one), false)))
     }
-}
-
-/// False only if the pattern is anchored and begins with other letters.
-pub fn may_match(pattern: &str, name: &str) -> bool {
-    let Some(rest) = pattern.strip_prefix('^').filter(|rest| !rest.contains('|')) else { return true };
-    let len = rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte)).count();
-    let is_last_optional = rest[len..].starts_with(['?', '*', '{']);
-    name.starts_with(&rest[..len.saturating_sub(is_last_optional.into())])
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
-use super::allowed::{Allowed, may_match};
+use super::allowed::Allowed;
 use super::graph::{At, Keyword, Node, types};
 use crate::error::{Incompatibility, TooComplex};
 use crate::limits::Steps;
@@ -18,11 +18,10 @@ const DEPTH_MAX: usize = 200;
 const DISCRIMINATOR_DEPTH: usize = 4;
 const LISTED_MAX: usize = 10;
 /// The keywords that are only compared for equality, the types that they restrict, and their companions.
-const OPAQUE: [(&str, u8, &str, &[&str]); 6] = [
+const OPAQUE: [(&str, u8, &str, &[&str]); 5] = [
     ("pattern", types::STRING, "PATTERN_CHANGED", &["pattern"]),
     ("format", types::STRING, "FORMAT_CHANGED", &["format"]),
     ("uniqueItems", types::ARRAY, "UNIQUE_ITEMS_ADDED", &["uniqueItems"]),
-    ("contains", types::ARRAY, "CONTAINS_CHANGED", &["contains", "minContains", "maxContains"]),
     ("if", types::ALL, "CONDITION_CHANGED", &["if", "then", "else"]),
     ("$ref", types::ALL, "SCHEMA_NOT_UNDERSTOOD", &["$ref"]),
 ];
@@ -230,6 +229,16 @@ impl<'a> Check<'a> {
                 found.report(error, &format!("/{name}"), unjudged(name));
             }
         }
+        if let Some(wanted) = reader.one("contains").filter(|_| writer.types & types::ARRAY != 0) {
+            let count = |at: At<'_>, name, default| at.plain(name).and_then(Json::as_u64).unwrap_or(default);
+            let within = writer.each().filter(|&part| {
+                count(part, "minContains", 1) >= count(reader, "minContains", 1)
+                    && count(part, "maxContains", u64::MAX) <= count(reader, "maxContains", u64::MAX)
+            });
+            if !any(within.filter_map(|part| part.one("contains")), |own| self.are_equal(wanted, own))? {
+                found.report("CONTAINS_CHANGED", "/contains", unjudged("contains"));
+            }
+        }
         for (name, kind) in [("unevaluatedProperties", types::OBJECT), ("unevaluatedItems", types::ARRAY)] {
             if reader.one(name).is_some_and(|rest| !rest.is_true()) && writer.types & kind != 0 {
                 let message =
@@ -306,7 +315,13 @@ impl<'a> Check<'a> {
         self.steps.spend(names * (patterns + reader.named("patternProperties").count()) / 4)?;
         for (name, schema) in reader.named("properties") {
             let step = format!("/properties/{}", short(name));
-            if declared.contains(name) {
+            let may_have_pattern = || {
+                writer.each().any(|part| {
+                    part.named("patternProperties")
+                        .any(|(pattern, _)| part.matches(pattern, name) != Some(false))
+                })
+            };
+            if declared.contains(name) || (!self.is_lenient && may_have_pattern()) {
                 found.add(&step, self.reads(schema, &writer.property(name))?);
             } else if !self.is_lenient && !self.covers(schema, &writer.property(name))? {
                 let message = format!(
@@ -325,8 +340,10 @@ impl<'a> Check<'a> {
                 written.extend(
                     writer.each().flat_map(|part| part.named("patternProperties")).map(|(_, own)| own),
                 );
-                let matching =
-                    declared.iter().filter(|name| may_match(pattern, name)).map(|name| writer.property(name));
+                let matching = declared
+                    .iter()
+                    .filter(|name| reader.matches(pattern, name) != Some(false))
+                    .map(|name| writer.property(name));
                 let others =
                     written.into_iter().map(|own| Allowed::new([own])).chain([writer.undeclared(|_| true)]);
                 matching.chain(others.filter(|_| !self.is_lenient)).collect()
@@ -338,7 +355,13 @@ impl<'a> Check<'a> {
             }
         }
         let Some(rest) = rest.filter(|_| !self.is_lenient) else { return Ok(()) };
-        for name in declared.into_iter().filter(|name| reader.member("properties", name).is_none()) {
+        let is_additional = |name: &&str| {
+            reader.member("properties", name).is_none()
+                && reader
+                    .named("patternProperties")
+                    .all(|(pattern, _)| reader.matches(pattern, name) != Some(true))
+        };
+        for name in declared.into_iter().filter(is_additional) {
             if !self.covers(rest, &writer.property(name))? {
                 let message =
                     format!("the reader lacks '{}', and its additionalProperties rejects it", short(name));

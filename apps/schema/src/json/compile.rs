@@ -6,6 +6,7 @@ use std::rc::Rc;
 use serde_json::Value as Json;
 
 use super::graph::{IN_PLACE, Keyword, Node, OLD_CONTAINS, type_of, types};
+use super::pattern::{Matcher, PATTERNS_MAX};
 use super::uri;
 use crate::error::ParseError;
 use crate::limits::SCHEMA_DEPTH;
@@ -48,17 +49,17 @@ struct Resource<'a> {
 /// The root is at position 0. Also returns how many schemas within each other can apply to one value.
 pub fn compile<'a>(root: &'a Value<'a>, references: &'a [(&str, Value<'a>)]) -> Result<(Vec<Node>, usize)> {
     let mut compiler = Compiler::default();
-    for (name, root) in [("", root)].into_iter().chain(references.iter().map(|(name, root)| (*name, root))) {
-        // Confluent's default draft.
-        let resource = Resource { root, base: uri::join("", name).into(), draft: Draft::V7 };
-        let resource = compiler.enter(root, &resource)?;
-        compiler.resources.entry(uri::join("", name)).or_insert_with(|| resource.clone());
-        compiler.node(root, &resource, 0)?;
-    }
-    while let Some((position, keyword, target, resource)) = compiler.pending.pop() {
-        let target = compiler.resolve(keyword, target, &resource)?;
-        compiler.demand(position, target);
-    }
+    let documents: Vec<_> =
+        [("", root)].into_iter().chain(references.iter().map(|(name, root)| (*name, root))).collect();
+    compiler.documents(&documents).map_err(|error| {
+        let path = documents
+            .iter()
+            .find_map(|(name, root)| Some(format!("{name}#{}", pointer(root, compiler.failed?)?)));
+        match (error, path) {
+            (ParseError::Invalid(problem), Some(path)) => ParseError::Invalid(format!("{path}: {problem}")),
+            (error, _) => error,
+        }
+    })?;
     let mut measured = vec![None; compiler.nodes.len()];
     let mut heights = (0..measured.len()).map(|at| measure(&compiler.nodes, at, 0, &mut measured));
     let height = heights.try_fold(0, |max, own| own.map(|(height, _)| max.max(height)))?;
@@ -105,6 +106,21 @@ fn address(value: &Value<'_>) -> usize {
     std::ptr::from_ref(value).addr()
 }
 
+/// The JSON pointer to the value with this address.
+fn pointer(from: &Value<'_>, target: usize) -> Option<String> {
+    match from {
+        _ if address(from) == target => Some(String::new()),
+        Value::List(items) => items
+            .iter()
+            .enumerate()
+            .find_map(|(index, item)| Some(format!("/{index}{}", pointer(item, target)?))),
+        Value::Object(entries) => {
+            entries.iter().find_map(|(key, value)| Some(format!("/{key}{}", pointer(value, target)?)))
+        }
+        _ => None,
+    }
+}
+
 /// With sorted keys, and 1.0 as 1, so that equal values have equal texts.
 pub fn canonical(value: &Value<'_>) -> Json {
     match value {
@@ -137,9 +153,28 @@ struct Compiler<'a> {
     members: BTreeMap<usize, BTreeMap<&'a str, &'a Value<'a>>>,
     /// A node, its keyword, and the URI that is yet to be resolved.
     pending: Vec<(usize, &'static str, &'a str, Resource<'a>)>,
+    /// The address of the innermost schema that is invalid.
+    failed: Option<usize>,
+    /// How many patterns have a matcher.
+    matchers: usize,
 }
 
 impl<'a> Compiler<'a> {
+    fn documents(&mut self, documents: &[(&str, &'a Value<'a>)]) -> Result<()> {
+        for &(name, root) in documents {
+            // Confluent's default draft.
+            let resource = Resource { root, base: uri::join("", name).into(), draft: Draft::V7 };
+            let resource = self.enter(root, &resource)?;
+            self.resources.entry(uri::join("", name)).or_insert_with(|| resource.clone());
+            self.node(root, &resource, 0)?;
+        }
+        while let Some((position, keyword, target, resource)) = self.pending.pop() {
+            let target = self.resolve(keyword, target, &resource)?;
+            self.demand(position, target);
+        }
+        Ok(())
+    }
+
     /// The resource to which `value` belongs.
     fn enter(&mut self, value: &'a Value<'a>, outer: &Resource<'a>) -> Result<Resource<'a>> {
         let drafts = [
@@ -191,7 +226,7 @@ impl<'a> Compiler<'a> {
     }
 
     fn push(&mut self, types: u8, keywords: Vec<(&'static str, Keyword)>) -> usize {
-        self.nodes.push(Node { types, keywords });
+        self.nodes.push(Node::new(types, keywords));
         self.nodes.len() - 1
     }
 
@@ -210,10 +245,20 @@ impl<'a> Compiler<'a> {
             let extra = self.push(types::ALL, vec![(name, keyword)]);
             return self.demand(position, extra);
         }
+        if let ("patternProperties", Keyword::Named(patterns)) = (name, &keyword) {
+            let evaluated = patterns.keys().take(PATTERNS_MAX - self.matchers);
+            self.matchers += evaluated.len();
+            self.nodes[position].matchers =
+                evaluated.map(|pattern| (pattern.clone(), Matcher::default())).collect();
+        }
         self.nodes[position].keywords.push((name, keyword));
     }
 
     fn node(&mut self, value: &'a Value<'a>, outer: &Resource<'a>, depth: usize) -> Result<usize> {
+        self.translate(value, outer, depth).inspect_err(|_| _ = self.failed.get_or_insert(address(value)))
+    }
+
+    fn translate(&mut self, value: &'a Value<'a>, outer: &Resource<'a>, depth: usize) -> Result<usize> {
         if let Some(&known) = self.positions.get(&address(value)) {
             return Ok(known);
         } else if depth > SCHEMA_DEPTH {

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Number, Value as Json};
 
+use super::pattern::{Matcher, PATTERN_BYTES, may_match};
+use crate::limits::{ENTRY_BYTES, MAP_BYTES, json_memory};
+
 /// Sets of JSON's types. A number is an integer or a fraction.
 pub mod types {
     pub const NULL: u8 = 1;
@@ -84,6 +87,36 @@ impl Keyword {
 pub struct Node {
     pub types: u8,
     pub keywords: Vec<(&'static str, Keyword)>,
+    /// For the patterns of its `patternProperties` that are evaluated.
+    pub matchers: BTreeMap<String, Matcher>,
+}
+
+impl Node {
+    pub const fn new(types: u8, keywords: Vec<(&'static str, Keyword)>) -> Self {
+        Self { types, keywords, matchers: BTreeMap::new() }
+    }
+
+    /// Roughly, its bytes in memory.
+    pub fn memory(&self) -> usize {
+        let keywords = self.keywords.iter().map(|(_, keyword)| match keyword {
+            Keyword::Plain(value) => json_memory(value),
+            Keyword::Set(values) => {
+                2 * MAP_BYTES
+                    + values
+                        .iter()
+                        .map(|(text, value)| ENTRY_BYTES + text.len() + json_memory(value))
+                        .sum::<usize>()
+            }
+            Keyword::Named(children) => {
+                MAP_BYTES + children.keys().map(|name| ENTRY_BYTES + name.len()).sum::<usize>()
+            }
+            Keyword::One(_) | Keyword::Many(_) => keyword.size() * size_of::<usize>(),
+        });
+        2 * size_of::<Self>()
+            + self.keywords.capacity() * size_of::<(&str, Keyword)>()
+            + keywords.sum::<usize>()
+            + self.matchers.len() * PATTERN_BYTES
+    }
 }
 
 /// A node that can reach its subschemas. Nodes of several graphs can be told apart.
@@ -139,6 +172,15 @@ impl<'a> At<'a> {
             Some(self.at(*children.get(name)?))
         } else {
             None
+        }
+    }
+
+    /// Whether one of its `patternProperties` applies to a name; `None` if that is not known.
+    pub fn matches(self, pattern: &str, name: &str) -> Option<bool> {
+        if may_match(pattern, name) {
+            self.node().matchers.get(pattern)?.matches(pattern, name)
+        } else {
+            Some(false)
         }
     }
 

@@ -1,10 +1,9 @@
-//! JSON Schema, drafts 4 to 2020-12. Only with the feature `json-validation` is a record checked against its
-//! schema; otherwise it only has to be JSON.
+//! JSON Schema, drafts 4 to 2020-12.
 //!
 //! | file | job |
 //! |---|---|
 //! | `compile`, `uri`, `graph` | from documents to one graph |
-//! | `allowed` | facts about the values that schemas allow |
+//! | `allowed`, `pattern` | facts about the values that schemas allow |
 //! | `compatibility`, `columns`, `validator` | what uses the graph |
 
 mod allowed;
@@ -12,13 +11,16 @@ mod columns;
 mod compatibility;
 mod compile;
 mod graph;
+mod pattern;
 #[cfg(test)]
 mod tests;
 mod uri;
-#[cfg(feature = "json-validation")]
 mod validator;
 
+use std::sync::OnceLock;
+
 use self::graph::{At, Keyword, Node, types};
+use self::validator::Validator;
 use crate::error::{DecodeError, EncodeError, Incompatibility, JsonError, ParseError, TooComplex};
 use crate::json_text;
 use crate::limits::{RECORD_OUTPUT_BYTES, SCHEMA_DEPTH};
@@ -26,18 +28,18 @@ use crate::options::{Policy, Referenced, Strictness};
 use crate::shape::Shape;
 use crate::value::Value;
 
-/// Whether this build checks records against a JSON Schema.
-pub const VALIDATES_JSON: bool = cfg!(feature = "json-validation");
-
 #[derive(Debug)]
 pub struct Schema {
     /// Without white space.
     text: String,
     title: Option<String>,
     graph: Vec<Node>,
-    /// With the most schemas within each other that apply to one value. It is built for the first record.
-    #[cfg(feature = "json-validation")]
-    validator: (std::sync::OnceLock<validator::Validator>, usize),
+    /// The most schemas within each other that apply to one value, or why the schema is not understood.
+    height: Result<usize, ParseError>,
+    /// It is built for the first record.
+    validator: OnceLock<Validator>,
+    /// Without the validator.
+    memory: usize,
 }
 
 fn document(text: &str) -> Result<Value<'_>, ParseError> {
@@ -58,22 +60,27 @@ impl Schema {
         let references = references.iter().map(|one| Ok((one.name, document(one.text)?)));
         let references = references.collect::<Result<Vec<_>, ParseError>>()?;
         let text = root.to_string();
-        let (graph, _height) = match compile::compile(&root, &references) {
+        let (graph, height) = match compile::compile(&root, &references) {
             Err(error) if strictness == Strictness::Strict => return Err(error),
             // Other schema registries fetch URLs. The records of such a schema are still JSON.
-            Err(_) => {
+            Err(error) => {
                 let keywords = vec![("$ref", Keyword::Plain(text.clone().into()))];
-                (vec![Node { types: types::ALL, keywords }], 1)
+                (vec![Node::new(types::ALL, keywords)], Err(error))
             }
-            Ok(compiled) => compiled,
+            Ok((graph, height)) => (graph, Ok(height)),
         };
         Ok(Self {
             title: root.get("title").and_then(Value::as_str).map(str::to_owned),
+            memory: text.capacity() + graph.iter().map(Node::memory).sum::<usize>(),
             text,
             graph,
-            #[cfg(feature = "json-validation")]
-            validator: (std::sync::OnceLock::new(), _height),
+            height,
+            validator: OnceLock::new(),
         })
+    }
+
+    pub fn memory(&self) -> usize {
+        self.memory + self.validator.get().map_or(0, |validator| validator.memory)
     }
 
     pub fn text(&self) -> &str {
@@ -117,19 +124,18 @@ impl Schema {
     }
 
     pub fn validate(&self, bytes: &[u8]) -> Result<(), DecodeError> {
-        let _value = self.decode(bytes)?;
-        #[cfg(feature = "json-validation")]
-        self.validator.0.get_or_init(|| validator::Validator::new(&self.graph)).check(
-            &_value,
+        let height = *self.height.as_ref().map_err(validator::unusable)?;
+        self.validator.get_or_init(|| Validator::new(&self.graph)).check(
+            &self.decode(bytes)?,
             bytes.len(),
-            self.validator.1,
-        )?;
-        Ok(())
+            height,
+        )
     }
 
+    /// A stored schema that is not understood takes any JSON.
     pub fn encode(&self, json: &str) -> Result<Vec<u8>, EncodeError> {
         let bytes = Value::from_json(json)?.to_string().into_bytes();
-        self.validate(&bytes)?;
+        if self.height.is_ok() { self.validate(&bytes) } else { self.decode(&bytes).map(drop) }?;
         Ok(bytes)
     }
 

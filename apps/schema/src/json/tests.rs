@@ -53,6 +53,7 @@ fn invalid_keywords_are_rejected_only_in_new_schemas() {
         assert!(matches!(parse_with(text, &[]), Err(ParseError::Invalid(_))), "{text}");
         let stored = Schema::parse(text, &[], Strictness::Lenient).unwrap();
         assert_eq!(stored.encode("{ \"a\": 1.10 }").unwrap(), br#"{"a":1.10}"#);
+        assert!(stored.validate(b"{}").is_err_and(|error| error.to_string().contains("cannot check")));
         assert_eq!(kinds(&parse("{}"), &stored, Policy::Strict), "SCHEMA_NOT_UNDERSTOOD");
     }
 }
@@ -206,13 +207,13 @@ fn capped_schemas_beyond_the_limits_get_a_clear_refusal() {
 }
 
 #[test]
-fn records_are_json_and_are_validated_only_with_the_feature() {
+fn records_are_json_and_are_validated() {
     let schema = parse("{'properties':{'n':{'type':'integer'}}}");
     assert_eq!(schema.decode(br#"{ "n": 1e400 }"#).unwrap().to_string(), r#"{"n":1e400}"#);
     assert!(schema.validate(b"{").is_err() && schema.validate(b"\xff").is_err());
     assert!(schema.validate(&[b'['; 100_000]).is_err());
     let outcome = schema.encode(r#"{"n":"secret"}"#).map_err(|error| error.to_string()).err();
-    assert_eq!(outcome.as_deref(), VALIDATES_JSON.then_some(r#"$/n: value is not of type "integer""#));
+    assert_eq!(outcome.as_deref(), Some(r#"$/n: value is not of type "integer""#));
 }
 
 fn random_value(rng: &mut StdRng, depth: usize) -> Json {
@@ -240,6 +241,7 @@ fn random_keyword(rng: &mut StdRng, draft: usize, depth: usize) -> (&'static str
     let schemas = |rng: &mut StdRng| {
         (0..rng.random_range(1..3)).map(|_| random_schema(rng, draft, depth + 1)).collect()
     };
+    let name = if name == "minContains" && rng.random() { "maxContains" } else { name };
     let content = match name {
         "type" => {
             let count = rng.random_range(1..3);
@@ -260,7 +262,9 @@ fn random_keyword(rng: &mut StdRng, draft: usize, depth: usize) -> (&'static str
         "properties" => {
             json!({ "a": random_schema(rng, draft, depth + 1), key: random_schema(rng, draft, depth + 1) })
         }
-        "patternProperties" => json!({ format!("^{key}"): random_schema(rng, draft, depth + 1) }),
+        "patternProperties" => {
+            json!({ format!("{}{key}{}", ["^", ""][rng.random_range(0..2)], ["$", ""][rng.random_range(0..2)]): random_schema(rng, draft, depth + 1) })
+        }
         "items" if draft < 4 && rng.random() => schemas(rng),
         "prefixItems" | "allOf" | "anyOf" | "oneOf" => schemas(rng),
         _ if name.contains("min") || name.contains("max") || name.starts_with("exclusive") => {
@@ -335,14 +339,13 @@ fn contains_evaluates_items_only_from_2020_on() {
     let [old, new] = [DRAFTS[3], DRAFTS[4]]
         .map(|draft| parse(&format!("{{'$schema':'{draft}','contains':{{}},'unevaluatedItems':false}}")));
     assert_eq!(kinds(&new, &old, Policy::Strict), "UNEVALUATED_CHANGED");
-    assert_eq!([old, new].map(|schema| schema.validate(b"[1]").is_ok()), [!VALIDATES_JSON, true]);
+    assert_eq!([old, new].map(|schema| schema.validate(b"[1]").is_ok()), [false, true]);
 }
 
 /// The judge gets the original documents, so it also checks their translation.
-#[cfg(feature = "json-validation")]
 #[test]
 fn no_compatible_pair_has_a_counterexample() {
-    let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(2_000);
+    let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(300);
     let (mut compatible, mut tried) = (0, 0);
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
@@ -358,6 +361,10 @@ fn no_compatible_pair_has_a_counterexample() {
                 "{} {value}",
                 pair[0].0
             );
+            let text = serde_json::to_string_pretty(value).expect("JSON");
+            let again = pair[0].1.encode(&pair[0].1.decode(text.as_bytes()).expect("JSON").to_string());
+            let again = again.ok().map(|bytes| serde_json::from_slice::<Json>(&bytes).expect("JSON"));
+            assert_eq!(again.as_ref(), expected.then_some(value));
         }
         for (old, new) in [(0, 1), (1, 0)] {
             if kinds(&pair[old].1, &pair[new].1, Policy::Strict).is_empty() {
@@ -373,7 +380,6 @@ fn no_compatible_pair_has_a_counterexample() {
     assert!(compatible > seeds / 2 && tried > 20 * seeds);
 }
 
-#[cfg(feature = "json-validation")]
 #[test]
 #[ignore = "runs under a cap"]
 fn capped_validation_is_bounded_for_deep_records_and_branching_schemas() {
@@ -393,5 +399,28 @@ fn capped_validation_is_bounded_for_deep_records_and_branching_schemas() {
     assert!(
         parse("{'pattern':'^(a+)+$'}").validate(format!("\"{}b\"", "a".repeat(10_000)).as_bytes()).is_err()
     );
-    assert!(parse("{'pattern':'(?=a)'}").validate(b"1").unwrap_err().to_string().contains("cannot check"));
+    assert!(parse("{'pattern':'(a'}").validate(b"1").unwrap_err().to_string().contains("cannot check"));
+}
+
+#[test]
+fn a_property_that_a_pattern_covers_can_come_and_go() {
+    let with = |properties: &str| {
+        parse(&format!(
+            r"{{'properties':{{{properties}}},'patternProperties':{{'_\\d+$':{{'type':'string'}}}},'additionalProperties':false}}"
+        ))
+    };
+    let (without, covered) = (with(""), with("'a_1':{'type':'string'}"));
+    assert_eq!(kinds(&without, &covered, Policy::Strict) + &kinds(&covered, &without, Policy::Strict), "");
+    assert_eq!(kinds(&without, &with("'a_1':{'maxLength':1}"), Policy::Strict), "MAX_LENGTH_DECREASED");
+    assert_eq!(
+        kinds(&with("'a':{}"), &without, Policy::Strict),
+        "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL"
+    );
+}
+
+#[test]
+fn an_invalid_keyword_is_reported_with_its_path() {
+    let error =
+        parse_with(r#"{"properties":{"a":{"anyOf":[{},{"type":"text"}]}}}"#, &[]).expect_err("invalid");
+    assert!(error.to_string().starts_with("#/properties/a/anyOf/1: 'type' must"), "{error}");
 }

@@ -12,6 +12,11 @@ use crate::value::Value;
 
 /// The memory for all patterns of a schema.
 const PATTERN_BYTES: usize = 32 << 20;
+/// What the library takes for a subschema and for a pattern; it has no way to tell.
+const NODE_BYTES: usize = 2 << 10;
+const USUAL_PATTERN_BYTES: usize = 16 << 10;
+/// For one string and a pattern with a lookaround or a backreference.
+const BACKTRACKS_MAX: usize = 10_000;
 /// The schemas within each other that a record can reach, each of which takes stack.
 const LEVELS_MAX: usize = 500;
 /// The subschemas that one check may apply, and the further ones for each byte of the record.
@@ -37,7 +42,14 @@ impl<'i> jsonschema::Keyword<'i> for Step {
 }
 
 #[derive(Debug)]
-pub struct Validator(Result<jsonschema::Validator, DecodeError>);
+pub struct Validator {
+    built: Result<jsonschema::Validator, DecodeError>,
+    pub memory: usize,
+}
+
+pub fn unusable(error: impl std::fmt::Display) -> DecodeError {
+    DecodeError::Invalid(format!("the schema cannot check records: {error}"))
+}
 
 impl Validator {
     pub fn new(graph: &[Node]) -> Self {
@@ -47,21 +59,31 @@ impl Validator {
         let bytes = PATTERN_BYTES / patterns.max(2);
         let definitions: Map<_, _> =
             graph.iter().enumerate().map(|(at, node)| (at.to_string(), document(node))).collect();
-        let built = jsonschema::options()
-            .offline()
-            .with_draft(Draft::Draft202012)
-            .should_validate_formats(false)
-            .with_keyword("step", |_, _, _| Ok(Box::new(Step)))
-            // Unlike the default engine, this one takes linear time.
-            .with_pattern_options(PatternOptions::regex().size_limit(bytes).dfa_size_limit(bytes))
-            .build(&json!({ "$ref": "#/$defs/0", "$defs": definitions }));
-        let unusable = |error| DecodeError::Invalid(format!("the schema cannot check records: {error}"));
-        Self(built.map_err(unusable))
+        let root = json!({ "$ref": "#/$defs/0", "$defs": definitions });
+        let options = || {
+            jsonschema::options()
+                .offline()
+                .with_draft(Draft::Draft202012)
+                .should_validate_formats(false)
+                .with_keyword("step", |_, _, _| Ok(Box::new(Step)))
+        };
+        // The first engine takes linear time, but lacks lookarounds.
+        let linear = PatternOptions::regex().size_limit(bytes).dfa_size_limit(bytes);
+        let backtracking = PatternOptions::fancy_regex()
+            .size_limit(bytes)
+            .dfa_size_limit(bytes)
+            .backtrack_limit(BACKTRACKS_MAX);
+        let built = options()
+            .with_pattern_options(linear)
+            .build(&root)
+            .or_else(|_| options().with_pattern_options(backtracking).build(&root).map_err(unusable));
+        let nodes: usize = graph.iter().map(|node| NODE_BYTES + 2 * node.memory()).sum();
+        Self { built, memory: nodes + patterns * bytes.min(USUAL_PATTERN_BYTES) }
     }
 
     /// `height` is how many schemas within each other can apply to one value.
     pub fn check(&self, value: &Value<'_>, bytes: usize, height: usize) -> Result<(), DecodeError> {
-        let validator = self.0.as_ref().map_err(Clone::clone)?;
+        let validator = self.built.as_ref().map_err(Clone::clone)?;
         let instance = instance(value, LEVELS_MAX / height.max(1)).ok_or_else(|| {
             DecodeError::Invalid(
                 "the data and its schema together are nested too deeply to be checked".into(),

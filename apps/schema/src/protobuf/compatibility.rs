@@ -74,15 +74,8 @@ impl Check<'_> {
 
     fn message(&mut self, new: &Message, old: &Message) {
         let path = |field: &Field| format!("{}/{}", old.local_name, field.number);
-        // For each of the reader's oneofs: its fields that the writer has outside any oneof, and inside.
-        let mut oneofs = BTreeMap::<_, [usize; 2]>::new();
         for field in &new.fields {
-            let written = numbered(old, field.number);
-            if let Some(oneof) = &field.oneof {
-                let counts = oneofs.entry(oneof).or_default();
-                written.inspect(|written| counts[usize::from(written.oneof.is_some())] += 1);
-            }
-            match written {
+            match numbered(old, field.number) {
                 Some(written) => self.field(field, written, &path(field)),
                 None if field.label == Some(Label::Required) => {
                     let message = format!("only the reader has the required field {}", field.name);
@@ -91,31 +84,42 @@ impl Check<'_> {
                 None => {}
             }
         }
-        for field in &old.fields {
-            let (read, name) = (numbered(new, field.number), &field.name);
-            if read.is_none() && field.label == Some(Label::Required) {
-                let message = format!("only the writer has the required field {name}");
+        // A oneof may go as a whole, with its name and all its members.
+        let (kept, removed): (Vec<_>, Vec<_>) =
+            old.fields.iter().partition(|field| numbered(new, field.number).is_some());
+        let remaining: BTreeSet<_> =
+            kept.into_iter().chain(&new.fields).filter_map(|field| field.oneof.as_ref()).collect();
+        for field in removed {
+            if field.label == Some(Label::Required) {
+                let message = format!("only the writer has the required field {}", field.name);
                 self.report("REQUIRED_FIELD_REMOVED", &path(field), message);
-            } else if let Some(oneof) = field.oneof.as_ref().filter(|oneof| oneofs.contains_key(oneof))
-                && read.is_none_or(|read| read.oneof != field.oneof)
-            {
-                self.report(
-                    "ONEOF_FIELD_REMOVED",
-                    &path(field),
-                    format!("the reader's oneof {oneof} lacks {name}"),
-                );
+            } else if let Some(oneof) = field.oneof.as_ref().filter(|oneof| remaining.contains(oneof)) {
+                let message = format!("the reader lacks {} of the oneof {oneof}", field.name);
+                self.report("ONEOF_FIELD_REMOVED", &path(field), message);
             }
         }
-        for (oneof, counts) in oneofs {
-            let kind = match counts {
-                [moved, _] if moved > 1 => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
-                [1, kept] if kept > 0 => "FIELD_MOVED_TO_EXISTING_ONEOF",
+        self.oneofs(new, old);
+        self.messages(&new.nested, &old.nested);
+    }
+
+    /// The members of a reader's oneof must exclude each other in the writer too, whatever the oneofs are
+    /// called.
+    fn oneofs(&mut self, new: &Message, old: &Message) {
+        let mut origins = BTreeMap::<_, Vec<_>>::new();
+        for field in &new.fields {
+            if let Some((oneof, written)) = field.oneof.as_ref().zip(numbered(old, field.number)) {
+                origins.entry(oneof).or_default().push(&written.oneof);
+            }
+        }
+        for (oneof, origins) in origins {
+            let kind = match origins.iter().filter(|origin| origin.is_none()).count() {
+                2.. => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
+                _ if origins.iter().any(|origin| *origin != origins[0]) => "FIELD_MOVED_TO_EXISTING_ONEOF",
                 _ => continue,
             };
             let message = format!("the reader's oneof {oneof} has fields that the writer can set together");
             self.report(kind, &format!("{}/{oneof}", old.local_name), message);
         }
-        self.messages(&new.nested, &old.nested);
     }
 
     fn field(&mut self, new: &Field, old: &Field, path: &str) {
@@ -125,6 +129,7 @@ impl Check<'_> {
             }
             (Some(_), None) | (None, Some(_)) => "FIELD_KIND_CHANGED",
             _ if (new.is_message() || old.is_message()) && new.kind != old.kind => "FIELD_KIND_CHANGED",
+            _ if new.label == Some(Label::Required) && old.label != new.label => "REQUIRED_FIELD_ADDED",
             _ if new.is_message() => {
                 if self.reader.messages[new.target].local_name == self.writer.messages[old.target].local_name
                 {
@@ -134,7 +139,8 @@ impl Check<'_> {
             }
             _ if class(new.kind) != class(old.kind) => "FIELD_SCALAR_KIND_CHANGED",
             _ if class(new.kind) != Type::Bytes
-                && new.label.zip(old.label).is_some_and(|(new, old)| new != old) =>
+                && (new.label.zip(old.label).is_some_and(|(new, old)| new != old)
+                    || (old.is_repeated() && !new.is_repeated())) =>
             {
                 "FIELD_NUMERIC_LABEL_CHANGED"
             }

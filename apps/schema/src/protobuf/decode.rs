@@ -1,25 +1,27 @@
 //! Decodes the wire format. Fields have their declared names. An absent field is left out, unless absence
-//! means zero or empty; unknown fields are skipped.
+//! means zero or empty. What Protobuf's libraries drop silently is dropped and reported.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use chrono::{DateTime, Utc};
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_types::field_descriptor_proto::{Label, Type};
 
 use super::types::{Field, Role, Types};
 use crate::error::DecodeError;
 use crate::limits::Budget;
-use crate::value::Value;
+use crate::number::DECIMAL_MAX;
+use crate::value::{Partial, Value};
 
-/// The bytes and the scale of a decimal, which bound the time to print it.
-const DECIMAL_MAX: usize = 512;
 const NANOS: i64 = 1_000_000_000;
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-pub fn decode<'a>(types: &'a Types, message: usize, bytes: &'a [u8]) -> Result<Value<'a>> {
-    Decoder { types, budget: Budget::default() }.message(message, &mut [bytes].into_iter(), 0)
+pub fn decode<'a>(types: &'a Types, message: usize, bytes: &'a [u8]) -> Result<Partial<'a>> {
+    let mut decoder = Decoder { types, budget: Budget::default(), skipped: None };
+    let value = decoder.message(message, &mut [bytes].into_iter(), 0)?;
+    Ok(Partial { value, skipped: decoder.skipped })
 }
 
 /// One occurrence of a field.
@@ -33,6 +35,7 @@ enum Wire<'a> {
 struct Decoder<'a> {
     types: &'a Types,
     budget: Budget,
+    skipped: Option<String>,
 }
 
 fn invalid(problem: impl ToString) -> DecodeError {
@@ -40,6 +43,11 @@ fn invalid(problem: impl ToString) -> DecodeError {
 }
 
 impl<'a> Decoder<'a> {
+    #[cold]
+    fn skip(&mut self, reason: std::fmt::Arguments<'_>) {
+        self.skipped.get_or_insert_with(|| reason.to_string());
+    }
+
     /// Reads what follows a key.
     fn read(
         &mut self,
@@ -89,6 +97,7 @@ impl<'a> Decoder<'a> {
                 let (number, wire_type) = key(&mut input)?;
                 let wire = self.read(number, wire_type, &mut input, depth + 1)?;
                 let Ok(position) = message.fields.binary_search_by_key(&number, |field| field.number) else {
+                    self.skip(format_args!("the schema of {} has no field {number}", message.name));
                     continue;
                 };
                 let field = &message.fields[position];
@@ -124,6 +133,9 @@ impl<'a> Decoder<'a> {
                 let choice = message.fields[position].oneof.as_ref().and_then(|oneof| chosen.get(oneof));
                 choice.is_none_or(|&(_, since)| count >= since)
             });
+            if found.len() < count {
+                self.skip(format_args!("a oneof of {} has several fields set", message.name));
+            }
         }
         found.sort_by_key(|&(position, _)| position);
         Ok(found)
@@ -152,7 +164,29 @@ impl<'a> Decoder<'a> {
             self.budget.bytes(field.name.len())?;
             entries.push((Cow::Borrowed(&*field.name), self.field(field, occurrences, depth + 1)?));
         }
-        self.well_known(message.role, entries)
+        match message.role {
+            Role::Plain | Role::MapEntry => Ok(Value::Object(entries)),
+            Role::Any => self.any(entries, depth),
+            role => self.well_known(role, entries),
+        }
+    }
+
+    /// One that can't be unpacked keeps its two fields, which loses nothing.
+    fn any(&mut self, entries: Vec<(Cow<'a, str>, Value<'a>)>, depth: usize) -> Result<Value<'a>> {
+        let [(_, Value::Text(url)), (_, Value::Bytes(Cow::Borrowed(bytes)))] = &entries[..] else {
+            return Ok(Value::Object(entries));
+        };
+        let Some(at) = self.types.packed(url) else { return Ok(Value::Object(entries)) };
+        let mut unpacked = vec![("@type".into(), Value::Text(url.clone()))];
+        match self.message(at, &mut [*bytes].into_iter(), depth + 1) {
+            Ok(Value::Object(fields)) if self.types.messages[at].role == Role::Plain => {
+                unpacked.extend(fields)
+            }
+            Ok(value) => unpacked.push(("value".into(), value)),
+            Err(DecodeError::Invalid(_) | DecodeError::Truncated) => return Ok(Value::Object(entries)),
+            Err(limit) => return Err(limit),
+        }
+        Ok(Value::Object(unpacked))
     }
 
     fn field(
@@ -169,6 +203,7 @@ impl<'a> Decoder<'a> {
         if self.types.entry(field).is_none() {
             return Ok(Value::List(items));
         }
+        let count = items.len();
         let entries = items.into_iter().filter_map(|entry| {
             let Value::Object(pair) = entry else { return None };
             match <[_; 2]>::try_from(pair).ok()? {
@@ -176,8 +211,11 @@ impl<'a> Decoder<'a> {
                 [(_, key), (_, value)] => Some((key.to_string().into(), value)),
             }
         });
-        // The last of equal keys wins.
-        Ok(Value::Object(entries.collect::<BTreeMap<_, _>>().into_iter().collect()))
+        let unique: BTreeMap<_, _> = entries.collect();
+        if unique.len() < count {
+            self.skip(format_args!("the map {} has a key twice", field.name));
+        }
+        Ok(Value::Object(unique.into_iter().collect()))
     }
 
     fn single(
@@ -216,6 +254,17 @@ impl<'a> Decoder<'a> {
                 None => (number as i32).to_string().into(),
             }),
         };
+        let fits = match field.kind {
+            Type::Bool => number <= 1,
+            Type::Int32 | Type::Enum => i32::try_from(number as i64).is_ok(),
+            Type::Uint32 | Type::Sint32 => u32::try_from(number).is_ok(),
+            _ => true,
+        };
+        if !fits {
+            self.skip(format_args!("the number in {} is too large for its type", field.name));
+        } else if let [.., (_, Wire::Number(_) | Wire::Bytes(_)), _] = occurrences {
+            self.skip(format_args!("{} is not repeated, but has several values", field.name));
+        }
         self.budget.bytes(value.as_str().map_or(bytes.len(), str::len))?;
         Ok(value)
     }
@@ -223,9 +272,16 @@ impl<'a> Decoder<'a> {
     fn well_known(&mut self, role: Role, mut entries: Vec<(Cow<'a, str>, Value<'a>)>) -> Result<Value<'a>> {
         Ok(match (role, &entries[..]) {
             (Role::Timestamp, &[(_, Value::Int(seconds)), (_, Value::Int(nanos @ 0..NANOS))]) => {
-                Value::Timestamp { seconds, nanos: nanos as u32, utc: true }
+                match (DateTime::<Utc>::MIN_UTC.timestamp()..=DateTime::<Utc>::MAX_UTC.timestamp())
+                    .contains(&seconds)
+                {
+                    true => Value::Timestamp { seconds, nanos: nanos as u32, utc: true },
+                    false => Value::Object(entries),
+                }
             }
-            (Role::Duration, &[(_, Value::Int(seconds)), (_, Value::Int(nanos))]) => {
+            (Role::Duration, &[(_, Value::Int(seconds)), (_, Value::Int(nanos))])
+                if nanos.abs() < NANOS && seconds.signum() * nanos >= 0 =>
+            {
                 let all = i128::from(seconds) * i128::from(NANOS) + i128::from(nanos);
                 let (sign, all) = (if all < 0 { "-" } else { "" }, all.abs());
                 let text = format!("{sign}{}.{:09}", all / i128::from(NANOS), all % i128::from(NANOS));
@@ -239,7 +295,17 @@ impl<'a> Decoder<'a> {
                 if *scale < 0 { Value::Number(format!("{decimal}e{}", -scale).into()) } else { decimal }
             }
             (Role::Timestamp, _) => return Err(invalid("a timestamp's nanoseconds are out of range")),
-            (Role::Json, [(name, _)]) if name == "null_value" => Value::Null,
+            (Role::Json, [(name, Value::Text(symbol))]) if name == "null_value" && symbol == "NULL_VALUE" => {
+                Value::Null
+            }
+            (Role::Json, kind)
+                if kind.iter().all(|(name, value)| {
+                    name == "null_value" || matches!(value, Value::Double(number) if !number.is_finite())
+                }) =>
+            {
+                self.skip(format_args!("a google.protobuf.Value has no form in JSON"));
+                Value::Null
+            }
             (Role::Json | Role::Wrapper, _) => entries.pop().map_or(Value::Null, |(_, value)| value),
             _ => Value::Object(entries),
         })

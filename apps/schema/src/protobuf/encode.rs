@@ -1,6 +1,7 @@
 //! Encodes JSON as the decoder prints it, or as Protobuf's own mapping has it: names in camel case, and
 //! integers in strings.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
@@ -10,7 +11,8 @@ use prost_types::field_descriptor_proto::Type;
 
 use super::types::{Field, Role, Types};
 use crate::error::EncodeError;
-use crate::value::{Value, negate};
+use crate::number::{self, Decimal};
+use crate::value::Value;
 
 type Result<T> = std::result::Result<T, EncodeError>;
 
@@ -48,9 +50,11 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
             };
             return field(types, &message.fields[position], value, &mut out).map(|()| out);
         }
+        (Role::Any, Value::Object(entries)) if value.get("@type").is_some() => return any(types, entries),
         (_, Value::Object(entries)) => entries,
         (Role::Timestamp, _) => {
-            let time = value.as_str().and_then(|text| chrono::DateTime::parse_from_rfc3339(text).ok());
+            let time =
+                value.as_str().and_then(|text| text.parse::<chrono::DateTime<chrono::FixedOffset>>().ok());
             let time = time.ok_or_else(|| mismatch("expected a time such as \"2024-01-31T12:00:00Z\""))?;
             &parts((time.timestamp(), time.timestamp_subsec_nanos() as i32))
         }
@@ -62,6 +66,15 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
         (Role::Decimal, _) => &decimal(value).ok_or_else(|| mismatch("expected a decimal number"))?,
         _ => return Err(mismatch(format!("expected an object for {}", message.name))),
     };
+    members(types, at, &mut entries.iter())
+}
+
+fn members<'a>(
+    types: &Types,
+    at: usize,
+    entries: &mut dyn Iterator<Item = &'a (Cow<'a, str>, Value<'a>)>,
+) -> Result<Vec<u8>> {
+    let (message, mut out) = (&types.messages[at], Vec::new());
     let (mut given, mut oneofs) = (BTreeMap::new(), BTreeSet::new());
     for (name, value) in entries {
         let error = |problem: String| within(|| format!(".{name}"))(mismatch(problem));
@@ -80,6 +93,27 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
     }
     for (position, (name, value)) in given {
         field(types, &message.fields[position], value, &mut out).map_err(within(|| format!(".{name}")))?;
+    }
+    Ok(out)
+}
+
+/// Packs an object with `@type`. A type with a JSON form of its own has that in `value`.
+fn any(types: &Types, entries: &[(Cow<'_, str>, Value<'_>)]) -> Result<Vec<u8>> {
+    let (urls, fields): (Vec<_>, Vec<_>) = entries.iter().partition(|(name, _)| name == "@type");
+    let [(_, Value::Text(url))] = urls[..] else { return Err(mismatch("expected one string in @type")) };
+    let at = types
+        .packed(url)
+        .ok_or_else(|| mismatch(format!("neither the schema nor its imports have {url}")))?;
+    let content = match fields[..] {
+        [(name, value)] if name == "value" && types.messages[at].role != Role::Plain => {
+            message(types, at, value)?
+        }
+        _ => members(types, at, &mut fields.into_iter())?,
+    };
+    let mut out = Vec::new();
+    write(1, WireType::LengthDelimited, url.as_bytes(), &mut out);
+    if !content.is_empty() {
+        write(2, WireType::LengthDelimited, &content, &mut out);
     }
     Ok(out)
 }
@@ -187,10 +221,7 @@ fn spelling(value: &Value<'_>) -> String {
 }
 
 fn integer<T: TryFrom<i128>>(value: &Value<'_>) -> Option<T> {
-    let text = spelling(value);
-    let exact = |number: &f64| number.fract() == 0.0 && number.abs() < 2f64.powi(53);
-    let number = text.parse().ok().or_else(|| text.parse().ok().filter(exact).map(|number| number as i128));
-    number?.try_into().ok()
+    number::integer(&spelling(value))
 }
 
 /// A number that is too large does not become infinite.
@@ -200,29 +231,11 @@ fn float<T: std::str::FromStr>(value: &Value<'_>, is_finite: impl Fn(&T) -> bool
 }
 
 /// The fields of a `confluent.type.Decimal`.
-fn decimal(value: &Value<'_>) -> Option<Vec<(std::borrow::Cow<'static, str>, Value<'static>)>> {
-    const DIGITS_MAX: usize = 500;
-    let text = Some(spelling(value)).filter(|text| text.len() <= DIGITS_MAX)?;
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = Some(whole.strip_prefix('-').unwrap_or(whole)).filter(|whole| !whole.is_empty())?.to_owned()
-        + fraction;
-    let mut bytes = vec![0u8; digits.len() / 2 + 2];
-    for digit in digits.chars() {
-        let mut carry = digit.to_digit(10)?;
-        for byte in bytes.iter_mut().rev() {
-            carry += u32::from(*byte) * 10;
-            (*byte, carry) = (carry as u8, carry >> 8);
-        }
-    }
-    if whole.starts_with('-') {
-        negate(&mut bytes);
-    }
-    let padding =
-        bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=0x7f] | [0xff, 0x80..=0xff])).count();
+fn decimal(value: &Value<'_>) -> Option<Vec<(Cow<'static, str>, Value<'static>)>> {
+    let decimal = Decimal::parse(&spelling(value))?;
     Some(vec![
-        ("value".into(), Value::Text(STANDARD_NO_PAD.encode(&bytes[padding..]).into())),
-        ("precision".into(), Value::Int(digits.trim_start_matches('0').len().max(1) as i64)),
-        ("scale".into(), Value::Int(fraction.len() as i64 - i64::from(exponent.parse::<i32>().ok()?))),
+        ("value".into(), Value::Text(STANDARD_NO_PAD.encode(decimal.unscaled(None)).into())),
+        ("precision".into(), Value::Int(decimal.precision() as i64)),
+        ("scale".into(), Value::Int(decimal.scale.into())),
     ])
 }

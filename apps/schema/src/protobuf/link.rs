@@ -21,26 +21,31 @@ pub struct Linked {
     pub file: FileDescriptor,
     /// How many of the file's imports it declares. The others are the public imports of those.
     pub imports: usize,
-    /// The qualified names of the map entries that `map<…>` implies. They come after all other messages.
-    pub implied: BTreeSet<String>,
+    /// The map entries that `map<…>` implies, by qualified name, with their indexes in protoc's descriptor.
+    /// Here they come after all other messages.
+    pub implied: BTreeMap<String, usize>,
+    /// Whether the file has custom options that were dropped.
+    pub lacks_options: bool,
 }
 
 pub fn text(text: &str, references: &[Referenced<'_>], strictness: Strictness) -> Result<Linked, ParseError> {
     let attempt = |drops_options: bool| {
         let mut linker = Linker::new(references, drops_options);
         let mut file = parse(&linker.root, text)?;
-        let mut implied = BTreeSet::new();
+        let (mut implied, mut lacks_options) = (BTreeMap::new(), false);
         let package = file.package().to_owned();
         Declarations::default().file(&file)?;
         if move_entries_last(&package, &mut file.message_type, &mut implied) {
             file.source_code_info = None;
         }
         if drops_options && strictness == Strictness::Lenient {
+            let bytes = file.encoded_len();
             file = without_options(&file, true)?;
+            lacks_options = file.encoded_len() != bytes;
         }
         let imports = file.dependency.len();
         linker.add(file, 0)?;
-        Ok(Linked { file: linker.root_file()?, imports, implied })
+        Ok(Linked { file: linker.root_file()?, imports, implied, lacks_options })
     };
     // Other schema registries store options that nothing declares, and no record depends on them.
     attempt(false).or_else(|error| match strictness == Strictness::Lenient || !references.is_empty() {
@@ -77,7 +82,7 @@ pub fn descriptor(mut bytes: Vec<u8>, references: &[Referenced<'_>]) -> Result<L
             return Err(invalid(format!("the group {name} does not declare its own message")));
         }
     }
-    Ok(Linked { file: linker.root_file()?, imports, implied: BTreeSet::new() })
+    Ok(Linked { file: linker.root_file()?, imports, implied: BTreeMap::new(), lacks_options: false })
 }
 
 fn invalid(error: impl ToString) -> ParseError {
@@ -105,15 +110,19 @@ fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, ParseError> {
 }
 
 /// Message indexes count what the text calls a message. Returns whether any message has moved.
-fn move_entries_last(scope: &str, messages: &mut [DescriptorProto], implied: &mut BTreeSet<String>) -> bool {
+fn move_entries_last(
+    scope: &str,
+    messages: &mut [DescriptorProto],
+    implied: &mut BTreeMap<String, usize>,
+) -> bool {
     let is_implied = |message: &DescriptorProto| message.options.as_ref().is_some_and(|own| own.map_entry());
     let mut has_moved = !messages.is_sorted_by_key(is_implied);
-    messages.sort_by_key(is_implied);
-    for message in messages {
+    for (index, message) in messages.iter_mut().enumerate() {
         let name = format!("{scope}.{}", message.name()).trim_start_matches('.').to_owned();
         has_moved |= move_entries_last(&name, &mut message.nested_type, implied);
-        implied.extend(is_implied(message).then_some(name));
+        implied.extend(is_implied(message).then_some((name, index)));
     }
+    messages.sort_by_key(is_implied);
     has_moved
 }
 

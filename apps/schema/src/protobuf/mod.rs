@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `screen`, `link`, `builtin` | from text or a descriptor to a linked file |
 //! | `print` | from there to text, and to the normal form |
+//! | `tokens` | the words of a text, without parsing |
 //! | `types` | the table of messages, their indexes and shapes |
 //! | `compatibility`, `decode`, `encode` | what uses the table |
 
@@ -16,6 +17,7 @@ mod print;
 mod screen;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod types;
 
 use base64::Engine as _;
@@ -24,12 +26,14 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, ReflectMessage as _};
 
 use self::print::{Style, print};
-use self::types::Types;
+pub use self::tokens::outline;
+use self::types::{Counting, Types};
 use crate::error::{DecodeError, EncodeError, Incompatibility, ParseError, TooComplex};
+use crate::identity::{Identity, hash};
 use crate::limits::SCHEMA_BYTES;
 use crate::options::{Referenced, Strictness};
 use crate::shape::Shape;
-use crate::value::Value;
+use crate::value::{Partial, Value};
 
 #[derive(Debug)]
 pub struct Schema {
@@ -38,6 +42,9 @@ pub struct Schema {
     normalized: String,
     descriptor: Vec<u8>,
     types: Types,
+    /// Whether `normalized` lacks custom options of the text.
+    lacks_options: bool,
+    pub memory: usize,
 }
 
 impl Schema {
@@ -73,7 +80,9 @@ impl Schema {
             .map_err(|error| ParseError::Invalid(error.to_string()))?;
         descriptor.clear_field_by_name("source_code_info");
         let (normalized, types) = (print(&linked, Style::Normal)?, Types::new(&linked));
-        Ok(Self { text, normalized, descriptor: descriptor.encode_to_vec(), types })
+        let descriptor = descriptor.encode_to_vec();
+        let memory = text.capacity() + normalized.capacity() + descriptor.len() + types.memory();
+        Ok(Self { text, normalized, descriptor, types, lacks_options: linked.lacks_options, memory })
     }
 
     pub fn text(&self) -> &str {
@@ -84,9 +93,15 @@ impl Schema {
         self.normalized.clone()
     }
 
-    pub fn is_equivalent(&self, other: &Self) -> bool {
-        let paths = |schema: &Self| Vec::from_iter(schema.types.indexed().into_iter().map(|(path, _)| path));
-        self.normalized == other.normalized && paths(self) == paths(other)
+    /// Records name their message by its indexes, so these count besides the normal form.
+    pub fn identity(&self) -> Identity {
+        let [normal, compiled] = [Counting::Text, Counting::Compiled].map(|counting| {
+            let indexed = self.types.indexed(counting).into_iter();
+            let paths: Vec<_> = indexed.map(|(path, _)| format!("{path:?}")).collect();
+            hash(paths.iter().chain([&self.normalized]).map(String::as_str))
+        });
+        let canonical = if self.lacks_options { hash(tokens::tokens(&self.text)) } else { normal };
+        Identity { canonical, normal, compiled }
     }
 
     pub fn descriptor(&self) -> String {
@@ -98,27 +113,40 @@ impl Schema {
     }
 
     pub fn record_name(&self, indexes: &[u32]) -> Option<String> {
-        Some(self.types.messages[self.types.find(indexes)?].name.clone())
+        Some(self.types.messages[self.message(indexes).ok()?].name.clone())
+    }
+
+    pub fn message_name(&self, indexes: &[u32]) -> Option<String> {
+        if indexes.len() > 1 || self.types.roots.len() > 1 { self.record_name(indexes) } else { None }
     }
 
     /// The name may lack its package.
     pub fn message_indexes(&self, name: &str) -> Option<Vec<u32>> {
-        let mut all = self.types.indexed().into_iter();
+        let mut all = self.types.indexed(Counting::Text).into_iter();
         let name = name.trim_start_matches('.');
         all.find(|(_, message)| message.name == name || message.local_name == name).map(|(path, _)| path)
     }
 
     fn message(&self, indexes: &[u32]) -> Result<usize, DecodeError> {
-        self.types.find(indexes).ok_or(DecodeError::InvalidMessageIndexes)
+        let find = |counting| self.types.find(indexes, counting);
+        find(Counting::Text).or_else(|| find(Counting::Compiled)).ok_or(DecodeError::InvalidMessageIndexes)
     }
 
-    pub fn decode<'a>(&'a self, indexes: &[u32], bytes: &'a [u8]) -> Result<Value<'a>, DecodeError> {
-        decode::decode(&self.types, self.message(indexes)?, bytes)
+    pub fn decode<'a>(&'a self, indexes: &[u32], bytes: &'a [u8]) -> Result<Partial<'a>, DecodeError> {
+        let at = self.message(indexes)?;
+        let mut decoded = decode::decode(&self.types, at, bytes)?;
+        if let Some(other) = self.types.find(indexes, Counting::Compiled).filter(|other| *other != at) {
+            let name = &self.types.messages[other].name;
+            decoded.skipped =
+                Some(format!("it is a {name} if its serializer counts maps in message indexes"));
+        }
+        Ok(decoded)
     }
 
     pub fn encode(&self, indexes: &[u32], json: &str) -> Result<Vec<u8>, EncodeError> {
-        let bytes = encode::encode(&self.types, self.message(indexes)?, &Value::from_json(json)?)?;
-        self.decode(indexes, &bytes)?;
+        let at = self.message(indexes)?;
+        let bytes = encode::encode(&self.types, at, &Value::from_json(json)?)?;
+        decode::decode(&self.types, at, &bytes)?.complete()?;
         Ok(bytes)
     }
 

@@ -69,7 +69,7 @@ pub fn text(text: &str) -> Result<(), ParseError> {
 }
 
 /// The length of a string after its opening quote.
-fn string_len(quote: u8, bytes: &[u8]) -> Option<usize> {
+pub fn string_len(quote: u8, bytes: &[u8]) -> Option<usize> {
     let mut is_escaped = false;
     let last = bytes.iter().take_while(|&&byte| byte != b'\n').position(|&byte| {
         let ends = byte == quote && !is_escaped;

@@ -77,7 +77,7 @@ fn rejection(text: &str) -> String {
 }
 
 fn decoded(schema: &Schema, bytes: &[u8]) -> Result<String, DecodeError> {
-    schema.decode(&[0], bytes).map(|value| value.to_string())
+    schema.decode(&[0], bytes).map(|decoded| decoded.value.to_string())
 }
 
 /// As protoc describes it: map entries stand where their fields do.
@@ -93,7 +93,8 @@ fn the_normal_form_is_stable_and_survives_a_descriptor() {
         let schema = parse(text);
         assert_eq!(schema.text(), text);
         assert_eq!(parse(&schema.normalized()).normalized(), schema.normalized());
-        assert!(parse(&schema.descriptor()).is_equivalent(&schema), "{}", parse(&schema.descriptor()).text());
+        assert_eq!(parse(&schema.descriptor()).identity().canonical, schema.identity().canonical);
+        assert_eq!(outline(&schema.normalized()), outline(text));
     }
     let normal = parse(ORDER).normalized();
     assert!(normal.contains("  uint64 serial = 1;\n  string order_id = 2 [json_name = \"ID\""), "{normal}");
@@ -104,8 +105,8 @@ fn the_normal_form_is_stable_and_survives_a_descriptor() {
 #[test]
 fn a_schema_registered_as_a_file_is_found_as_a_descriptor() {
     let text = proto3("package p; /* a */ message A { B b = 2; message B {} map<string, B> by_name = 1; }");
-    assert!(parse(&as_descriptor(&text)).is_equivalent(&parse(&text)));
-    assert!(!parse(&text.replace("b = 2", "b = 3")).is_equivalent(&parse(&text)));
+    assert_eq!(parse(&as_descriptor(&text)).identity().normal, parse(&text).identity().normal);
+    assert_ne!(parse(&text.replace("b = 2", "b = 3")).identity().normal, parse(&text).identity().normal);
 }
 
 #[test]
@@ -117,8 +118,13 @@ fn indexes_count_the_messages_of_the_stored_text() {
     assert_eq!(parse(descriptor.text()).message_indexes(".A.B"), Some(vec![0, 1]));
     assert_eq!(parse(&descriptor.descriptor()).record_name(&[0, 1]).unwrap(), "A.B");
     assert_eq!(file.normalized(), descriptor.normalized());
-    assert!(!file.is_equivalent(&descriptor));
-    assert_eq!(file.decode(&[0, 1], &[]), Err(DecodeError::InvalidMessageIndexes));
+    assert_ne!(file.identity().normal, descriptor.identity().normal);
+    assert_eq!(file.identity().compiled, descriptor.identity().normal);
+    assert_eq!(file.record_name(&[0, 1]).as_deref(), Some("A.B"));
+    assert_eq!(file.decode(&[0, 2], &[]).err(), Some(DecodeError::InvalidMessageIndexes));
+    let two = parse(&proto3("message A { map<string, int32> m = 1; message B {} message C {} }"));
+    let is_in_doubt = |index| two.decode(&[0, index], &[]).expect("a message").skipped.is_some();
+    assert_eq!([0, 1, 2].map(is_in_doubt), [false, true, false]);
 }
 
 #[test]
@@ -240,6 +246,18 @@ fn compatibility_has_confluents_verdicts() {
         ("message A { map<string, A> a = 1; }", "message A {}", ""),
         ("message A { int32 a = 1; }", "message A { oneof o { int32 a = 1; int32 b = 2; } }", ""),
         ("message A { oneof o { int32 a = 1; } }", "message A { oneof p { int32 a = 1; } }", ""),
+        ("message A { oneof o { A a = 1; A b = 2; } }", "message A { oneof o { A a = 1; } A b = 2; }", ""),
+        ("message A { oneof o { A a = 1; A b = 2; } }", "message A {}", ""),
+        (
+            "message A { oneof o { A a = 1; A b = 2; } }",
+            "message A { oneof p { A a = 1; } }",
+            "ONEOF_FIELD_REMOVED",
+        ),
+        (
+            "message A { oneof o { A a = 1; } oneof p { A b = 2; } }",
+            "message A { oneof o { A a = 1; A b = 2; } }",
+            "FIELD_MOVED_TO_EXISTING_ONEOF",
+        ),
         ("package a;", "package b;", "PACKAGE_CHANGED"),
         ("message A { message B {} }", "message A {}", "MESSAGE_REMOVED"),
         ("message A { int32 a = 1; }", "message A { sint32 a = 1; }", "FIELD_SCALAR_KIND_CHANGED"),
@@ -337,6 +355,8 @@ fn generated_schemas_and_records_agree_with_prost_reflect() {
         let text = proto3(&(random_message(rng, "Root", 0) + "enum E { A = 0; B = 1; }"));
         let (schema, from_descriptor) = (parse(&text), parse(&as_descriptor(&text)));
         assert_eq!(parse(&schema.normalized()).normalized(), from_descriptor.normalized(), "{text}");
+        assert_eq!(schema.identity().compiled, from_descriptor.identity().normal, "{text}");
+        assert_eq!(outline(&text), outline(from_descriptor.text()), "{text}");
         assert_eq!(schema.incompatibilities(&from_descriptor), Ok(Vec::new()), "{text}");
         let mut pool = DescriptorPool::new();
         pool.decode_file_descriptor_proto(&schema.descriptor[..]).unwrap();
@@ -392,8 +412,7 @@ fn the_limits_of_protobuf_and_json_schema_hold_within_256_mib_and_a_cpu_minute()
     let script = r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 ::capped_"#;
     let output =
         Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
-    let passed = format!("ok. {} passed", 3 + usize::from(crate::VALIDATES_JSON));
-    assert!(String::from_utf8_lossy(&output.stdout).contains(&passed), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 4 passed"), "{output:?}");
 }
 
 #[test]

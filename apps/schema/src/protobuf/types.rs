@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use prost::encoding::WireType;
-use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, Syntax};
+use prost_reflect::{
+    DescriptorPool, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor, Syntax,
+};
 use prost_types::field_descriptor_proto::{Label, Type};
 
 use super::link::Linked;
-use crate::limits::{SCHEMA_DEPTH, SHAPE_FIELDS};
+use crate::limits::{ENTRY_BYTES, MAP_BYTES, SCHEMA_DEPTH, SHAPE_FIELDS};
 use crate::shape::{self, Shape};
 
 #[derive(Debug, Default)]
@@ -17,6 +19,8 @@ pub struct Types {
     pub roots: Vec<usize>,
     pub messages: Vec<Message>,
     pub enums: Vec<Enum>,
+    /// The messages that an `Any` can hold, by name; empty if the schema has no `Any`.
+    pub packable: BTreeMap<String, usize>,
 }
 
 #[derive(Debug)]
@@ -25,13 +29,33 @@ pub struct Message {
     pub name: String,
     pub local_name: String,
     pub role: Role,
-    /// By number.
+    /// By number, with the extensions, whose names are in brackets.
     pub fields: Vec<Field>,
     /// The positions in `fields`: by name and by name in JSON, and of those that count even when absent.
     pub by_name: BTreeMap<String, usize>,
     pub implicit: Vec<usize>,
     /// The messages within that an index can name.
     pub nested: Vec<usize>,
+    /// The same with the map entries between them.
+    compiled: Vec<usize>,
+}
+
+/// How a serializer counts nested messages.
+#[derive(Clone, Copy)]
+pub enum Counting {
+    /// Those of the stored text.
+    Text,
+    /// Those of protoc's descriptor, in which each map is a message too.
+    Compiled,
+}
+
+impl Message {
+    fn children(&self, counting: Counting) -> &[usize] {
+        match counting {
+            Counting::Text => &self.nested,
+            Counting::Compiled => &self.compiled,
+        }
+    }
 }
 
 /// How a message appears in JSON.
@@ -39,6 +63,7 @@ pub struct Message {
 pub enum Role {
     Plain,
     MapEntry,
+    Any,
     Timestamp,
     Duration,
     Decimal,
@@ -94,16 +119,30 @@ impl Types {
     pub fn new(linked: &Linked) -> Self {
         let mut found = Found::default();
         let roots = linked.file.messages().map(|message| found.message(message)).collect();
-        let mut messages = Vec::new();
+        let (mut messages, mut packable) = (Vec::new(), BTreeMap::new());
         while let Some(message) = found.messages.get(messages.len()).cloned() {
-            let (mut fields, mut by_name) = (Vec::new(), BTreeMap::new());
-            for field in message.fields() {
-                by_name.entry(field.json_name().to_owned()).or_insert(fields.len());
-                by_name.insert(field.name().to_owned(), fields.len());
-                fields.push(found.field(&field));
+            let mut fields: Vec<_> = message.fields().map(|field| found.field(&field)).collect();
+            fields.extend(message.extensions().map(|field| found.extension(&field)));
+            fields.sort_by_key(|field| field.number);
+            fields.dedup_by_key(|field| field.number);
+            let mut by_name = BTreeMap::new();
+            for (position, field) in fields.iter().enumerate() {
+                if let Some(declared) = message.get_field(field.number) {
+                    by_name.entry(declared.json_name().to_owned()).or_insert(position);
+                }
+                by_name.insert(field.name.clone(), position);
+            }
+            if role(&message) == Role::Any {
+                let all = message.parent_pool().all_messages().filter(|one| !one.is_map_entry());
+                packable = all.map(|one| (one.full_name().to_owned(), found.message(one))).collect();
             }
             let is_implicit = |field: &Field| !field.has_presence || field.label == Some(Label::Required);
-            let nested = message.child_messages().filter(|inner| !linked.implied.contains(inner.full_name()));
+            let (mut nested, mut compiled) = (Vec::new(), Vec::new());
+            for inner in message.child_messages() {
+                let (index, at) = (linked.implied.get(inner.full_name()), found.message(inner));
+                nested.extend(index.is_none().then_some(at));
+                compiled.insert(index.map_or(compiled.len(), |&index| index.min(compiled.len())), at);
+            }
             messages.push(Message {
                 name: message.full_name().to_owned(),
                 local_name: message.full_name()[message.package_name().len()..]
@@ -111,32 +150,58 @@ impl Types {
                     .into(),
                 role: role(&message),
                 implicit: (0..fields.len()).filter(|&at| is_implicit(&fields[at])).collect(),
-                nested: nested.map(|inner| found.message(inner)).collect(),
+                nested,
+                compiled,
                 fields,
                 by_name,
             });
         }
-        Self { package: linked.file.package_name().to_owned(), roots, messages, enums: found.enums }
+        Self { package: linked.file.package_name().to_owned(), roots, messages, enums: found.enums, packable }
     }
 
     /// The position of the message that indexes name.
-    pub fn find(&self, indexes: &[u32]) -> Option<usize> {
+    pub fn find(&self, indexes: &[u32], counting: Counting) -> Option<usize> {
         let (first, rest) = indexes.split_first()?;
         let root = *self.roots.get(*first as usize)?;
-        rest.iter().try_fold(root, |at, &index| self.messages[at].nested.get(index as usize).copied())
+        rest.iter()
+            .try_fold(root, |at, &index| self.messages[at].children(counting).get(index as usize).copied())
+            .filter(|&at| self.messages[at].role != Role::MapEntry)
     }
 
     /// Every message of the file with its indexes, in the order of the text.
-    pub fn indexed(&self) -> Vec<(Vec<u32>, &Message)> {
+    pub fn indexed(&self, counting: Counting) -> Vec<(Vec<u32>, &Message)> {
         let within = |path: &[u32], list: &[usize]| -> Vec<_> {
             list.iter().enumerate().rev().map(|(index, &at)| ([path, &[index as u32]].concat(), at)).collect()
         };
         let (mut all, mut left) = (Vec::new(), within(&[], &self.roots));
         while let Some((path, at)) = left.pop() {
-            left.extend(within(&path, &self.messages[at].nested));
+            left.extend(within(&path, self.messages[at].children(counting)));
             all.extend((self.messages[at].role != Role::MapEntry).then_some((path, &self.messages[at])));
         }
         all
+    }
+
+    /// The message that the URL of an `Any` names.
+    pub fn packed(&self, url: &str) -> Option<usize> {
+        self.packable.get(url.rsplit('/').next()?).copied()
+    }
+
+    /// Roughly, its bytes in memory.
+    pub fn memory(&self) -> usize {
+        let field = |field: &Field| {
+            size_of::<Field>()
+                + 3 * (ENTRY_BYTES + field.name.len())
+                + field.oneof.as_ref().map_or(0, String::len)
+        };
+        let messages = self.messages.iter().map(|message| {
+            size_of::<Message>()
+                + MAP_BYTES
+                + 3 * (ENTRY_BYTES + message.name.len())
+                + message.fields.iter().map(field).sum::<usize>()
+        });
+        let symbols =
+            self.enums.iter().flat_map(|one| one.numbers.keys()).map(|name| 2 * (ENTRY_BYTES + name.len()));
+        messages.chain(symbols).sum::<usize>() + 2 * MAP_BYTES * self.enums.len()
     }
 
     /// The key and the value, if `field` is a map.
@@ -159,7 +224,7 @@ impl Types {
                 self.field_shape(&message.fields[0], within, count)
             }
             // Each decimal has its own scale, so no column type holds them all.
-            Role::Wrapper | Role::Json | Role::Decimal => Shape::Json,
+            Role::Wrapper | Role::Json | Role::Decimal | Role::Any => Shape::Json,
             _ if within.contains(&at) || within.len() >= SCHEMA_DEPTH || *count >= SHAPE_FIELDS => {
                 Shape::Json
             }
@@ -199,6 +264,7 @@ fn role(message: &MessageDescriptor) -> Role {
     let is_built_in = || DescriptorPool::global().get_file_by_name(message.parent_file().name()).is_some();
     match message.full_name().strip_prefix("google.protobuf.").filter(|_| is_built_in()) {
         _ if message.is_map_entry() => Role::MapEntry,
+        Some("Any") => Role::Any,
         Some("Timestamp") => Role::Timestamp,
         Some("Duration") => Role::Duration,
         Some("Value") => Role::Json,
@@ -235,15 +301,33 @@ impl Found {
         })
     }
 
-    fn field(&mut self, field: &FieldDescriptor) -> Field {
-        let proto = field.field_descriptor_proto();
-        let (kind, target) = match field.kind() {
+    fn kind(&mut self, kind: Kind, declared: Type) -> (Type, usize) {
+        match kind {
             Kind::Message(inner) => {
-                (if field.is_group() { Type::Group } else { Type::Message }, self.message(inner))
+                (if declared == Type::Group { declared } else { Type::Message }, self.message(inner))
             }
             Kind::Enum(inner) => (Type::Enum, self.enumeration(&inner)),
-            _ => (proto.r#type(), 0),
-        };
+            _ => (declared, 0),
+        }
+    }
+
+    fn extension(&mut self, field: &ExtensionDescriptor) -> Field {
+        let (kind, target) = self.kind(field.kind(), field.field_descriptor_proto().r#type());
+        Field {
+            name: format!("[{}]", field.full_name()),
+            number: field.number(),
+            kind,
+            target,
+            label: Some(if field.is_list() { Label::Repeated } else { Label::Optional }),
+            oneof: None,
+            has_presence: true,
+            is_packed: field.is_packed(),
+        }
+    }
+
+    fn field(&mut self, field: &FieldDescriptor) -> Field {
+        let proto = field.field_descriptor_proto();
+        let (kind, target) = self.kind(field.kind(), proto.r#type());
         let oneof = field.containing_oneof().filter(|oneof| !oneof.is_synthetic());
         let is_in_entry = field.parent_message().is_map_entry();
         let is_proto2 = field.parent_file().syntax() == Syntax::Proto2;

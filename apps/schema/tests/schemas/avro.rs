@@ -26,18 +26,18 @@ fn generated_schemas_and_their_data_survive_a_round_trip() {
         // Java prints an alias without a namespace so that it is read with one.
         if !text.contains("\".Ä") {
             assert_eq!(avro(schema.text()).text(), schema.text(), "{seed}");
-            assert!(normal.is_equivalent(&schema) && normal.text() == schema.normalized(), "{seed}");
+            assert!(
+                normal.identity().normal == schema.identity().normal && normal.text() == schema.normalized(),
+                "{seed}"
+            );
         }
         let Some(data) = generated::data(&text, seed) else { continue };
         let value = schema.decode(&payload(&data)).unwrap();
         assert_eq!(normal.decode(&payload(&data)).unwrap().to_string(), value.to_string(), "{seed}");
         let encoded = schema.encode(&[], &value.to_string(), JsonEncoding::Plain);
         let encoded = encoded.unwrap_or_else(|error| panic!("{error}: {value} {text}"));
-        // Plain JSON does not say which branch of a union it was.
-        if !format!("{value:?}").contains("Branch") {
-            assert_eq!(schema.decode(&payload(&encoded)).unwrap().to_string(), value.to_string(), "{seed}");
-            exact += 1;
-        }
+        assert_eq!(schema.decode(&payload(&encoded)).unwrap().to_string(), value.to_string(), "{seed}");
+        exact += 1;
     }
     assert!(exact > 500, "{exact}");
 }
@@ -89,6 +89,10 @@ fn decimals_are_shown_as_numbers_and_times_as_rfc_3339() {
         (r#""long","logicalType":"timestamp-millis""#, &[1], r#""1969-12-31T23:59:59.999Z""#),
         (r#""long","logicalType":"local-timestamp-nanos""#, &[2], r#""1970-01-01T00:00:00.000000001""#),
         (r#""long","logicalType":"timestamp-millis""#, &generated::zigzag(i64::MAX), "9223372036854775807"),
+        (r#""int","connect.name":"io.debezium.time.Date""#, &[2], r#""1970-01-02""#),
+        (r#""long","connect.name":"io.debezium.time.NanoTime""#, &[2], r#""00:00:00.000000001""#),
+        (r#""long","connect.name":"io.debezium.time.Timestamp""#, &[2], r#""1970-01-01T00:00:00.001""#),
+        (crate::unions::VARIABLE_DECIMAL, &[6, 2, 10], "0.010"),
         (r#""bytes""#, &[4, 0, 0xff], r#""AP8=""#),
         (r#""float""#, &0.1f32.to_le_bytes(), "0.1"),
         (r#""double""#, &f64::NEG_INFINITY.to_le_bytes(), r#""-Infinity""#),
@@ -214,5 +218,30 @@ fn a_negative_message_index_is_an_error_for_that_record() {
     for data in [&[0, 0, 0, 0, 1, 2, 1][..], &[0, 0, 0, 0, 1, 1], &[0, 0, 0, 0, 1, 0xfe, 0xff, 0x7f]] {
         let found = Frame::read(data, None).unwrap().payload(Format::Protobuf);
         assert_eq!(found, Err(DecodeError::InvalidMessageIndexes));
+    }
+}
+
+/// kafka-rest#1054
+#[test]
+fn a_number_keeps_its_value_or_is_refused() {
+    let price = avro(r#"{"type":"bytes","logicalType":"decimal","precision":6,"scale":2}"#);
+    assert_eq!(price.encode(&[], "19.99", JsonEncoding::Avro), Ok(1999u16.to_be_bytes().into()));
+    assert!(price.encode(&[], r#""1999""#, JsonEncoding::Avro).is_err());
+    assert!(avro(&price.text().replace('6', "18")).encode(&[], r#""19.99""#, JsonEncoding::Avro).is_err());
+    let is_valid = |unscaled: i32| price.validate(&payload(&unscaled.to_be_bytes())).is_ok();
+    assert_eq!([999_999, -999_999, 1_000_000, -1_000_000].map(is_valid), [true, true, false, false]);
+    for (json, expected) in [
+        ("12.0", Some(12)),
+        ("-1.2e1", Some(-12)),
+        ("0.0", Some(0)),
+        ("9007199254740993.0", Some(9_007_199_254_740_993)),
+        ("1.00000000000000000001", None),
+        ("1e19", None),
+    ] {
+        assert_eq!(
+            avro(r#""long""#).encode(&[], json, JsonEncoding::Plain).ok(),
+            expected.map(generated::zigzag),
+            "{json}"
+        );
     }
 }

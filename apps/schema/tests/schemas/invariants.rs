@@ -1,10 +1,11 @@
 //! What holds for any bytes. The targets in fuzz/ use this file too.
 
-use loggos_schema::{Format, Frame, JsonEncoding, Payload, Policy, Schema, Strictness, Value};
+use loggos_schema::{Format, Frame, JsonEncoding, JsonError, Payload, Policy, Schema, Strictness, Value};
 
 /// A text that parses is stored as a text that parses, and can be compared and described.
 pub fn schema(format: Format, text: &[u8]) {
     let Ok(text) = str::from_utf8(text) else { return };
+    loggos_schema::outline(text);
     let is_valid = Schema::parse(format, text, &[], Strictness::Strict).is_ok();
     let Ok(schema) = Schema::parse(format, text, &[], Strictness::Lenient) else { return };
     for printed in [schema.text(), &schema.normalized()] {
@@ -14,17 +15,22 @@ pub fn schema(format: Format, text: &[u8]) {
             Err(error) => assert!(format == Format::Avro && !is_valid, "{error}: {text}\n{printed}"),
         }
     }
-    let _ = (schema.shape(&[]), schema.record_name(&[]), schema.descriptor());
+    let _ = (schema.shape(&[]), schema.record_name(&[]), schema.descriptor(), schema.identity());
     data(&schema, &[2, 2, 2, 0, 0]);
 }
 
-/// What decodes prints as JSON, and what encodes decodes.
+/// What decodes prints as JSON and survives a round trip, and what encodes decodes.
 pub fn data(schema: &Schema, bytes: &[u8]) {
     let payload = Payload { indexes: Vec::new(), bytes };
     let _ = schema.validate(&payload);
     let printed = schema.decode(&payload).map(|value| value.to_string());
     if let Ok(printed) = &printed {
-        Value::from_json(printed).unwrap_or_else(|error| panic!("{error}: {printed}"));
+        // The names of branches can make it deeper than a record may be.
+        assert!(!matches!(Value::from_json(printed), Err(JsonError::Syntax { .. })), "{printed}");
+        if let Ok(bytes) = &schema.encode(&[], printed, JsonEncoding::Plain) {
+            let again = schema.decode(&Payload { indexes: Vec::new(), bytes });
+            assert_eq!(again.map(|value| value.to_string()).as_ref(), Ok(printed));
+        }
     }
     for json in printed.iter().map(String::as_str).chain(str::from_utf8(bytes)) {
         for encoding in [JsonEncoding::Plain, JsonEncoding::Avro] {

@@ -99,10 +99,19 @@ fn capped_records() {
     assert!(decode(decimal, &vec![1; 1_000_000]).unwrap().to_string().contains("decimal"));
 
     let encode = |schema: &str, json: &str| avro(schema).encode(&[], json, JsonEncoding::Plain).unwrap_err();
-    assert_eq!(encode("\"int\"", &"[".repeat(1_000_000)), EncodeError::Json(JsonError::TooDeep(100)));
+    assert_eq!(encode("\"int\"", &"[".repeat(1_000_000)), EncodeError::Json(JsonError::TooDeep(201)));
     assert!(matches!(encode(decimal, "1e2000000000"), EncodeError::Mismatch { .. }));
     // Each level has two branches that fail only at the bottom.
     let twins = record("A", [format!("[\"A\",{}]", record("B", ["[\"A\",\"B\"]".into()]))]);
     let json = format!("{}1{}", "{\"f0\":".repeat(90), "}".repeat(90));
     assert_eq!(encode(&twins, &json), EncodeError::Undecodable(DecodeError::TooManyValues));
+}
+
+#[test]
+fn a_json_schemas_lookaround_is_checked_with_bounded_backtracking() {
+    let schema =
+        Schema::parse(Format::Json, r#"{"pattern":"^((?!x)[a-z]+)+(?!y)$"}"#, &[], Strictness::Strict)
+            .expect("valid");
+    let is_valid = |text: &str| schema.validate(&payload(format!("{text:?}").as_bytes())).is_ok();
+    assert_eq!(["ok", "x", &("a".repeat(100) + "!")].map(is_valid), [true, false, false]);
 }

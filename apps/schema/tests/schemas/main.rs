@@ -7,6 +7,8 @@ mod invariants;
 mod java;
 mod limits;
 mod mutation;
+mod protobuf;
+mod unions;
 
 use loggos_schema::{Format, Payload, Schema, Strictness};
 
