@@ -20,7 +20,10 @@ const VERSIONS: usize = 5;
 
 #[derive(Parser)]
 struct Options {
-    /// Stored Avro schemas of ten fields
+    /// The fields of a schema; 450 schemas of 1,350 are 29 MB
+    #[arg(long, default_value_t = 10)]
+    fields: usize,
+    /// Stored Avro schemas
     #[arg(long, default_value_t = 100_000)]
     schemas: usize,
     /// Requests of each kind
@@ -33,8 +36,8 @@ struct Options {
     bench: bool,
 }
 
-fn schema(number: usize) -> String {
-    record("Event", (0..10).map(|field| format!("field_{number}_{field}")))
+fn schema(number: usize, fields: usize) -> String {
+    record("Event", (0..fields).map(|field| format!("field_{number}_{field}")))
 }
 
 fn subject(number: usize) -> String {
@@ -59,7 +62,12 @@ fn measure(figures: &mut Figures, name: &str, count: usize, request: impl Fn(usi
     figures.note(format!("{name}, p99 ms"), times[count * 99 / 100]);
 }
 
-fn run(servers: &[Server], input: &str, Options { schemas, requests, .. }: &Options, figures: &mut Figures) {
+fn run(
+    servers: &[Server],
+    input: &str,
+    Options { schemas, requests, fields, .. }: &Options,
+    figures: &mut Figures,
+) {
     let (server, bootstrap) = (&servers[0], servers[0].bootstrap());
     let tool = |line: &str| loggos_ok(&line.split(' ').chain(["-b", &bootstrap]).collect::<Vec<_>>());
     tool("topic create _schemas --partitions 1 -c cleanup.policy=compact");
@@ -69,6 +77,14 @@ fn run(servers: &[Server], input: &str, Options { schemas, requests, .. }: &Opti
     while api.send(&format!("GET /schemas/ids/{schemas}"), Value::Null).0 == 503 {}
     figures.note("Load, s", began.elapsed().as_secs_f64());
     figures.note("Memory of the load, MiB", resident_mib(server) - before);
+    measure(figures, "First miss", schemas.div_ceil(VERSIONS).min(*requests), |number| {
+        api.fails(
+            40403,
+            &format!("POST /subjects/{}", subject(number * VERSIONS)),
+            json!({ "schema": schema(*schemas, *fields) }),
+        );
+    });
+    figures.note("Memory after the misses, MiB", resident_mib(server) - before);
     let scattered = |number: usize| number * 7919 % schemas;
     measure(figures, "By id", *requests, |number| {
         drop(api.get(&format!("/schemas/ids/{}", scattered(number) + 1)))
@@ -79,11 +95,11 @@ fn run(servers: &[Server], input: &str, Options { schemas, requests, .. }: &Opti
     measure(figures, "By text", *requests, |number| {
         api.ok(
             &format!("POST /subjects/{}", subject(scattered(number))),
-            json!({ "schema": schema(scattered(number)) }),
+            json!({ "schema": schema(scattered(number), *fields) }),
         );
     });
     measure(figures, "Registration", *requests, |number| {
-        api.register(&subject(scattered(number)), &schema(schemas + number));
+        api.register(&subject(scattered(number)), &schema(schemas + number, *fields));
     });
 }
 
@@ -92,7 +108,7 @@ fn main() {
         (Options::parse(), || TempDir::with_prefix("loggos-schemas-").expect("a directory"));
     let line = |number: usize| {
         let (subject, version) = (subject(number), number % VERSIONS + 1);
-        let value = json!({ "subject": subject, "version": version, "id": number + 1, "schema": schema(number), "deleted": false });
+        let value = json!({ "subject": subject, "version": version, "id": number + 1, "schema": schema(number, options.fields), "deleted": false });
         format!(
             "{{\"keytype\":\"SCHEMA\",\"subject\":\"{subject}\",\"version\":{version},\"magic\":1}}|{value}\n"
         )

@@ -21,6 +21,10 @@ pub enum Decoded {
     Json {
         schema_id: i32,
         json: Box<RawValue>,
+        /// The Protobuf message, if its schema has several.
+        message: Option<String>,
+        /// Why `json` may not stand for the bytes, which a line then has too.
+        skipped: Option<String>,
     },
     /// The reason.
     Failed(String),
@@ -46,6 +50,14 @@ pub struct Line<'a> {
     value_schema_id: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_error: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_message: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_bytes: Option<Data<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_message: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_bytes: Option<Data<'a>>,
 }
 
 impl<'a> Line<'a> {
@@ -68,19 +80,37 @@ impl<'a> Line<'a> {
             key_error: None,
             value_schema_id: None,
             value_error: None,
+            key_message: None,
+            key_bytes: None,
+            value_message: None,
+            value_bytes: None,
         }
     }
 
     /// Replaces the key and the value by their JSON. One that failed stays as it is, beside the reason.
     #[must_use]
     pub fn with_decoded(mut self, key: Option<&'a Decoded>, value: Option<&'a Decoded>) -> Self {
-        let key = (key, &mut self.key, &mut self.key_schema_id, &mut self.key_error);
-        let value = (value, &mut self.value, &mut self.value_schema_id, &mut self.value_error);
-        for (decoded, data, id, error) in [key, value] {
+        let key = (
+            key,
+            &mut self.key,
+            &mut self.key_schema_id,
+            &mut self.key_error,
+            &mut self.key_message,
+            &mut self.key_bytes,
+        );
+        let value = (
+            value,
+            &mut self.value,
+            &mut self.value_schema_id,
+            &mut self.value_error,
+            &mut self.value_message,
+            &mut self.value_bytes,
+        );
+        for (decoded, data, id, error, name, bytes) in [key, value] {
             match decoded {
-                Some(Decoded::Json { schema_id, json }) => {
-                    *data = Some(Data::Json(json));
-                    *id = Some(*schema_id);
+                Some(Decoded::Json { schema_id, json, message, skipped }) => {
+                    *bytes = data.replace(Data::Json(json)).filter(|_| skipped.is_some());
+                    (*id, *error, *name) = (Some(*schema_id), skipped.as_deref(), message.as_deref());
                 }
                 Some(Decoded::Failed(reason)) => *error = Some(reason.as_str()),
                 None => {}

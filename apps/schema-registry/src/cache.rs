@@ -1,33 +1,84 @@
-//! A map that forgets all of its values when they get too large together. Pure.
+//! A map that is bounded in memory, and evicts the least recently used values. Pure.
 
 use std::collections::BTreeMap;
 
-/// The most bytes of schema text whose parsed forms are kept.
-const BYTES_MAX: usize = 32 << 20;
 /// What the smallest value counts as.
 const ENTRY_BYTES: usize = 1024;
+/// A key's and a value's schema stay however large they are, or each record would parse them again.
+const ENTRIES_MIN: usize = 2;
 
-pub struct Cache<K, V> {
-    values: BTreeMap<K, V>,
+struct Entry<V> {
+    value: V,
     bytes: usize,
+    used: u64,
 }
 
-impl<K, V> Default for Cache<K, V> {
-    fn default() -> Self {
-        Self { values: BTreeMap::new(), bytes: 0 }
-    }
+pub struct Cache<K, V> {
+    entries: BTreeMap<K, Entry<V>>,
+    /// It is called at each use, since a value can grow.
+    memory: fn(&V) -> usize,
+    bytes: usize,
+    bytes_max: usize,
+    uses: u64,
 }
 
 impl<K: Ord, V: Clone> Cache<K, V> {
-    pub fn get(&self, key: &K) -> Option<V> {
-        self.values.get(key).cloned()
+    pub const fn new(bytes_max: usize, memory: fn(&V) -> usize) -> Self {
+        Self { entries: BTreeMap::new(), memory, bytes: 0, bytes_max, uses: 0 }
     }
 
-    pub fn insert(&mut self, key: K, value: V, bytes: usize) {
-        if self.bytes + bytes > BYTES_MAX {
-            *self = Self::default();
+    pub fn clear(&mut self) {
+        *self = Self::new(self.bytes_max, self.memory);
+    }
+
+    pub fn get(&mut self, key: &K) -> Option<V> {
+        let entry = self.entries.get_mut(key)?;
+        let (value, bytes) = (entry.value.clone(), ENTRY_BYTES + (self.memory)(&entry.value));
+        (self.uses, self.bytes) = (self.uses + 1, self.bytes - entry.bytes + bytes);
+        (entry.used, entry.bytes) = (self.uses, bytes);
+        self.evict();
+        Some(value)
+    }
+
+    pub fn insert(&mut self, key: K, value: V) {
+        let bytes = ENTRY_BYTES + (self.memory)(&value);
+        (self.uses, self.bytes) = (self.uses + 1, self.bytes + bytes);
+        self.bytes -=
+            self.entries.insert(key, Entry { value, bytes, used: self.uses }).map_or(0, |old| old.bytes);
+        self.evict();
+    }
+
+    /// It frees a quarter, so that it rarely sorts.
+    fn evict(&mut self) {
+        if self.bytes <= self.bytes_max {
+            return;
         }
-        self.bytes += bytes + ENTRY_BYTES;
-        self.values.insert(key, value);
+        let mut by_age: Vec<_> = self.entries.values().map(|entry| (entry.used, entry.bytes)).collect();
+        by_age.sort_unstable();
+        let mut evicted = 0;
+        for &(used, bytes) in &by_age[..by_age.len().saturating_sub(ENTRIES_MIN)] {
+            if self.bytes > self.bytes_max / 4 * 3 {
+                (evicted, self.bytes) = (used, self.bytes - bytes);
+            }
+        }
+        self.entries.retain(|_, entry| entry.used > evicted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_bounded_and_what_is_in_use_stays() {
+        let mut cache = Cache::new(100_000, |bytes: &usize| *bytes);
+        for key in 0..1_000 {
+            cache.insert(key % 700, key * 7_919 % 30_000);
+            assert!(cache.get(&0).is_some() && cache.bytes <= 100_000);
+            assert_eq!(
+                cache.bytes,
+                cache.entries.values().map(|entry| ENTRY_BYTES + entry.value).sum::<usize>()
+            );
+        }
     }
 }

@@ -1,10 +1,12 @@
 //! The records that deletions, configs and modes append. Pure.
 
+use std::collections::BTreeMap;
+
 use loggos_protocol::acl::Operation;
 use serde_json::json;
 
 use crate::error::Error;
-use crate::model::{Config, Mode, Version};
+use crate::model::{Config, Mode, Stored, Version};
 use crate::record::{Entry, Key, KeyType};
 use crate::rights::Permission;
 use crate::state::{Selector, State};
@@ -74,15 +76,13 @@ pub fn delete(
     let mut entries = Vec::new();
     if is_permanent {
         entries.push(greatest_id(state, subject::context(subject), 0));
-        entries
-            .extend(chosen.iter().flat_map(|one| state.tombstones(&Key::of_version(subject, one.version))));
-    } else {
-        entries.push(match selector {
-            Some(_) => entry_of(&Version { is_deleted: true, ..chosen[0].clone() }),
-            None => Key::new(KeyType::DeleteSubject, subject)
-                .with_value(&json!({ "subject": subject, "version": last })),
-        });
-        if state.versions(subject).filter(|one| !one.is_deleted).count() == chosen.len() {
+        for one in &chosen {
+            let Stored { context, id, .. } = &*one.schema;
+            let value = json!({ "greatestId": id, "guid": one.schema.fingerprint().to_string() });
+            entries.push(Key::new(KeyType::Noop, &format!("{context}#{id}")).with_value(&value));
+            entries.extend(state.tombstones(&Key::of_version(subject, one.version)));
+        }
+        if state.versions(subject).count() == chosen.len() {
             let own = [
                 (KeyType::Config, state.configs.contains_key(subject)),
                 (KeyType::Mode, state.modes.contains_key(subject)),
@@ -90,6 +90,12 @@ pub fn delete(
             let own = own.into_iter().filter(|(_, is_set)| *is_set);
             entries.extend(own.flat_map(|(keytype, _)| state.tombstones(&Key::new(keytype, subject))));
         }
+    } else {
+        entries.push(match selector {
+            Some(_) => entry_of(&Version { is_deleted: true, ..chosen[0].clone() }),
+            None => Key::new(KeyType::DeleteSubject, subject)
+                .with_value(&json!({ "subject": subject, "version": last })),
+        });
     }
     let needs = Some(Permission::on(Operation::Delete, subject));
     Ok(Decision { outcome: chosen.iter().map(|one| one.version).collect(), entries, needs })
@@ -106,6 +112,21 @@ pub fn skip_ids(state: &State, margin: i32) -> Decision<i32> {
     let named = state.greatest_ids.keys().map(String::as_str).filter(|context| !context.is_empty());
     let entries = named.chain([""]).map(|context| greatest_id(state, context, margin)).collect();
     Decision::new(state.greatest_ids.get("").copied().unwrap_or(0), entries)
+}
+
+/// Keeps the ids up to these, by context, from being given.
+pub fn reserve_ids(state: &State, ids: &BTreeMap<String, i32>) -> Result<Decision<()>, Error> {
+    let entries = ids.iter().map(|(context, id)| {
+        let margin = id.saturating_sub(state.greatest_ids.get(context).copied().unwrap_or(0)).max(0);
+        let subject = format!("{context}_");
+        let is_context = subject::is_valid(&subject) && subject::context(&subject) == context;
+        is_context.then(|| greatest_id(state, context, margin)).ok_or(Error::InvalidSubject)
+    });
+    Ok(Decision {
+        outcome: (),
+        entries: entries.collect::<Result<_, _>>()?,
+        needs: Some(Permission::ALTER_CLUSTER),
+    })
 }
 
 fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {

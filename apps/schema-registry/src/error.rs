@@ -78,6 +78,11 @@ pub enum Error {
     TooLarge(&'static str),
     #[error("The schemas are unavailable: {0}")]
     Unavailable(String),
+    /// The store's own client may not read `_schemas`. In a server that is transient.
+    #[error("The schemas are unavailable: {0}")]
+    TopicDenied(String),
+    #[error("HTTP 406 Not Acceptable")]
+    NotAcceptable,
 }
 
 impl Error {
@@ -86,6 +91,7 @@ impl Error {
             Self::BadRequest(_) => 400,
             Self::Denied(_) | Self::SchemaDenied(..) => 40301,
             Self::Closed(_) => 40302,
+            Self::NotAcceptable => 406,
             Self::NoRoute => 404,
             Self::SubjectNotFound(_) => 40401,
             Self::VersionNotFound(_) => 40402,
@@ -105,7 +111,7 @@ impl Error {
             Self::NotPermitted(_) | Self::NotWritable => 42205,
             Self::Referenced(..) => 42206,
             Self::InvalidSubject => 42208,
-            Self::Unavailable(_) => 50301,
+            Self::Unavailable(_) | Self::TopicDenied(_) => 50301,
         }
     }
 
@@ -115,9 +121,13 @@ impl Error {
         StatusCode::from_u16(status as u16).expect("it has three digits")
     }
 
+    pub(crate) fn body(&self) -> String {
+        json!({ "error_code": self.code(), "message": self.to_string() }).to_string()
+    }
+
     /// Whether a retry may succeed.
     pub const fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Unavailable(_))
+        matches!(self, Self::Unavailable(_) | Self::TopicDenied(_))
     }
 }
 
@@ -129,7 +139,6 @@ impl From<Permission> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let body = json!({ "error_code": self.code(), "message": self.to_string() });
-        (self.status(), [(header::CONTENT_TYPE, CONTENT_TYPE)], body.to_string()).into_response()
+        (self.status(), [(header::CONTENT_TYPE, CONTENT_TYPE)], self.body()).into_response()
     }
 }

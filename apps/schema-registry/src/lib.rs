@@ -8,12 +8,13 @@
 //! | `register`, `change` | lookups and compatibility; the records that a request appends |
 //! | `rights` | which ACLs a subject has |
 //! | `topic`, `store`, `cache` | reading and appending; the loaded state and its parsed schemas |
-//! | `api` | the routes |
-//! | `remote`, `resolver`, `line` | a client of such routes; the schemas of records, for tools; decoded JSON lines |
+//! | `api`, `tagged`, `remote` | the routes; those that tools reach over Kafka's port; a client over HTTP |
+//! | `choice`, `source`, `resolver`, `line` | which schema a record's id means; fetching it; caching it; decoded JSON |
 
 mod api;
 mod cache;
 mod change;
+mod choice;
 mod error;
 mod line;
 mod model;
@@ -22,18 +23,22 @@ mod register;
 mod remote;
 mod resolver;
 mod rights;
+mod source;
 mod state;
 mod store;
 pub mod subject;
+pub mod tagged;
 #[cfg(test)]
 mod tests;
 mod topic;
 
 pub use api::{PATHS, routes};
 pub use error::Error;
-pub use model::{Level, NewSchema, Reference, Stored, Version};
+pub use model::{CONFIG_KEYS, Level, NewSchema, Reference, Stored, Version};
 pub use remote::{Remote, RemoteError, Url, parse_response, path_segment};
-pub use resolver::{DecodeError, DecodeOptions, Decoded, Framed, Part, Resolved, Resolver, SourceOptions};
+pub use resolver::{DecodeOptions, Part, Resolver, SourceOptions};
+pub use source::{DecodeError, Resolved};
+
 pub use rights::{Access, Permission, Rights, Unrestricted};
 pub use store::{Inventory, Store};
 pub use topic::{TOPIC, WRITABLE};

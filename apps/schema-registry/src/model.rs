@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use loggos_schema::{Format, Guid, ParseError, Policy};
+use loggos_schema::limits::json_memory;
+use loggos_schema::{Format, Guid, Identity, ParseError, Policy};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
@@ -62,6 +63,28 @@ pub struct Stored {
     pub references: Vec<Reference>,
     pub metadata: Option<Value>,
     pub rule_set: Option<Value>,
+    pub(crate) hashes: Hashes,
+}
+
+/// What the first comparison has derived from a stored text, so that no later one parses it.
+#[derive(Debug, Default)]
+pub(crate) struct Hashes {
+    /// `None` if it can't be parsed.
+    pub identity: OnceLock<Option<Identity>>,
+    pub outline: OnceLock<[u8; 32]>,
+}
+
+/// A clone may get another text.
+impl Clone for Hashes {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for Hashes {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl Stored {
@@ -72,7 +95,17 @@ impl Stored {
             schema_type.filter(|name| !name.is_empty()).map_or(Ok(Format::Avro), |name| name.parse())?;
         let (context, id, given) =
             (context.to_owned(), id.unwrap_or(-1), guid.as_deref().and_then(Guid::parse));
-        let stored = Self { context, id, guid: Guid([0; 16]), format, text, references, metadata, rule_set };
+        let stored = Self {
+            context,
+            id,
+            guid: Guid([0; 16]),
+            format,
+            text,
+            references,
+            metadata,
+            rule_set,
+            hashes: Hashes::default(),
+        };
         Ok(Self { guid: given.unwrap_or_else(|| stored.fingerprint()), ..stored })
     }
 
@@ -110,7 +143,7 @@ impl Stored {
     /// Roughly, its bytes in memory.
     pub(crate) fn size(&self) -> usize {
         let references = self.references.iter().map(|one| one.name.len() + one.subject.len() + 128);
-        let extras = self.metadata.iter().chain(&self.rule_set).map(memory);
+        let extras = self.metadata.iter().chain(&self.rule_set).map(json_memory);
         self.text.len() + references.chain(extras).sum::<usize>()
     }
 
@@ -126,20 +159,6 @@ impl Stored {
             ..NewSchema::default()
         }
     }
-}
-
-fn memory(value: &Value) -> usize {
-    /// The first node of a map, however few entries it has.
-    const MAP_BYTES: usize = 640;
-    let own = match value {
-        Value::String(text) => text.len(),
-        Value::Array(items) => items.iter().map(memory).sum(),
-        Value::Object(entries) => {
-            MAP_BYTES + entries.iter().map(|(key, value)| key.len() + memory(value)).sum::<usize>()
-        }
-        _ => 0,
-    };
-    own + 2 * size_of::<Value>()
 }
 
 /// Appends the texts in a value, in the order of Java's sorted maps and sets.
@@ -225,6 +244,10 @@ pub enum Mode {
     Import,
 }
 
+/// The keys of a config that have an effect.
+pub const CONFIG_KEYS: [&str; 5] =
+    ["compatibility", "compatibilityLevel", "compatibilityPolicy", "normalize", "validateNewSchemas"];
+
 /// The config of a subject, of a context, or the global one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -235,6 +258,8 @@ pub struct Config {
     pub compatibility_policy: Option<Policy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub normalize: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub validate_new_schemas: Option<bool>,
     /// What another schema registry has stored besides.
     #[serde(flatten)]
     pub other: Map<String, Value>,
@@ -246,22 +271,30 @@ impl Config {
         Self {
             compatibility_level: self.compatibility_level.or(fallback.compatibility_level),
             compatibility_policy: self.compatibility_policy.or(fallback.compatibility_policy),
+            validate_new_schemas: self.validate_new_schemas.or(fallback.validate_new_schemas),
             normalize: self.normalize.or(fallback.normalize),
             ..self
         }
     }
 
-    /// Those of its settings that change what Confluent does, and nothing here.
-    pub fn unsupported(&self) -> impl Iterator<Item = &'static str> {
-        [
-            "alias",
-            "compatibilityGroup",
-            "defaultMetadata",
-            "overrideMetadata",
-            "defaultRuleSet",
-            "overrideRuleSet",
-        ]
-        .into_iter()
-        .filter(|name| self.other.get(*name).is_some_and(|value| !value.is_null() && *value != ""))
+    /// Those of its settings that are switched on, and have no effect here.
+    pub fn unsupported(&self) -> impl Iterator<Item = &str> {
+        let set = self.other.iter().filter(|(_, value)| pruned(Some(value)).is_some_and(|value| value != ""));
+        set.map(|(name, _)| name.as_str()).filter(|name| *name != "subject" && !CONFIG_KEYS.contains(name))
     }
+}
+
+/// A value without the fields that one client leaves out and another sends empty.
+pub fn pruned(value: Option<&Value>) -> Option<Value> {
+    let value: Value = match value? {
+        Value::Null | Value::Bool(false) => return None,
+        Value::Array(items) => items.iter().filter_map(|item| pruned(Some(item))).collect(),
+        Value::Object(fields) => {
+            fields.iter().filter_map(|(name, field)| Some((name, pruned(Some(field))?))).collect()
+        }
+        other => other.clone(),
+    };
+    let is_empty =
+        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(|map| map.is_empty());
+    (!is_empty).then_some(value)
 }

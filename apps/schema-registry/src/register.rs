@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use loggos_protocol::acl::Operation;
-use loggos_schema::{Format, ParseError, Referenced, Schema, SchemaId, Strictness};
+use loggos_schema::limits::SCHEMA_BYTES;
+use loggos_schema::{Format, Identity, ParseError, Referenced, Schema, SchemaId, Strictness, outline};
 use serde_json::Value;
 
 use crate::change::{Decision, entry_of, writable_mode};
 use crate::error::Error;
-use crate::model::{Mode, NewSchema, Stored, Version};
+use crate::model::{Mode, NewSchema, Stored, Version, pruned};
 use crate::rights::{Permission, Rights};
 use crate::state::{Selector, State};
 use crate::subject;
@@ -21,20 +22,55 @@ const EXTRA_BYTES_MAX: usize = 256 << 10;
 /// The most incompatibilities in a response.
 const MESSAGES_MAX: usize = 20;
 
-/// Parses a schema with its references. The second result is the size of all their texts.
-pub fn parse(state: &State, schema: &Stored, strictness: Strictness) -> Result<(Schema, usize), Error> {
+/// Parses a schema with its references.
+pub fn parse(state: &State, schema: &Stored, strictness: Strictness) -> Result<Schema, Error> {
     let dependencies = state.dependencies(schema)?;
     let referenced: Vec<_> =
         dependencies.iter().map(|&(name, one)| Referenced { name, text: &one.text }).collect();
-    let bytes = schema.text.len() + referenced.iter().map(|one| one.text.len()).sum::<usize>();
-    Ok((Schema::parse(schema.format, &schema.text, &referenced, strictness)?, bytes))
+    Ok(Schema::parse(schema.format, &schema.text, &referenced, strictness)?)
 }
 
 /// A state with its parsed schemas.
 pub struct View<'a> {
     pub state: &'a State,
-    /// It fails with `Unavailable` once the request's time is up.
     pub parsed: &'a dyn Fn(&Stored) -> Result<Arc<Schema>, Error>,
+    /// It fails with `Unavailable` once the request's time is up, as does `parsed`.
+    pub in_time: &'a dyn Fn() -> Result<(), Error>,
+}
+
+impl View<'_> {
+    /// The first version whose identity matches. Each text is parsed once at most, and not kept.
+    fn find<'a>(
+        &self,
+        versions: &[&'a Version],
+        matches: &dyn Fn(&Identity) -> bool,
+    ) -> Result<Option<&'a Version>, Error> {
+        for one in versions {
+            let known = &one.schema.hashes.identity;
+            if known.get().is_none() {
+                (self.in_time)()?;
+                match parse(self.state, &one.schema, Strictness::Lenient) {
+                    // An import may still bring it.
+                    Err(Error::MissingReference(..)) => {}
+                    parsed => _ = known.set(parsed.ok().map(|parsed| parsed.identity())),
+                }
+            }
+            if known.get().and_then(Option::as_ref).is_some_and(matches) {
+                return Ok(Some(one));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// What counts as the same schema; each includes those before it.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Sameness {
+    Canonical,
+    Normal,
+    /// A file and its descriptor, although their nested messages may have other indexes. A registration
+    /// rather gives the descriptor a version of its own, by which every client reads such records right.
+    Compiled,
 }
 
 /// A request about a schema in a subject.
@@ -43,6 +79,7 @@ pub struct Request {
     schema: Stored,
     version: Option<i32>,
     normalize: bool,
+    rights: Arc<dyn Rights>,
 }
 
 /// The request's schema as it would be stored.
@@ -59,9 +96,9 @@ impl Request {
         subject: &str,
         json: NewSchema,
         normalize: bool,
-        rights: &dyn Rights,
+        rights: Arc<dyn Rights>,
     ) -> Result<Self, Error> {
-        Permission::describe(subject).require(rights)?;
+        Permission::describe(subject).require(&*rights)?;
         let version = json.version.filter(|version| *version > 0);
         let mut schema = Stored::new(subject::context(subject), NewSchema { guid: None, ..json })?;
         if schema.text.trim().is_empty() {
@@ -76,14 +113,14 @@ impl Request {
             let selector =
                 if reference.version == -1 { Selector::Latest } else { Selector::Number(reference.version) };
             reference.version =
-                match state.select_for(&target, selector, selector != Selector::Latest, rights) {
+                match state.select_for(&target, selector, selector != Selector::Latest, &*rights) {
                     Ok(found) => found.version,
                     Err(denied @ Error::Denied(_)) => return Err(denied),
                     Err(_) => return Err(Error::MissingReference(target, reference.version)),
                 };
         }
         let normalize = normalize || state.config(subject).normalize == Some(true);
-        Ok(Self { subject: subject.to_owned(), schema, version, normalize })
+        Ok(Self { subject: subject.to_owned(), schema, version, normalize, rights })
     }
 
     /// Whether it is Protobuf's descriptor in base64, which has lost the comments and the order of its file.
@@ -92,13 +129,26 @@ impl Request {
     }
 
     fn candidate(&self, state: &State, strictness: Strictness) -> Result<Candidate, Error> {
-        let (parsed, _) = parse(state, &self.schema, strictness)?;
+        let parsed = parse(state, &self.schema, strictness)?;
         let text = if self.normalize { parsed.normalized() } else { parsed.text().to_owned() };
         let mut stored = Stored { text, ..self.schema.clone() };
         if self.normalize {
             stored.references.sort();
         }
         Ok(Candidate { stored, parsed })
+    }
+
+    /// The candidate for a new version.
+    fn validated(&self, state: &State) -> Result<Candidate, Error> {
+        if state.config(&self.subject).validate_new_schemas != Some(false) {
+            return self.candidate(state, Strictness::Strict);
+        }
+        let candidate = self.candidate(state, Strictness::Lenient)?;
+        if candidate.stored.text.len() > SCHEMA_BYTES {
+            Err(ParseError::TooLarge.into())
+        } else {
+            Ok(candidate)
+        }
     }
 
     /// The subject's versions that may be this schema, the newest first. A request without metadata or rules
@@ -125,13 +175,12 @@ impl Request {
             .collect()
     }
 
-    /// The version that is this schema. Stored texts are also compared as they print today, since another
-    /// schema registry may have printed them; with `by_normal_form`, also after normalizing.
+    /// The version that is this schema. An equal text wins, since two spellings may have an id each already.
     fn find<'a>(
         &self,
         view: &View<'a>,
         with_deleted: bool,
-        by_normal_form: bool,
+        sameness: Sameness,
     ) -> Result<Option<&'a Version>, Error> {
         let mut alike = self.alike(view.state, with_deleted);
         alike.retain(|one| self.version.is_none_or(|version| version == one.version));
@@ -145,20 +194,45 @@ impl Request {
         if let Some(found) = with_text(&stored.text) {
             return Ok(Some(found));
         }
-        for one in alike {
-            match (view.parsed)(&one.schema) {
-                Ok(other) if other.text() == parsed.text() => return Ok(Some(one)),
-                Ok(other) if by_normal_form && other.is_equivalent(&parsed) => return Ok(Some(one)),
-                Err(error) if error.is_unavailable() => return Err(error),
-                _ => {}
+        let own = parsed.identity();
+        for step in [Sameness::Canonical, Sameness::Normal, Sameness::Compiled]
+            .into_iter()
+            .filter(|step| *step <= sameness)
+        {
+            let found = view.find(&alike, &|other| match step {
+                Sameness::Canonical => other.canonical == own.canonical,
+                Sameness::Normal => other.normal == own.normal,
+                Sameness::Compiled => other.compiled == own.normal,
+            })?;
+            if found.is_some() {
+                return Ok(found);
             }
         }
         Ok(None)
     }
 
+    /// The version, in any subject of the context, whose id and text a new one shares.
+    fn equal<'a>(&self, view: &View<'a>, new: &Candidate) -> Result<Option<&'a Version>, Error> {
+        let (state, own) = (view.state, &new.stored);
+        let same = state.with_id("", SchemaId::Guid(own.guid)).find(|one| one.schema.is_same(own));
+        // The other formats are stored in their canonical form.
+        if same.is_some() || own.format != Format::Protobuf {
+            return Ok(same);
+        }
+        let (own_outline, identity) = (outline(&own.text), new.parsed.identity());
+        let is_alike = |other: &Stored| {
+            (own.format, &own.context, &own.references) == (other.format, &other.context, &other.references)
+                && (&own.metadata, &own.rule_set) == (&other.metadata, &other.rule_set)
+                && *other.hashes.outline.get_or_init(|| outline(&other.text)) == own_outline
+        };
+        // Sharing another team's text would disclose its comments.
+        let alike = state.all().filter(|one| is_alike(&one.schema) && state.may_read(one, &*self.rights));
+        view.find(&alike.collect::<Vec<_>>(), &|other| other.canonical == identity.canonical)
+    }
+
     pub fn look_up(&self, view: &View<'_>, with_deleted: bool) -> Result<Version, Error> {
         view.state.select(&self.subject, Selector::Latest, with_deleted)?;
-        self.find(view, with_deleted, true)?.cloned().ok_or(Error::SchemaNotFound)
+        self.find(view, with_deleted, Sameness::Compiled)?.cloned().ok_or(Error::SchemaNotFound)
     }
 
     /// Why the schema doesn't suit one version, or without one those that a registration is checked against.
@@ -170,7 +244,7 @@ impl Request {
                 Some((Selector::Number(number), Err(_))) => return Err(Error::VersionNotFound(number)),
                 Some((_, Ok(version))) => Some(version),
             };
-        self.incompatibilities(view, &self.candidate(view.state, Strictness::Strict)?.parsed, only)
+        self.incompatibilities(view, &self.validated(view.state)?.parsed, only)
     }
 
     fn incompatibilities(
@@ -215,7 +289,12 @@ impl Request {
         if !subject::is_valid(subject) {
             return Err(Error::InvalidSubject);
         }
-        let existing = self.find(view, false, self.normalize || self.is_descriptor())?;
+        let sameness =
+            if self.normalize || self.is_descriptor() { Sameness::Normal } else { Sameness::Canonical };
+        let existing = match self.find(view, false, sameness) {
+            Err(Error::InvalidSchema(_)) if given_id >= 0 => None,
+            found => found?,
+        };
         if let Some(existing) = existing.filter(|one| given_id < 0 || one.schema.id == given_id) {
             return Ok(Decision::new(existing.clone(), Vec::new()));
         }
@@ -236,13 +315,16 @@ impl Request {
                 return Err(Error::NotNextVersion(version, next.ok_or_else(exhausted)?));
             }
             _ => {
-                let schema = self.checked(view)?;
-                let same =
-                    state.with_id("", SchemaId::Guid(schema.guid)).find(|one| one.schema.is_same(&schema));
-                let unused =
-                    state.greatest_ids.get(&schema.context).map_or(Some(1), |id| id.max(&0).checked_add(1));
-                let id = same.map(|one| one.schema.id).or(unused).ok_or_else(exhausted)?;
-                (Stored { id, ..schema }, Permission::on(Operation::Write, subject))
+                let new = self.checked(view)?;
+                let unused = state
+                    .greatest_ids
+                    .get(&new.stored.context)
+                    .map_or(Some(1), |id| id.max(&0).checked_add(1));
+                let schema = match self.equal(view, &new)? {
+                    Some(equal) => Stored::clone(&equal.schema),
+                    None => Stored { id: unused.ok_or_else(exhausted)?, ..new.stored },
+                };
+                (schema, Permission::on(Operation::Write, subject))
             }
         };
         // The GUID's input has no separators, so metadata can complete another schema's text and take its
@@ -261,8 +343,8 @@ impl Request {
     }
 
     /// The schema to store, if it is valid and compatible.
-    fn checked(&self, view: &View<'_>) -> Result<Stored, Error> {
-        let Candidate { mut stored, parsed } = self.candidate(view.state, Strictness::Strict)?;
+    fn checked(&self, view: &View<'_>) -> Result<Candidate, Error> {
+        let Candidate { mut stored, parsed } = self.validated(view.state)?;
         let is_deleted = |(subject, number): &(String, i32)| {
             view.state.get(subject, *number).is_none_or(|one| one.is_deleted)
         };
@@ -278,17 +360,23 @@ impl Request {
             stored.metadata = stored.metadata.or_else(|| latest.schema.metadata.clone());
             stored.rule_set = stored.rule_set.or_else(|| latest.schema.rule_set.clone());
         }
-        Ok(Stored { guid: stored.fingerprint(), ..stored })
+        Ok(Candidate { stored: Stored { guid: stored.fingerprint(), ..stored }, parsed })
     }
 
     /// The schema with its text as it is, and so with its GUID, if its id and version are free.
     fn imported(&self, state: &State, version: i32) -> Result<Stored, Error> {
-        let (parsed, _) = parse(state, &self.schema, Strictness::Lenient)?;
-        let text = if self.is_descriptor() { parsed.text() } else { &self.schema.text };
-        let stored = Stored { text: text.to_owned(), ..self.schema.clone() };
+        state.dependencies(&self.schema)?;
+        // Records have the id, and other clients can read them, even if the text can't be parsed here.
+        let mut stored = self.schema.clone();
+        if self.is_descriptor() {
+            stored.text = parse(state, &self.schema, Strictness::Lenient)?.text().to_owned();
+        }
         let stored = Stored { guid: stored.fingerprint(), ..stored };
         let differs = |one: &Version| one.schema.id != stored.id || !one.schema.is_same(&stored);
-        if state.with_id(&stored.context, SchemaId::Id(stored.id)).any(differs) {
+        let retired = state.retired.get(&(stored.context.clone(), stored.id));
+        if retired.is_some_and(|guid| *guid != stored.guid)
+            || state.with_id(&stored.context, SchemaId::Id(stored.id)).any(differs)
+        {
             Err(Error::NotPermitted(format!("Overwrite new schema with id {} is not permitted", stored.id)))
         } else if state.get(&self.subject, version).is_some_and(differs) {
             Err(Error::NotPermitted(format!(
@@ -299,19 +387,4 @@ impl Request {
             Ok(stored)
         }
     }
-}
-
-/// Metadata or rules without the fields that one client leaves out and another sends empty.
-fn pruned(value: Option<&Value>) -> Option<Value> {
-    let value: Value = match value? {
-        Value::Null | Value::Bool(false) => return None,
-        Value::Array(items) => items.iter().filter_map(|item| pruned(Some(item))).collect(),
-        Value::Object(fields) => {
-            fields.iter().filter_map(|(name, field)| Some((name, pruned(Some(field))?))).collect()
-        }
-        other => other.clone(),
-    };
-    let is_empty =
-        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(|map| map.is_empty());
-    (!is_empty).then_some(value)
 }

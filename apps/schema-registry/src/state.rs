@@ -9,6 +9,7 @@ use loggos_schema::limits::{REFERENCE_DEPTH, REFERENCED_SCHEMAS};
 use loggos_schema::{Guid, ParseError, SchemaId};
 use serde_json::Value;
 
+use crate::choice::{Usage, choose};
 use crate::error::Error;
 use crate::model::{Config, Mode, NewSchema, Stored, Version};
 use crate::record::{Entry, Key, KeyType};
@@ -23,7 +24,7 @@ const VERSION_BYTES: usize = 512;
 enum Term {
     Subject,
     /// With its context.
-    Id(String, i32),
+    Id(i32, String),
     Guid(Guid),
     /// The subject and version that it refers to.
     Reference(String, i32),
@@ -32,7 +33,7 @@ enum Term {
 impl Term {
     fn of(context: &str, id: SchemaId) -> Self {
         match id {
-            SchemaId::Id(id) => Self::Id(context.to_owned(), id),
+            SchemaId::Id(id) => Self::Id(id, context.to_owned()),
             SchemaId::Guid(guid) => Self::Guid(guid),
         }
     }
@@ -44,6 +45,27 @@ pub enum Selector {
     Number(i32),
 }
 
+/// A request for the schema of an id.
+#[derive(Clone, Copy)]
+pub struct Lookup<'a> {
+    pub id: SchemaId,
+    /// The subject that probably has it, a context, or empty.
+    pub subject: &'a str,
+    /// Whether only the context of `subject` counts, even if that is the default one.
+    pub is_confined: bool,
+    /// Present if the id is in a record of the topic of `subject`.
+    pub usage: Option<Usage>,
+}
+
+impl<'a> Lookup<'a> {
+    pub const fn new(id: SchemaId, subject: &'a str) -> Self {
+        Self { id, subject, is_confined: false, usage: None }
+    }
+}
+
+/// A version, and why it may not be the one that a record means.
+pub type Resolution = (Version, Option<&'static str>);
+
 #[derive(Clone, Default)]
 pub struct State {
     index: OrdMap<(Term, Arc<str>, i32), Arc<Version>>,
@@ -52,6 +74,8 @@ pub struct State {
     pub modes: OrdMap<String, Mode>,
     /// The greatest id that each context has ever had.
     pub greatest_ids: OrdMap<String, i32>,
+    /// The schemas that permanently deleted ids have had, by context and id.
+    pub retired: OrdMap<(String, i32), Guid>,
     /// The spellings of keys other than ours. Compaction keeps a record for each.
     spellings: OrdMap<Key, Arc<Vec<Bytes>>>,
     pub bytes: usize,
@@ -110,7 +134,13 @@ impl State {
                     self.remove(&one.subject, one.version);
                 }
             }
-            (KeyType::Noop, Some(_)) => self.note_id(subject::context(scope), number("greatestId")?),
+            (KeyType::Noop, Some(_)) => {
+                let (context, id) = (subject::context(scope), number("greatestId")?);
+                self.note_id(context, id);
+                if let Some(guid) = field("guid") {
+                    self.retired.insert((context.to_owned(), id), Guid::parse(guid.as_str()?)?);
+                }
+            }
             (KeyType::Context, _) | (_, None) => {}
         }
         Some(())
@@ -195,6 +225,17 @@ impl State {
         self.under(Term::of(context, id))
     }
 
+    /// The versions that have an id or a GUID in any context.
+    pub fn with_id_anywhere(&self, id: SchemaId) -> impl Iterator<Item = &Version> {
+        let entries = self.index.range((Term::of("", id), Arc::<str>::from(""), i32::MIN)..);
+        let has_id = move |term: &Term| match term {
+            Term::Id(own, _) => id == SchemaId::Id(*own),
+            Term::Guid(own) => id == SchemaId::Guid(*own),
+            _ => false,
+        };
+        entries.take_while(move |(key, _)| has_id(&key.0)).map(|(_, version)| &**version)
+    }
+
     /// It doesn't visit the other subjects, of which thousands may share a key's schema.
     pub fn has_version(&self, subject: &str, id: SchemaId) -> bool {
         let (term, name) = (Term::of(subject::context(subject), id), Arc::<str>::from(subject));
@@ -237,23 +278,38 @@ impl State {
         found
     }
 
-    /// A version with this id that the caller may read, preferably of `subject`. As in Confluent, an id that
-    /// the context of `subject` lacks is looked up under the same name in the others.
-    pub fn resolve(&self, id: SchemaId, subject: &str, rights: &dyn Rights) -> Result<&Version, Error> {
-        let (context, name) = subject::split(subject);
-        let mut found: Vec<&Version> = self.with_id(context, id).collect();
-        if found.is_empty() && context.is_empty() && !name.is_empty() {
-            let others = self.greatest_ids.keys().flat_map(|context| self.with_id(context, id));
-            found.extend(others.filter(|one| subject::split(&one.subject).1 == name));
-        }
-        // The choice must not depend on the caller, where another schema registry gave an id twice.
-        let preferred = found.iter().find(|one| one.subject == subject);
-        // In another context, the references of the same GUID name other schemas.
-        let preferred = preferred.or_else(|| found.iter().find(|one| one.schema.context == context));
-        let chosen = *preferred.or(found.first()).ok_or(Error::IdNotFound(id))?;
-        let mut same = [chosen].into_iter().chain(found).filter(|one| one.schema.guid == chosen.schema.guid);
-        let readable = same.find(|one| self.may_read(one, rights));
-        readable.ok_or_else(|| Error::SchemaDenied(id, Permission::describe(&chosen.subject)))
+    /// A version with this id that the caller may read. As in Confluent, a subject without a context is
+    /// looked for in all contexts before any other subject of the default one counts.
+    pub fn resolve(&self, lookup: Lookup<'_>, rights: &dyn Rights) -> Result<Resolution, Error> {
+        let Lookup { id, subject, is_confined, usage } = lookup;
+        let ((context, name), is_guid) = (subject::split(subject), matches!(id, SchemaId::Guid(_)));
+        let found: Vec<&Version> = match is_confined || !context.is_empty() {
+            true => self.with_id(context, id).collect(),
+            false => self.with_id_anywhere(id).collect(),
+        };
+        // The choice must not depend on the caller.
+        let choice = match usage.filter(|_| !is_guid) {
+            Some(usage) => {
+                let candidates: Vec<_> = found.iter().map(|one| (&*one.subject, one.schema.guid)).collect();
+                choose(&candidates, subject, usage).map(|(index, doubt)| (found[index], doubt))
+            }
+            None => {
+                // In another context, the references of the same GUID name other schemas.
+                let distance =
+                    |one: &&Version| (subject::split(&one.subject).1 != name, one.schema.context != context);
+                let nearest = found.iter().copied().min_by_key(distance);
+                nearest.filter(|one| is_guid || distance(one) != (true, true)).map(|one| (one, None))
+            }
+        };
+        let (chosen, doubt) = choice.ok_or(Error::IdNotFound(id))?;
+        let is_same = |one: &&Version| {
+            one.schema.guid == chosen.schema.guid && (is_guid || one.schema.context == chosen.schema.context)
+        };
+        let readable =
+            [chosen].into_iter().chain(found).filter(is_same).find(|one| self.may_read(one, rights));
+        readable
+            .map(|one| (one.clone(), doubt))
+            .ok_or_else(|| Error::SchemaDenied(id, Permission::describe(&chosen.subject)))
     }
 
     /// All that a schema refers to, by the name of the reference, each after what it refers to.
@@ -302,7 +358,7 @@ impl State {
 }
 
 fn terms(schema: &Stored) -> impl Iterator<Item = Term> {
-    let own = [Term::Subject, Term::Id(schema.context.clone(), schema.id), Term::Guid(schema.guid)];
+    let own = [Term::Subject, Term::Id(schema.id, schema.context.clone()), Term::Guid(schema.guid)];
     own.into_iter().chain(schema.targets().map(|(subject, number)| Term::Reference(subject, number)))
 }
 

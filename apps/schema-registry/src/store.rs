@@ -19,7 +19,7 @@ use crate::model::{Level, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
 use crate::rights::{Permission, Rights, Unrestricted};
-use crate::state::{Selector, State};
+use crate::state::{Lookup, Resolution, Selector, State};
 use crate::subject;
 use crate::topic::{LogId, Topic};
 
@@ -42,6 +42,10 @@ const REFRESH_WAIT: Duration = Duration::from_millis(200);
 const RELOAD_AGE: Duration = Duration::from_secs(12 * 3600);
 /// How long connections are reused. New ones follow a change of the cluster's security mode.
 const REUSE: Duration = Duration::from_secs(60);
+/// How long a request waits to learn whether its own subject has an id that another has too.
+const SUBJECT_WAIT: Duration = Duration::from_secs(2);
+/// The memory of the parsed schemas.
+const PARSED_BYTES_MAX: usize = 32 << 20;
 /// How many threads parse and compare schemas at a time.
 const CHECKS_MAX: usize = 2;
 
@@ -60,6 +64,8 @@ struct Inner {
     /// The reader's state when it had last caught up.
     loaded: Mutex<Loaded>,
     refreshed: Mutex<Option<Instant>>,
+    /// When a request last waited for `SUBJECT_WAIT` in vain.
+    stalled: Mutex<Option<Instant>>,
     /// Writers of one broker take turns instead of racing.
     writing: tokio::sync::Mutex<()>,
     checks: Arc<Semaphore>,
@@ -114,9 +120,12 @@ impl Store {
             reader: tokio::sync::Mutex::default(),
             loaded: Mutex::default(),
             refreshed: Mutex::default(),
+            stalled: Mutex::default(),
             writing: tokio::sync::Mutex::default(),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            parsed: Mutex::default(),
+            parsed: Mutex::new(Parsed::new(PARSED_BYTES_MAX, |parsed| {
+                parsed.as_ref().map_or(0, |schema| schema.memory())
+            })),
         }))
     }
 
@@ -137,7 +146,9 @@ impl Store {
     /// Prepares another attempt after a failure, unless that would be futile.
     async fn recover(&self, error: &ClientError) -> Result<(), Error> {
         *self.0.cluster.lock() = None;
-        if *error == ClientError::Closed || error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
+        if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
+            return Err(Error::TopicDenied(error.to_string()));
+        } else if *error == ClientError::Closed {
             return Err(Error::Unavailable(error.to_string()));
         }
         sleep(RETRY_PAUSE).await;
@@ -179,7 +190,7 @@ impl Store {
                 current_at: None,
                 valid_at: Some(began),
             };
-            *self.0.parsed.lock() = Cache::default();
+            self.0.parsed.lock().clear();
         }
         while end.is_some_and(|end| reader.loaded.state.end < end) {
             let fetched = attempt(topic.fetch(reader.loaded.state.end, RETRY_PAUSE)).await?;
@@ -224,6 +235,12 @@ impl Store {
         self.state().has_version(subject, id)
     }
 
+    /// Whether any context has this id among its loaded schemas.
+    pub fn has_id(&self, id: SchemaId) -> bool {
+        self.refresh();
+        self.state().with_id_anywhere(id).next().is_some()
+    }
+
     /// The loaded versions that have this schema.
     pub fn versions_of(&self, schema: &Stored) -> Vec<Version> {
         self.state().with_id(&schema.context, SchemaId::Id(schema.id)).cloned().collect()
@@ -239,17 +256,15 @@ impl Store {
         if let Some(known) = self.0.parsed.lock().get(&key) {
             return known;
         }
-        let (parsed, bytes) = match register::parse(state, schema, Strictness::Lenient) {
-            Ok((parsed, bytes)) => (Ok(Arc::new(parsed)), bytes),
-            // An import may still bring it.
-            Err(missing @ Error::MissingReference(..)) => return Err(missing),
-            Err(error) => (Err(error), 0),
-        };
-        self.0.parsed.lock().insert(key, parsed.clone(), bytes);
+        let parsed = register::parse(state, schema, Strictness::Lenient).map(Arc::new);
+        // An import may still bring a missing reference.
+        if !matches!(parsed, Err(Error::MissingReference(..))) {
+            self.0.parsed.lock().insert(key, parsed.clone());
+        }
         parsed
     }
 
-    /// Runs work that parses or compares schemas on a thread that may block.
+    /// Runs work that parses, compares or lists schemas on a thread that may block.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         state: Arc<State>,
@@ -261,10 +276,9 @@ impl Store {
             timeout_at(deadline, Arc::clone(&self.0.checks).acquire_owned()).await.map_err(|_| late())?;
         let working = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            let parsed = |schema: &Stored| {
-                if Instant::now() < deadline { store.parse_in(&state, schema) } else { Err(late()) }
-            };
-            work(&View { state: &state, parsed: &parsed })
+            let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(late()) };
+            let parsed = |schema: &Stored| in_time().and_then(|()| store.parse_in(&state, schema));
+            work(&View { state: &state, parsed: &parsed, in_time: &in_time })
         });
         working.await.map_err(|error| Error::Unavailable(error.to_string()))?
     }
@@ -344,26 +358,37 @@ impl Store {
             .eq(entries.iter().cloned())
     }
 
-    /// A version with this id, preferably of `subject`. Only a miss needs the topic.
-    pub(crate) async fn resolve(
+    /// Only a miss needs the topic.
+    pub(crate) async fn resolve(&self, lookup: Lookup<'_>, rights: &dyn Rights) -> Result<Resolution, Error> {
+        if let Some(refreshing) = self.refresh() {
+            let _ = timeout(REFRESH_WAIT, refreshing).await;
+        }
+        let is_stalled = self.0.stalled.lock().is_some_and(|at| at.elapsed() < READ_TIMEOUT);
+        let name = subject::split(lookup.subject).1;
+        match self.state().resolve(lookup, rights) {
+            Ok(found) if name.is_empty() || subject::split(&found.0.subject).1 == name => return Ok(found),
+            Ok(found) if is_stalled => return Ok(found),
+            Ok(_) => {
+                let is_late = timeout(SUBJECT_WAIT, self.catch_up()).await.is_err();
+                *self.0.stalled.lock() = is_late.then(Instant::now);
+            }
+            Err(_) => self.catch_up().await?,
+        }
+        self.state().resolve(lookup, rights)
+    }
+
+    /// The schema with this id, preferably that of `subject`, which may also be a context or empty.
+    #[boxed]
+    pub async fn schema(
         &self,
         id: SchemaId,
         subject: &str,
         rights: &dyn Rights,
-    ) -> Result<Version, Error> {
-        if let Some(refreshing) = self.refresh() {
-            let _ = timeout(REFRESH_WAIT, refreshing).await;
-        }
-        if let Ok(found) = self.state().resolve(id, subject, rights).cloned() {
-            return Ok(found);
-        }
-        self.current().await?.resolve(id, subject, rights).cloned()
-    }
-
-    /// As [`lookup`](Self::lookup), after catching up if necessary.
-    #[boxed]
-    pub async fn schema(&self, id: SchemaId, rights: &dyn Rights) -> Result<Arc<Stored>, Error> {
-        self.resolve(id, "", rights).await.map(|version| version.schema)
+    ) -> Result<Arc<Stored>, Error> {
+        // Each produce request comes here, so a loaded id needs no catch-up, whichever subject has it.
+        let loaded = self.state().resolve(Lookup::new(id, subject), rights);
+        let subject = loaded.as_ref().map_or(subject, |(version, _)| &version.subject);
+        self.resolve(Lookup::new(id, subject), rights).await.map(|(version, _)| version.schema)
     }
 
     #[boxed]
@@ -414,11 +439,12 @@ impl Store {
         &self,
         subject: &str,
         schema: NewSchema,
-        rights: &dyn Rights,
+        rights: &Arc<dyn Rights>,
     ) -> Result<Version, Error> {
         let state = self.current().await?;
-        let request = Request::new(&state, &subject::qualify("", subject), schema, false, rights)?;
-        self.write(rights, move |view| request.register(view)).await
+        let request =
+            Request::new(&state, &subject::qualify("", subject), schema, false, Arc::clone(rights))?;
+        self.write(&**rights, move |view| request.register(view)).await
     }
 
     /// Keeps all ids so far, and the next `margin` of each context, from being given. Returns the greatest id

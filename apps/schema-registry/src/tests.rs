@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_schema::{SchemaId, Strictness};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -11,17 +12,18 @@ use serde_json::{Value, json};
 
 use crate::change::{self, Decision};
 use crate::error::Error;
-use crate::model::{Config, Level, NewSchema, Stored, Version};
+use crate::model::{Config, Level, Mode, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
-use crate::rights::Unrestricted;
-use crate::state::{Selector, State};
+use crate::rights::{Rights, Unrestricted};
+use crate::state::{Lookup, Selector, State};
 use crate::subject;
 
 #[derive(Default)]
 struct Log {
     entries: Vec<Entry>,
     state: State,
+    rights: Option<Arc<dyn Rights>>,
 }
 
 impl Log {
@@ -43,10 +45,10 @@ impl Log {
             subject,
             serde_json::from_value(body).expect("a schema"),
             false,
-            &Unrestricted,
+            self.rights.clone().unwrap_or_else(|| Arc::new(Unrestricted)),
         )?;
-        let parsed = |schema: &Stored| Ok(Arc::new(register::parse(&state, schema, Strictness::Lenient)?.0));
-        self.write(request.register(&View { state: &state, parsed: &parsed }))
+        let parsed = |schema: &Stored| Ok(Arc::new(register::parse(&state, schema, Strictness::Lenient)?));
+        self.write(request.register(&View { state: &state, parsed: &parsed, in_time: &|| Ok(()) }))
     }
 
     fn delete(
@@ -227,7 +229,7 @@ fn damaged_records_are_skipped_or_applied_and_never_panic() {
         let at = rng.random_range(0..part.len());
         part[at] = b"-09:.\"{}\\\xff"[rng.random_range(0..10)];
         log.state.apply(Some(&parts[0]), Some(&parts[1][..]).filter(|_| rng.random_ratio(9, 10)));
-        let _ = log.state.resolve(SchemaId::Id(1), "a", &Unrestricted);
+        let _ = log.state.resolve(Lookup::new(SchemaId::Id(1), "a"), &Unrestricted);
     }
     assert!(log.state.skipped > 0 && log.state.all().count() > 0);
 }
@@ -254,7 +256,7 @@ fn a_guid_resolves_in_the_callers_context_first() {
         state.insert_json(subject, 1, json).unwrap();
     }
     let guid = SchemaId::Guid(state.get("t-value", 1).unwrap().schema.guid);
-    let resolved = |context| state.resolve(guid, context, &Unrestricted).unwrap().schema.id;
+    let resolved = |context| state.resolve(Lookup::new(guid, context), &Unrestricted).unwrap().0.schema.id;
     assert_eq!([resolved(""), resolved(":.dev:"), resolved(":.other:")], [2, 1, 1]);
     assert!(state.has_version("u-value", guid) && state.has_version("u-value", SchemaId::Id(2)));
     assert!(!state.has_version("t", guid) && !state.has_version("t-value", SchemaId::Id(1)));
@@ -267,4 +269,80 @@ fn metadata_that_completes_another_schemas_text_does_not_get_its_guid() {
     log.register("a", whole).expect("valid");
     let split = json!({ "schemaType": "PROTOBUF", "schema": first, "metadata": { "sensitive": [second] } });
     assert!(matches!(log.register("b", split), Err(Error::NotPermitted(_))));
+}
+
+fn proto(text: &str) -> Value {
+    json!({ "schemaType": "PROTOBUF", "schema": text })
+}
+
+#[test]
+fn all_spellings_of_a_file_have_one_id_and_those_with_two_keep_them() {
+    let (mut log, text) = (Log::default(), "message A { optional int32 n = 1; }");
+    let id =
+        |log: &mut Log, subject, text: &str| log.register(subject, proto(text)).expect("valid").schema.id;
+    let respelled = format!("// m = 2\n{}", text.replace(' ', "\n  "));
+    assert_eq!(
+        [("a", text), ("a", &respelled), ("b", &respelled)]
+            .map(|(subject, text)| id(&mut log, subject, text)),
+        [1; 3]
+    );
+    assert_eq!((log.state.all().count(), id(&mut log, "c", &text.replace("32", "64"))), (2, 2));
+
+    let second = json!({ "id": 7, "schemaType": "PROTOBUF", "schema": respelled });
+    log.append(crate::record::Key::of_version("a", 2).with_value(&second));
+    assert_eq!([text, &respelled].map(|text| id(&mut log, "a", text)), [1, 7]);
+    log.rights = Some(Arc::new(|_: Operation, resource: Resource<'_>| resource.name == "d"));
+    assert_eq!(id(&mut log, "d", &format!("{text}\n")), 8, "another team's comments stay closed");
+}
+
+#[test]
+fn a_lookup_parses_a_stored_text_once_and_keeps_none() {
+    let (mut log, parses) = (Log::default(), std::cell::Cell::new(0));
+    for number in 1..=3 {
+        log.append(
+            crate::record::Key::of_version("a", number)
+                .with_value(&json!({ "id": number, "schema": "\"int\"" })),
+        );
+    }
+    let in_time = || {
+        parses.set(parses.get() + 1);
+        Ok(())
+    };
+    let view = View { state: &log.state, parsed: &|_| panic!("it would be cached"), in_time: &in_time };
+    for size in 1..4 {
+        let request = Request::new(
+            &log.state,
+            "a",
+            serde_json::from_value(fixed(size)).expect("a schema"),
+            false,
+            Arc::new(Unrestricted),
+        );
+        assert_eq!(
+            (request.expect("valid").look_up(&view, false), parses.get()),
+            (Err(Error::SchemaNotFound), 3)
+        );
+    }
+}
+
+/// schema-registry#3810
+#[test]
+fn only_a_permanent_deletion_removes_the_config_and_no_import_reuses_its_id() {
+    let mut log = Log::default();
+    log.register("a", json!({ "schema": "\"int\"" })).expect("valid");
+    log.set_level("a", Level::Full);
+    for is_permanent in [false, true] {
+        log.delete("a", None, is_permanent).expect("a subject");
+        assert_eq!(log.state.configs.contains_key("a"), !is_permanent);
+    }
+    let mut log = log.compacted();
+    log.write(change::set_mode(&log.state, "b", Some(Mode::Import), false)).expect("a mode");
+    let imports = [(1, "\"long\""), (1, "\"int\""), (2, "unparsable")];
+    assert_eq!(
+        imports.map(|(id, text)| log.register("b", json!({ "id": id, "schema": text })).is_ok()),
+        [false, true, true]
+    );
+    for id in [9, 5] {
+        log.write(change::reserve_ids(&log.state, &[(String::new(), id)].into())).expect("a context");
+    }
+    assert_eq!(log.compacted().register("c", fixed(1)).expect("valid").schema.id, 10);
 }

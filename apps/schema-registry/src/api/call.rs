@@ -4,15 +4,15 @@ use axum::http::Uri;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::error::Error;
 use crate::state::Selector;
 use crate::subject;
 
+#[derive(Clone)]
 pub struct Call {
     /// That of a path which starts with `/contexts/NAME/`.
-    context: String,
+    pub context: Option<String>,
     segments: Vec<String>,
     query: Vec<(String, String)>,
     body: Bytes,
@@ -27,11 +27,12 @@ impl Call {
             .map(|segment| percent_decode_str(segment).decode_utf8().map(String::from));
         let mut segments: Vec<String> =
             decoded.collect::<Result<_, _>>().map_err(|_| Error::InvalidSubject)?;
-        let mut context = String::new();
+        let mut context = None;
         if let [first, name, _, ..] = &segments[..]
             && first == "contexts"
         {
-            context = subject::qualify("", &format!(":.{}:", name.trim_matches(':').trim_start_matches('.')));
+            context =
+                Some(subject::qualify("", &format!(":.{}:", name.trim_matches(':').trim_start_matches('.'))));
             segments.drain(..2);
         }
         let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
@@ -47,7 +48,7 @@ impl Call {
         if name.starts_with(subject::ALL_CONTEXTS) {
             name.to_owned()
         } else {
-            subject::qualify(&self.context, name)
+            subject::qualify(self.context.as_deref().unwrap_or_default(), name)
         }
     }
 
@@ -71,11 +72,10 @@ impl Call {
     }
 
     /// The part of a list that `offset` and `limit` select.
-    pub fn page(&self, json: Value) -> Value {
-        let Value::Array(items) = json else { return json };
+    pub fn page<T>(&self, items: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
         let (offset, limit) =
             (self.parameter("offset").parse().unwrap_or(0), self.parameter("limit").parse());
-        items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX)).collect()
+        items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX))
     }
 }
 

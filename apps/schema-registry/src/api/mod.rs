@@ -1,14 +1,15 @@
-//! Confluent's REST API: reads a request, and hands it to `read` or `write`.
+//! Confluent's REST API: reads a request, and hands it to `list`, `read` or `write`.
 
-mod call;
-mod read;
+pub mod call;
+mod list;
+pub mod read;
 mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{HttpBody, to_bytes};
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::{Extensions, Method, header};
 use axum::response::{IntoResponse, Response};
@@ -71,6 +72,8 @@ async fn handle(
     }
     let (head, body) = request.into_parts();
     let rights = head.extensions.get::<Arc<dyn Rights>>().ok_or(Error::NoRoute)?;
+    let accept = head.headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    let content_type = content_type(accept.unwrap_or_default()).ok_or(Error::NotAcceptable)?;
     let too_large = || Error::TooLarge("The request is larger than 3 MiB; a schema may have 1 MB");
     let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
     let receiving = async {
@@ -85,10 +88,11 @@ async fn handle(
     let (_permits, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
     let call = Call::new(&head.uri, body)?;
     // Only the state tells whether a registration changes anything, so the port limits the rights.
-    let is_open = |operation: Operation| access.writes || operation == Operation::Describe;
-    let limited = |operation: Operation, resource: Resource<'_>| {
-        is_open(operation) && rights.allows(operation, resource)
-    };
+    let is_open = move |operation: Operation| access.writes || operation == Operation::Describe;
+    let all = Arc::clone(rights);
+    let limited: Arc<dyn Rights> = Arc::new(move |operation: Operation, resource: Resource<'_>| {
+        is_open(operation) && all.allows(operation, resource)
+    });
     let mut outcome = respond(store, &head.method, &call, &limited).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
         && is_open(denied.operation)
@@ -96,13 +100,28 @@ async fn handle(
     {
         outcome = respond(store, &head.method, &call, &limited).await;
     }
-    let body = match outcome {
-        Ok(Value::String(schema)) => schema,
-        Ok(json) => json.to_string(),
-        Err(Error::Denied(denied)) if !is_open(denied.operation) => return Err(Error::Closed("change")),
-        Err(error) => return Err(error),
-    };
-    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], body).into_response())
+    match outcome {
+        Err(Error::Denied(denied)) if !is_open(denied.operation) => Err(Error::Closed("change")),
+        outcome => Ok(([(header::CONTENT_TYPE, content_type)], outcome).into_response()),
+    }
+}
+
+/// The type of a response that `Accept` prefers. Only another version of this API is refused, since clients
+/// send all kinds of types.
+fn content_type(accept: &str) -> Option<&'static str> {
+    let offers = accept.rsplit(',').filter_map(|offer| {
+        let mut parts = offer.split(';').map(str::trim);
+        let name = parts.next()?;
+        let is_named = !["", "*", "*/*", "application/*"].contains(&name);
+        let served = [CONTENT_TYPE, "application/vnd.schemaregistry+json", "application/json"];
+        let served = served.into_iter().find(|served| !is_named || served.eq_ignore_ascii_case(name))?;
+        let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
+        (quality > 0.0).then_some((((quality * 1000.0) as u32, is_named), served))
+    });
+    offers
+        .max_by_key(|(rank, _)| *rank)
+        .map(|(_, served)| served)
+        .or((!accept.contains("vnd.schemaregistry")).then_some(CONTENT_TYPE))
 }
 
 /// A request that needs nothing doesn't queue behind large ones.
@@ -110,10 +129,22 @@ async fn reserve(budget: &Semaphore, amount: usize) -> Option<SemaphorePermit<'_
     if amount == 0 { None } else { budget.acquire_many(amount as u32).await.ok() }
 }
 
-/// The response's JSON; a string is the whole body.
-async fn respond(store: &Store, method: &Method, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
-    match method.as_str() {
-        "GET" | "HEAD" => read::respond(store, call, rights).await.map(|json| call.page(json)),
-        method => write::respond(store, method, call, rights).await,
-    }
+async fn respond(
+    store: &Store,
+    method: &Method,
+    call: &Call,
+    rights: &Arc<dyn Rights>,
+) -> Result<Body, Error> {
+    let json = match (method.as_str(), &call.path()[..]) {
+        ("GET" | "HEAD", ["subjects" | "schemas" | "contexts"]) => {
+            return list::respond(store, call, rights).await;
+        }
+        ("GET" | "HEAD", _) => match read::respond(store, call, &**rights).await? {
+            Value::String(schema) => return Ok(schema.into()),
+            Value::Array(items) => call.page(items).collect(),
+            json => json,
+        },
+        (method, _) => write::respond(store, method, call, rights).await?,
+    };
+    Ok(json.to_string().into())
 }

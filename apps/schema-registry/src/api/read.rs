@@ -1,4 +1,4 @@
-//! The routes of `GET`. All but those by id catch up first.
+//! The routes of `GET` for one subject or id. All but those by id catch up first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,19 +10,22 @@ use super::call::{Call, selector};
 use crate::error::Error;
 use crate::model::{NewSchema, Version};
 use crate::rights::{Permission, Rights};
-use crate::state::{Selector, State};
+use crate::state::{Lookup, Selector};
 use crate::store::Store;
 use crate::subject;
 
-/// The most schemas in one response of `/schemas`, as in Confluent.
-const SCHEMAS_MAX: usize = 1000;
+/// Whether a list has a version, by the request's flags and the caller's rights.
+pub fn is_listed<'a>(call: &Call, rights: &'a dyn Rights) -> impl Fn(&&Version) -> bool + use<'a> {
+    let (with_deleted, only_deleted) = (call.flag("deleted"), call.flag("deletedOnly"));
+    move |one| {
+        (if only_deleted { one.is_deleted } else { with_deleted || !one.is_deleted })
+            && Permission::describe(&one.subject).is_in(rights)
+    }
+}
 
 pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
-    let with_deleted = call.flag("deleted") || call.flag("deletedOnly");
-    let is_listed = |one: &&Version| {
-        (if call.flag("deletedOnly") { one.is_deleted } else { with_deleted || !one.is_deleted })
-            && Permission::describe(&one.subject).is_in(rights)
-    };
+    let (with_deleted, is_listed) =
+        (call.flag("deleted") || call.flag("deletedOnly"), is_listed(call, rights));
     let path = call.path();
     Ok(match path[..] {
         ["schemas", "types"] => json!([Format::Json, Format::Protobuf, Format::Avro]),
@@ -36,11 +39,18 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
                 Guid::parse(id).map(SchemaId::Guid)
             };
             let id = id.ok_or(Error::SchemaNotFound)?;
-            let found = store.resolve(id, &call.subject(call.parameter("subject")), rights).await?;
+            let usage = serde_json::from_value(call.parameter("usage").into()).ok();
+            let subject = &call.subject(call.parameter("subject"));
+            let (found, doubt) = store
+                .resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights)
+                .await?;
             let context = &found.schema.context;
             match rest {
                 [] => {
                     let mut json = json!(NewSchema { deleted: None, ..render(store, call, &found).await? });
+                    if usage.is_some() {
+                        json["doubts"] = json!(doubt.as_slice());
+                    }
                     if call.flag("fetchMaxId") {
                         json["maxId"] = json!(store.current().await?.greatest_ids.get(context));
                     }
@@ -70,18 +80,6 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
                 }
                 _ => return Err(Error::NoRoute),
             }
-        }
-        ["subjects"] | ["schemas"] | ["contexts"] => {
-            let state = store.current().await?;
-            let prefix = match call.parameters("subjectPrefix").next() {
-                Some(prefix) if !prefix.is_empty() => call.subject(prefix),
-                _ => Some(call.subject(""))
-                    .filter(|context| !context.is_empty())
-                    .unwrap_or(subject::ALL_CONTEXTS.to_owned()),
-            };
-            let listed =
-                state.all().filter(|one| subject::has_prefix(&one.subject, &prefix)).filter(is_listed);
-            list(&state, path[0], call, listed.collect())
         }
         ["subjects", name, "versions"] => {
             let (subject, state) = (call.subject(name), store.current().await?);
@@ -139,33 +137,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
     })
 }
 
-fn context_name(version: &Version) -> &str {
+pub fn context_name(version: &Version) -> &str {
     Some(version.schema.context.trim_matches(':')).filter(|name| !name.is_empty()).unwrap_or(".")
-}
-
-/// The subjects, the contexts or the schemas of some versions.
-fn list(state: &State, kind: &str, call: &Call, mut versions: Vec<&Version>) -> Value {
-    match kind {
-        "subjects" => {
-            let is_live = |one: &Version| state.select(&one.subject, Selector::Latest, false).is_ok();
-            versions.dedup_by(|one, previous| one.subject == previous.subject);
-            versions.retain(|one| !(call.flag("deletedOnly") && is_live(one)));
-            versions.iter().map(|one| one.subject.as_str()).collect()
-        }
-        "contexts" => json!(versions.into_iter().map(context_name).chain(["."]).collect::<BTreeSet<_>>()),
-        _ => {
-            if call.flag("latestOnly") {
-                versions = versions
-                    .chunk_by(|one, next| one.subject == next.subject)
-                    .filter_map(|all| all.last().copied())
-                    .collect();
-            }
-            // The page is taken later; what precedes it isn't copied.
-            let offset: usize = call.parameter("offset").parse().unwrap_or(0);
-            let page = versions.iter().take(offset.saturating_add(SCHEMAS_MAX)).enumerate();
-            page.map(|(index, one)| if index < offset { Value::Null } else { json!(one.to_json()) }).collect()
-        }
-    }
 }
 
 /// A version in the format that the request asks for.

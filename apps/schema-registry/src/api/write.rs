@@ -1,5 +1,7 @@
 //! The routes of `POST`, `PUT` and `DELETE`.
 
+use std::sync::Arc;
+
 use loggos_protocol::acl::Operation;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -13,16 +15,21 @@ use crate::register::Request;
 use crate::rights::{Permission, Rights};
 use crate::store::Store;
 
-pub async fn respond(store: &Store, method: &str, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
-    let path = call.path();
+pub async fn respond(
+    store: &Store,
+    method: &str,
+    call: &Call,
+    shared: &Arc<dyn Rights>,
+) -> Result<Value, Error> {
+    let (path, rights) = (call.path(), &**shared);
     Ok(match (method, &path[..]) {
         ("POST", ["subjects", name]) => {
-            let (request, with_deleted) = (request(store, call, name, rights).await?, call.flag("deleted"));
+            let (request, with_deleted) = (request(store, call, name, shared).await?, call.flag("deleted"));
             let found = store.compute(store.state(), move |view| request.look_up(view, with_deleted)).await?;
             json!(render(store, call, &found).await?)
         }
         ("POST", ["subjects", name, "versions"]) => {
-            let request = request(store, call, name, rights).await?;
+            let request = request(store, call, name, shared).await?;
             let version = store.write(rights, move |view| request.register(view)).await?;
             let stored = &version.schema;
             // Clients cache a returned text in place of their own, which may be a descriptor.
@@ -34,7 +41,7 @@ pub async fn respond(store: &Store, method: &str, call: &Call, rights: &dyn Righ
         }
         ("POST", ["compatibility", "subjects", name, "versions", version @ ..]) if version.len() <= 1 => {
             let selector = version.first().map(|text| selector(text)).transpose()?;
-            let request = request(store, call, name, rights).await?;
+            let request = request(store, call, name, shared).await?;
             let messages = store.compute(store.state(), move |view| request.check(view, selector)).await?;
             match call.flag("verbose") {
                 true => json!({ "is_compatible": messages.is_empty(), "messages": messages }),
@@ -67,9 +74,15 @@ pub async fn respond(store: &Store, method: &str, call: &Call, rights: &dyn Righ
                     .await?;
                 body.map_or_else(|| json!(before), Value::Object)
             } else {
+                let reserved = body.as_ref().and_then(|body| body.get("maxIds")).cloned();
                 let mode =
                     body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
                 let (mode, force) = (mode.transpose()?, call.flag("force"));
+                if let Some(ids) = reserved {
+                    let ids = serde_json::from_value(ids)
+                        .map_err(|error| Error::BadRequest(format!("maxIds: {error}")))?;
+                    store.write(rights, move |view| change::reserve_ids(view.state, &ids)).await?;
+                }
                 let before = store
                     .write(rights, move |view| change::set_mode(view.state, &scope, mode, force))
                     .await?;
@@ -81,9 +94,9 @@ pub async fn respond(store: &Store, method: &str, call: &Call, rights: &dyn Righ
 }
 
 /// The schema in the body, after catching up.
-async fn request(store: &Store, call: &Call, name: &str, rights: &dyn Rights) -> Result<Request, Error> {
+async fn request(store: &Store, call: &Call, name: &str, rights: &Arc<dyn Rights>) -> Result<Request, Error> {
     let (json, state) = (call.json()?, store.current().await?);
-    Request::new(&state, &call.subject(name), json, call.flag("normalize"), rights)
+    Request::new(&state, &call.subject(name), json, call.flag("normalize"), Arc::clone(rights))
 }
 
 /// The variant with this name, in any letter case.
@@ -94,14 +107,22 @@ fn named<T: DeserializeOwned>(name: Option<&Value>) -> Result<Option<T>, serde_j
 
 fn config(body: Map<String, Value>) -> Result<Config, Error> {
     let level = body.get("compatibility").filter(|level| !level.is_null()).or(body.get("compatibilityLevel"));
+    let flag = |name: &str| {
+        let given = body.get(name).filter(|value| !value.is_null());
+        let invalid = || Error::BadRequest(format!("{name} must be true or false"));
+        given
+            .map(|value| value.as_bool().or_else(|| value.as_str()?.parse().ok()).ok_or_else(invalid))
+            .transpose()
+    };
     let config = Config {
         compatibility_level: named(level).map_err(|_| Error::InvalidLevel)?,
         compatibility_policy: named(body.get("compatibilityPolicy"))
             .map_err(|error| Error::BadRequest(error.to_string()))?,
-        normalize: body.get("normalize").and_then(Value::as_bool),
+        normalize: flag("normalize")?,
+        validate_new_schemas: flag("validateNewSchemas")?,
         other: body,
     };
-    let unsupported = config.unsupported().next();
+    let unsupported = config.unsupported().next().map(str::to_owned);
     unsupported.map_or(Ok(config), |name| {
         Err(Error::NotPermitted(format!("Loggos does not support {name} in a config")))
     })
