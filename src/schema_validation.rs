@@ -1,14 +1,17 @@
 //! The broker's check of produced records, against the schemas of its schema registry.
 
-use std::sync::{Arc, Once};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use loggos_broker::api::{RecordCheck, SchemaValidator, Violation};
 use loggos_broker::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::batch::RawRecord;
 use loggos_protocol::ids::TopicName;
-use loggos_schema::{DecodeError, Format, Frame, KEY_HEADER, Schema, SchemaId, VALIDATES_JSON, VALUE_HEADER};
-use loggos_schema_registry::Store;
+use loggos_schema::{DecodeError, Frame, KEY_HEADER, Schema, SchemaId, VALUE_HEADER};
+use loggos_schema_registry::{Store, tagged};
 
 pub struct Validator(pub Store);
 
@@ -32,6 +35,19 @@ impl SchemaValidator for Validator {
                 (Some(rule), Some(value)) => rule.check(value, record),
                 _ => Ok(()),
             }
+        })
+    }
+
+    fn respond<'a>(
+        &'a self,
+        fields: &'a BTreeMap<i32, Bytes>,
+        may_describe: &'a (dyn Fn(Resource<'_>) -> bool + Send + Sync),
+    ) -> BoxFuture<'a, Option<(i32, Bytes)>> {
+        Box::pin(async move {
+            let rights = |operation: Operation, resource: Resource<'_>| {
+                operation == Operation::Describe && may_describe(resource)
+            };
+            Some((tagged::TAG, tagged::respond(&self.0, fields.get(&tagged::TAG)?, &rights).await))
         })
     }
 
@@ -91,15 +107,6 @@ impl Rule<'_> {
         let unknown =
             |why: &str| Violation::Unknown(format!("the {} has schema {id}, which {why}", self.part));
         let stored = self.store.lookup(id).ok_or_else(|| unknown("is not registered"))?;
-        if self.decodes && stored.format == Format::Json && !VALIDATES_JSON {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    topic = %self.topic,
-                    "this build lacks the feature json-validation, so records with a JSON Schema only have to be JSON"
-                );
-            });
-        }
         self.store.parse(&stored).map_err(|_| unknown("can't be parsed"))
     }
 

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::keys::topic::{flush_messages, flush_ms};
+use crate::keys::topic::{confluent_value_schema_validation, flush_messages, flush_ms};
 use crate::value::InvalidValue;
 use crate::{
-    BrokerConfig, ConfigSources, Configs, GroupConfig, Key, LISTENER, TopicConfig, UpdateMode, is_sensitive,
-    scope,
+    BrokerConfig, ConfigSources, Configs, GroupConfig, Key, LISTENER, SchemaValidation, TopicConfig,
+    UpdateMode, is_sensitive, scope,
 };
 
 /// An invalid static broker config.
@@ -98,6 +98,13 @@ impl TopicConfig {
         let is_set =
             |key: &Key| overridden(key).is_some() || broker.sources.first_set(key.synonyms).is_some();
         let mut config = broker.topic_defaults.clone().overridden(&overridden);
+        // `payload` alone would check nothing, so it means the values.
+        if config.loggos_schema_validation == SchemaValidation::Payload
+            && !config.confluent_key_schema_validation
+            && !is_set(confluent_value_schema_validation)
+        {
+            config.confluent_value_schema_validation = true;
+        }
         // Setting `flush.ms` alone means that interval, and not "at once".
         if is_set(flush_ms) && !is_set(flush_messages) {
             config.flush_messages = i64::MAX.unsigned_abs();

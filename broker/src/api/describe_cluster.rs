@@ -1,5 +1,5 @@
-//! DescribeCluster: the brokers and the controller (KIP-700). Tagged fields carry the console's facts, and
-//! those of tiered storage.
+//! DescribeCluster: the brokers and the controller (KIP-700). Tagged fields carry the console's facts,
+//! those of tiered storage, and schemas.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -54,11 +54,16 @@ pub(super) async fn handle(
     let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
         && context.trust.is_open_despite_flag();
     let tier_query = tier_query(&request);
-    let mut response = describe(context, request);
+    let mut response = describe(context, &request);
     response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
     let access = context.access.clone();
     let may_describe: MayDescribe =
         Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
+    if let Some(schemas) = context.validation.validator.get() {
+        response
+            .unknown_tagged_fields
+            .extend(schemas.respond(&request.unknown_tagged_fields, &*may_describe).await);
+    }
     if let Some(query) = tier_query {
         if let Some(timeout_ms) = query.snapshot_timeout_ms
             && let Err(error) = context.tier_reporter.take_snapshot(admin_timeout(timeout_ms)).await
@@ -84,7 +89,7 @@ pub(super) async fn handle(
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
 }
 
-fn describe(context: &RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse {
+fn describe(context: &RequestContext, request: &DescribeClusterRequest) -> DescribeClusterResponse {
     let view = context.metadata.view();
     let response = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)

@@ -1,8 +1,11 @@
 //! Checks produced records against their schemas, for the topics whose configs require it.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::batch::{
     Batch, BatchError, Compression, DEFAULT_RECORDS_LIMIT, RawRecord, RecordStream,
 };
@@ -37,6 +40,13 @@ pub type RecordCheck<'a> = Box<dyn FnMut(&RawRecord<'_>) -> Result<(), Violation
 pub trait SchemaValidator: Send + Sync {
     /// The check for the records of one batch.
     fn record_check<'a>(&'a self, topic: &'a TopicName, config: &'a TopicConfig) -> RecordCheck<'a>;
+
+    /// The response to the request for a schema among the tagged fields of DescribeCluster, if there is one.
+    fn respond<'a>(
+        &'a self,
+        fields: &'a BTreeMap<i32, Bytes>,
+        may_describe: &'a (dyn Fn(Resource<'_>) -> bool + Send + Sync),
+    ) -> BoxFuture<'a, Option<(i32, Bytes)>>;
 
     /// Loads all that was registered before this call, and returns whether it could. What is loaded
     /// stays if the future is dropped.

@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
 use loggos_config::Configs;
-use loggos_config::keys::topic::{confluent_key_schema_validation, confluent_value_schema_validation};
+use loggos_config::keys::topic::{
+    confluent_key_schema_validation, confluent_value_schema_validation, loggos_schema_validation,
+};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -114,8 +116,14 @@ impl Admin {
         before: &Configs,
         after: &Configs,
     ) -> Result<(), AdminError> {
-        for key in [confluent_key_schema_validation.name, confluent_value_schema_validation.name] {
-            let is_on = |configs: &Configs| configs.get(key).is_some_and(|value| value == "true");
+        for key in [
+            confluent_key_schema_validation.name,
+            confluent_value_schema_validation.name,
+            loggos_schema_validation.name,
+        ] {
+            let is_on = |configs: &Configs| {
+                configs.get(key).is_some_and(|value| value == "true" || value == "payload")
+            };
             if is_on(after) && !is_on(before) {
                 self.require(Feature::SchemaValidation).await.map_err(FeatureError::invalid_config)?;
             }
