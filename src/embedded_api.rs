@@ -10,7 +10,7 @@ use loggos_runtime::http::{Backend, OnApiPort, User};
 use loggos_schema_registry::{Access, Store};
 
 /// The first segments of the paths of records over HTTP.
-const PROXY_PATHS: [&str; 5] = ["topics", "groups", "consumers", "v3", "openapi.json"];
+const PROXY_PATHS: [&str; 6] = ["brokers", "topics", "groups", "consumers", "v3", "openapi.json"];
 
 /// Whether paths with this first segment are among these routes.
 pub fn serves(first: &str) -> bool {

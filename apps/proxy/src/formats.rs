@@ -37,14 +37,14 @@ pub enum Format {
 
 impl Format {
     pub fn of(media_type: &str) -> Option<Self> {
-        let name = media_type.strip_prefix("application/vnd.kafka.")?;
-        Some(match name.strip_suffix("v2+json").or_else(|| name.strip_suffix("v1+json"))? {
+        let name = media_type.strip_prefix("application/vnd.kafka")?.strip_suffix("+json")?;
+        Some(match name.strip_suffix(".v2").or_else(|| name.strip_suffix(".v1")).unwrap_or(name) {
             "" => Self::Unnamed,
-            "json." => Self::Json,
-            "binary." => Self::Binary,
-            "avro." => Self::Schema(loggos_schema::Format::Avro),
-            "protobuf." => Self::Schema(loggos_schema::Format::Protobuf),
-            "jsonschema." => Self::Schema(loggos_schema::Format::Json),
+            ".json" => Self::Json,
+            ".binary" => Self::Binary,
+            ".avro" => Self::Schema(loggos_schema::Format::Avro),
+            ".protobuf" => Self::Schema(loggos_schema::Format::Protobuf),
+            ".jsonschema" => Self::Schema(loggos_schema::Format::Json),
             _ => return None,
         })
     }
@@ -84,11 +84,19 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> de::Visitor<'de> for Items<T, M
 #[derive(Deserialize)]
 pub struct Schemas {
     pub key_schema: Option<String>,
+    #[serde(default, deserialize_with = "schema_id")]
     pub key_schema_id: Option<i32>,
     pub value_schema: Option<String>,
+    #[serde(default, deserialize_with = "schema_id")]
     pub value_schema_id: Option<i32>,
     #[serde(rename = "records")]
     _records: IgnoredAny,
+}
+
+/// Confluent's proxy also takes an id in a string.
+fn schema_id<'de, D: de::Deserializer<'de>>(from: D) -> std::result::Result<Option<i32>, D::Error> {
+    let id = Option::<&RawValue>::deserialize(from)?.map(|json| json.get().trim_matches('"').parse());
+    id.transpose().map_err(|_| de::Error::custom("a schema id must be an integer"))
 }
 
 #[derive(Deserialize)]

@@ -88,8 +88,10 @@ impl Page {
                 tokio::task::yield_now().await;
                 self.yielded_at = Instant::now();
             }
-            decoded =
-                resolver.for_line(record).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+            decoded = resolver
+                .for_line(&at.topic, record)
+                .await
+                .map_err(|error| Error::Unavailable(error.to_string()))?;
         }
         let before = self.text.len();
         self.text.extend((self.records > 0).then_some(b','));

@@ -14,7 +14,7 @@ use crate::body::{self, off_thread};
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::formats::{self, Addressed, Format, Registered, Schemas};
-use crate::writer::{self, Written};
+use crate::writer;
 
 loggos_metrics::declare! {
     PRODUCED_TOTAL: Counter(Count) = "loggos_http_produced_records_total", "Records that were written over HTTP";
@@ -51,7 +51,10 @@ struct Outcome<'a> {
 pub async fn v2(call: Call, body: Body) -> Result<Response> {
     call.accept_only(&[])?;
     let (topic, partition) = (call.topic()?, call.partition()?);
-    let format = Format::of(&call.media_type()).ok_or(Error::MediaType(V2_TYPES))?;
+    let format = match call.media_type().as_str() {
+        "application/json" | "application/octet-stream" => Format::Binary,
+        other => Format::of(other).ok_or(Error::MediaType(V2_TYPES))?,
+    };
     let (body, mut schemas) = (body::read(&call, body).await?, [None, None]);
     if let Format::Schema(format) = format {
         let text = body.clone();
@@ -87,10 +90,10 @@ async fn schema(
 ) -> Result<Option<Registered>> {
     let (store, rights) = (call.proxy.schemas.clone(), &*call.rights);
     let stored = match (id, text) {
-        (Some(id), _) => store.schema(SchemaId::Id(id), rights).await?,
+        (Some(id), _) => store.schema(SchemaId::Id(id), &subject, rights).await?,
         (None, Some(schema)) => {
             let new = NewSchema { schema, schema_type: Some(format.to_string()), ..NewSchema::default() };
-            store.register(&subject, new, rights).await?.schema
+            store.register(&subject, new, &call.rights).await?.schema
         }
         (None, None) => return Ok(None),
     };
@@ -128,34 +131,37 @@ async fn write(
     ids: [Option<i32>; 2],
 ) -> Result<Response> {
     let written = writer::write(&call.cluster, topic, records).await?;
-    let reasons: Vec<String> = written.iter().map(reason).collect();
+    let reasons: Vec<String> =
+        written.iter().map(|one| one.failure.iter().map(Error::to_string).collect()).collect();
     let mut offsets = vec![Outcome::default(); records.len()];
     for (one, reason) in written.iter().zip(&reasons) {
         PRODUCED_TOTAL.increment(one.offsets.len() as u64);
-        FAILED_TOTAL.increment((one.indexes.len() - one.offsets.len()) as u64);
+        FAILED_TOTAL.increment((one.invalid.len() + one.indexes.len() - one.offsets.len()) as u64);
+        for (index, why) in &one.invalid {
+            offsets[*index] = Outcome {
+                partition: one.partition.raw(),
+                offset: None,
+                error_code: Some(REJECTED),
+                error: Some(why),
+            };
+        }
         let code = if one.failure.as_ref().is_some_and(Error::is_transient) { RETRIABLE } else { REJECTED };
         for (nth, index) in one.indexes.iter().enumerate() {
             let offset = one.offsets.get(nth).copied();
-            let error = offset.is_none().then(|| one.invalid.get(index).unwrap_or(reason).as_str());
+            let error = offset.is_none().then_some(reason.as_str());
             let error_code = error.map(|_| code);
             offsets[*index] = Outcome { partition: one.partition.raw(), offset, error_code, error };
         }
     }
     // A client that goes by the status alone must retry as long as that can save a record.
-    let failure =
-        written.iter().filter_map(|one| one.failure.as_ref()).max_by_key(|error| error.is_transient());
+    let failure = written
+        .iter()
+        .flat_map(|one| one.rejection.iter().chain(&one.failure))
+        .max_by_key(|error| error.is_transient());
     let [key_schema_id, value_schema_id] = ids;
     let reply = Json(Reply { offsets, key_schema_id, value_schema_id, error: failure.map(Error::json) });
     Ok(match failure {
         Some(error) => error.respond_with(reply),
         None => reply.into_response(),
     })
-}
-
-/// Why the records that the broker has not named were not written.
-fn reason(written: &Written) -> String {
-    match (&written.failure, written.invalid.keys().next()) {
-        (_, Some(index)) => format!("not written, because record {index} of the same partition is invalid"),
-        (failure, None) => failure.as_ref().map(Error::to_string).unwrap_or_default(),
-    }
 }

@@ -7,7 +7,8 @@ use axum::Json;
 use loggos_client::admin::ConfigOwner;
 use loggos_client::metadata::{Metadata, PartitionMetadata, TopicMetadata};
 use loggos_client::{
-    Admin, BrokerId, ClientError, Cluster, ErrorCode, PartitionId, TopicName, TopicPartition,
+    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, OffsetSpec, PartitionId,
+    SimpleConsumer, TopicName, TopicPartition,
 };
 use serde_json::{Value, json};
 
@@ -55,6 +56,25 @@ pub async fn partitions(call: Call) -> Result<Json<Value>> {
         Some(id) => describe(partitions.get_key_value(&id).ok_or_else(|| unknown_partition(&name, id))?),
         None => partitions.iter().map(describe).collect(),
     }))
+}
+
+pub async fn brokers(call: Call) -> Result<Json<Value>> {
+    let ids: Value = call.cluster.refresh_now(&[]).await?.brokers.keys().map(|id| id.raw()).collect();
+    Ok(Json(json!({ "brokers": ids })))
+}
+
+pub async fn offsets(call: Call) -> Result<Json<Value>> {
+    let (topic, partition) = (call.topic()?, call.partition()?.expect("the route has one"));
+    if !fresh(&call.cluster, &topic).await?.partitions.contains_key(&partition) {
+        return Err(unknown_partition(&topic, partition));
+    }
+    let (consumer, id) = (
+        SimpleConsumer::with_cluster(call.cluster, ConsumerConfig::default()),
+        TopicPartition { topic, partition },
+    );
+    let (start, end) =
+        (consumer.offset(&id, OffsetSpec::Earliest).await?, consumer.offset(&id, OffsetSpec::Latest).await?);
+    Ok(Json(json!({ "beginning_offset": start.raw(), "end_offset": end.raw() })))
 }
 
 fn describe((id, partition): (&PartitionId, &PartitionMetadata)) -> Value {

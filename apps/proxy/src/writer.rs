@@ -28,6 +28,8 @@ use crate::topics;
 
 /// Just below the default of `max.message.bytes`. Batches shrink if the topic takes less.
 const BATCH_BYTES: usize = 1_000_000;
+/// After an invalid record. A response names only so many, and the rest of their batch is sent again.
+const SUSPECT_BATCH_BYTES: usize = 16 << 10;
 /// How long a batch is retried, and how long its acknowledgement may take.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the leader is looked up while it is silent.
@@ -36,7 +38,7 @@ const LEADER_CHECK: Duration = Duration::from_millis(500);
 /// What became of a partition's records.
 pub struct Written {
     pub partition: PartitionId,
-    /// Their indexes in the request.
+    /// Their indexes in the request, without the invalid ones.
     pub indexes: Vec<usize>,
     /// The offsets of the first ones.
     pub offsets: Vec<i64>,
@@ -44,6 +46,8 @@ pub struct Written {
     pub failure: Option<Error>,
     /// The broker's reasons for single records, by their indexes in the request.
     pub invalid: BTreeMap<usize, String>,
+    /// The error that came with the first of those.
+    pub rejection: Option<Error>,
 }
 
 /// An error means that nothing was written.
@@ -65,7 +69,7 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &[Addressed]) -
     }
     let write = |(partition, indexes)| async move {
         let (offsets, invalid) = Default::default();
-        let mut written = Written { partition, indexes, offsets, failure: None, invalid };
+        let mut written = Written { partition, indexes, offsets, failure: None, invalid, rejection: None };
         let target = TopicPartition { topic: name.clone(), partition };
         written.failure = write_partition(cluster, &target, records, &mut written).await.err();
         written
@@ -97,7 +101,7 @@ fn wire_name(name: &TopicName) -> messages::TopicName {
     messages::TopicName(StrBytes::from_string(name.to_string()))
 }
 
-/// Stops at the first batch that fails, so that a retry of the rest keeps the order.
+/// An invalid record fails alone. Any other failure stops it, so that a retry of the rest keeps the order.
 async fn write_partition(
     cluster: &Cluster,
     target: &TopicPartition,
@@ -128,6 +132,16 @@ async fn write_partition(
         };
         if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) && count > 1 {
             limit = batch.len() / 2;
+            continue;
+        } else if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) {
+            written.invalid.insert(rest[0], error.to_string());
+        }
+        let sent = written.offsets.len()..written.offsets.len() + count as usize;
+        if written.indexes.extract_if(sent, |index| written.invalid.contains_key(index)).count() > 0 {
+            if count > 1 {
+                limit = limit.min(SUSPECT_BATCH_BYTES);
+            }
+            written.rejection.get_or_insert(error.into());
             continue;
         }
         if error.stale_metadata()

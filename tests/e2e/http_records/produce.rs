@@ -63,11 +63,27 @@ fn a_rejected_record_is_no_200(site: &Site) {
     let record = |key: Value, partition| json!({ "key": key, "value": 1, "partition": partition });
     let records = [record(json!("a"), 0), record(json!("b"), 1), record(Value::Null, 1)];
     let (status, reply) = site.http.v2("json", "compacted", &json!({ "records": records }));
-    assert_eq!((status, column(&reply["offsets"], "offset")), (422, json!([0, null, null])), "{reply}");
-    assert_eq!(column(&reply["offsets"], "error_code"), json!([null, 50002, 50002]));
+    assert_eq!((status, column(&reply["offsets"], "offset")), (422, json!([0, 0, null])), "{reply}");
+    assert_eq!(column(&reply["offsets"], "error_code"), json!([null, null, 50002]));
     let error = |index: usize| reply["offsets"][index]["error"].to_string();
-    assert!(error(1).contains("because record 2") && error(2).contains("without key"), "{reply}");
-    assert_eq!(column(&site.http.get("/topics/compacted/records")["records"], "key"), json!(["\"a\""]));
+    assert!(error(1) == "null" && error(2).contains("without key"), "{reply}");
+    assert_eq!(
+        column(&site.http.get("/topics/compacted/records?partition=1")["records"], "key"),
+        json!(["\"b\""])
+    );
+
+    // More than one response can name.
+    let records =
+        Vec::from_iter((0..3_000).map(|number| record(json!((number % 2 == 1).then_some(number)), 0)));
+    let reply = site.http.v2("json", "compacted", &json!({ "records": records })).1;
+    assert_eq!(
+        column(&reply["offsets"], "offset"),
+        (1..=1_500).flat_map(|offset| [None, Some(offset)]).collect::<Value>()
+    );
+    assert_eq!(
+        site.http.get("/topics/compacted/partitions/0/offsets"),
+        json!({ "beginning_offset": 0, "end_offset": 1_501 })
+    );
 }
 
 fn schema_formats_are_encoded_and_decoded(http: &Http) {
@@ -94,7 +110,7 @@ fn schema_formats_are_encoded_and_decoded(http: &Http) {
         code(json!({ "value_schema": avro, "records": [{ "value": { "name": null } }, { "value": 1 }] })),
         42203
     );
-    assert_eq!(code(json!({ "value_schema_id": 999, "records": [] })), 42205);
+    assert_eq!(code(json!({ "value_schema_id": "999", "records": [] })), 42205);
     assert_eq!(code(json!({ "value_schema": "\"int\"", "records": [] })), 42205);
     assert_eq!(column(&http.get("/topics/avro/records")["records"], "offset"), json!([0, 1, 2]));
 }
@@ -119,15 +135,16 @@ fn large_requests_are_split_to_fit_the_topic(site: &Site) {
     let lines: String = (0..50).map(|number| format!("{number:0>200}\n")).collect();
     let body = format!("{lines}{}\nafter", "x".repeat(3_000));
     let (status, reply) = site.http.call("POST", "/topics/narrow/records", &[NDJSON], body);
-    let expected: Value = (0..50).map(Value::from).chain([Value::Null, Value::Null]).collect();
+    let expected: Value = (0..50).map(Value::from).chain([Value::Null, 50.into()]).collect();
     assert_eq!((status, column(&reply["offsets"], "offset")), (422, expected), "{reply}");
-    assert_eq!(site.run("consume narrow -e"), lines);
+    assert_eq!(site.run("consume narrow -e"), lines + "after\n");
 }
 
 fn bad_requests(http: &Http) {
     let v2 = [("Content-Type", "application/vnd.kafka.json.v2+json; charset=utf-8")];
     for (path, headers, body, code) in [
         ("/topics/never", &[("Content-Type", "text/plain")][..], "{}", 41501),
+        ("/topics/never", &[("Content-Type", "application/vnd.kafka+json")], "{", 42203),
         ("/topics/never", &v2, "{", 42203),
         ("/topics/never", &v2, r#"{"records":[{"vlaue":1}]}"#, 42203),
         ("/topics/never/records", &v2, "{}", 41501),

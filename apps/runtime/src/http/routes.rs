@@ -274,6 +274,8 @@ impl Port {
         let app = Router::new()
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(show_readiness))
+            // The liveness route of Confluent's schema registry and REST proxy.
+            .route("/", get(|| async { axum::Json(serde_json::json!({})) }))
             .fallback(route_of_api)
             .layer(from_fn_with_state(guard, check))
             .with_state(self.shared.clone())
