@@ -35,8 +35,9 @@ impl Link {
         Self::to("schemas/subject").with("name", name)
     }
 
-    pub fn schema(id: i32) -> Self {
-        Self::to("schemas/subject").with("id", id)
+    pub fn schema(id: i32, context: &str) -> Self {
+        let link = Self::to("schemas/subject").with("id", id);
+        if context.is_empty() { link } else { link.with("name", context) }
     }
 
     pub fn broker(id: BrokerId) -> Self {

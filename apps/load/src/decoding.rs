@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use loggos_protocol::batch::Record;
+use loggos_protocol::ids::TopicName;
 use loggos_schema::{DecodeError as Invalid, Format, SchemaId, Shape};
-use loggos_schema_registry::{DecodeError, Part, Resolved, Resolver};
+use loggos_schema_registry::{DecodeError, Part, Resolver};
 
 use crate::column_tree::{Root, Tree};
-use crate::row::{Found, Plans, data};
+use crate::row::{Found, Plans};
 
 /// Schemas whose plans are kept.
 const KNOWN_SCHEMAS: usize = 1_000;
@@ -16,6 +17,7 @@ const KNOWN_SCHEMAS: usize = 1_000;
 /// Why a record can't go into the open file yet.
 pub enum Obstacle {
     Unreachable(String),
+    Denied(String),
     NeedsColumns(Box<Root>),
 }
 
@@ -24,6 +26,7 @@ type Key = (usize, Option<SchemaId>, Vec<u32>);
 
 pub struct Decoder {
     resolver: Resolver,
+    topic: TopicName,
     /// The columns of the open file; `None` for JSON lines.
     tree: Option<Arc<Tree>>,
     /// `None` if the columns are missing and stay so.
@@ -31,8 +34,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    pub const fn new(resolver: Resolver) -> Self {
-        Self { resolver, tree: None, plans: BTreeMap::new() }
+    pub const fn new(resolver: Resolver, topic: TopicName) -> Self {
+        Self { resolver, topic, tree: None, plans: BTreeMap::new() }
     }
 
     pub const fn tree(&self) -> Option<&Arc<Tree>> {
@@ -47,26 +50,24 @@ impl Decoder {
     /// Unless the tree `may_grow`, a part that needs new columns fails.
     pub async fn find(&mut self, record: &Record, part: Part, may_grow: bool) -> Result<Found, Obstacle> {
         let index = usize::from(part == Part::Value);
-        let frame = match part.frame(record) {
-            None => return Ok(Found::Untyped),
-            Some(Ok(frame)) => frame,
-            // Most topics with a schema have keys without one.
-            Some(Err(Invalid::NoSchemaId)) if part == Part::Key => {
+        let resolved = match self.resolver.resolve(&self.topic, record, part).await {
+            Ok(Some(resolved)) => resolved,
+            Ok(None) => {
                 let is_text =
-                    data(part, record).is_some_and(|key| str::from_utf8(key).is_ok() && !key.contains(&0));
+                    part.data(record).is_some_and(|key| str::from_utf8(key).is_ok() && !key.contains(&0));
                 let root = || Ok(Root { part: index, message: String::new(), shape: Shape::Text });
                 let plans =
                     if is_text { self.plans((index, None, Vec::new()), root, may_grow)?.ok() } else { None };
                 return Ok(plans.map_or(Found::Untyped, Found::Text));
             }
-            Some(Err(error)) => return Ok(Found::Failed(error.to_string())),
-        };
-        let Resolved { id, schema } = match self.resolver.schema(frame.id).await {
-            Ok(resolved) => resolved,
-            Err(DecodeError::Undecodable(reason)) => return Ok(Found::Failed(reason)),
+            Err(DecodeError::NotFound(reason) | DecodeError::Undecodable(reason)) => {
+                return Ok(Found::Failed(reason));
+            }
+            Err(DecodeError::Denied(reason)) => return Err(Obstacle::Denied(reason)),
             Err(DecodeError::Unreachable(reason)) => return Err(Obstacle::Unreachable(reason)),
         };
-        let indexes = match frame.payload(schema.format()) {
+        let (schema, id) = (&resolved.schema, part.frame(record).and_then(Result::ok).map(|frame| frame.id));
+        let indexes = match resolved.payload(record, part) {
             Ok(payload) => payload.indexes,
             Err(error) => return Ok(Found::Failed(error.to_string())),
         };
@@ -74,8 +75,8 @@ impl Decoder {
             let message = schema.record_name(&indexes).filter(|_| schema.format() == Format::Protobuf);
             Ok(Root { part: index, message: message.unwrap_or_default(), shape: schema.shape(&indexes)? })
         };
-        Ok(match self.plans((index, Some(frame.id), indexes.clone()), root, may_grow)? {
-            Ok(plans) => Found::Schema { id, schema, plans },
+        Ok(match self.plans((index, id, indexes.clone()), root, may_grow)? {
+            Ok(plans) => Found::Schema(resolved, plans),
             Err(error) => Found::Failed(error.to_string()),
         })
     }

@@ -186,7 +186,10 @@ impl Job {
         let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
-        let (loaded, decoder) = (Loaded::default(), self.resolver.clone().map(Decoder::new));
+        let (loaded, decoder) = (
+            Loaded::default(),
+            self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone())),
+        );
         let mut drain = Drain { job: self, tp, store, manifest, loaded, clock, tombstones: None, decoder };
         let held = match drain.recover(&files, &mut stop).await? {
             Ok(()) => drain.run(goal, &mut stop).await?,
@@ -438,6 +441,7 @@ impl Drain<'_> {
                     decoder.set_tree(column_store::grow(&self.job.root, &self.job.subject, &needed).await?);
                     held!(self.end(open.as_mut().and_then(|open| open.take())).await);
                 }
+                Err(Obstacle::Denied(reason)) => return Err(LoadError::SchemaDenied(reason)),
                 Err(Obstacle::Unreachable(reason)) => {
                     held!(self.end(open.as_mut().and_then(|open| open.take())).await);
                     if said.as_ref() != Some(&reason) {

@@ -29,6 +29,8 @@ pub enum LoadError {
     SchemaUnreadable { dir: String, source: serde_json::Error },
     #[error("another run keeps {dir} locked")]
     SchemaLocked { dir: String },
+    #[error("{0}")]
+    SchemaDenied(String),
     #[error("{0} {1}")]
     Partition(TopicPartition, #[source] PartitionError),
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
-use loggos_runtime::record_json::{Decoded, Line};
+use loggos_runtime::record_json::{Decoded, Line, hex};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 
@@ -81,11 +81,13 @@ impl Encoder {
             (_, [None, None]) => serde_json::to_writer(&mut *file, &object(id.partition.raw(), record))?,
             _ => serde_json::to_writer(
                 &mut *file,
-                &with_decoded(object(id.partition.raw(), record), &decoded)?,
+                &with_decoded(object(id.partition.raw(), record), record, &decoded)?,
             )?,
         }
         file.write_all(b"\n")?;
-        Ok(decoded.iter().any(|part| matches!(part, Some(Decoded::Failed(_)))))
+        Ok(decoded
+            .iter()
+            .any(|part| matches!(part, Some(Decoded::Failed(_) | Decoded::Json { skipped: Some(_), .. }))))
     }
 
     /// Ends the content; the file isn't synced.
@@ -126,13 +128,22 @@ fn object(partition: i32, record: &Record) -> Map<String, Value> {
 /// Decoded JSON stays text, since `serde_json` would round its numbers and sort its fields.
 fn with_decoded(
     object: Map<String, Value>,
+    record: &Record,
     decoded: &[Option<Decoded>; 2],
 ) -> serde_json::Result<BTreeMap<String, Box<RawValue>>> {
     let raw = object.into_iter().map(|(name, value)| Ok((name, to_raw_value(&value)?)));
     let mut line = raw.collect::<serde_json::Result<BTreeMap<_, _>>>()?;
-    for (name, decoded) in PARTS.into_iter().zip(decoded) {
+    for ((name, part), decoded) in PARTS.into_iter().zip(BOTH).zip(decoded) {
         match decoded {
-            Some(Decoded::Json { schema_id, json }) => {
+            Some(Decoded::Json { schema_id, json, message, skipped }) => {
+                if let Some(message) = message {
+                    line.insert(format!("{name}_message"), to_raw_value(message)?);
+                }
+                if let Some(reason) = skipped {
+                    let bytes = BTreeMap::from([("hex", part.data(record).map(hex))]);
+                    line.insert(format!("{name}_bytes"), to_raw_value(&bytes)?);
+                    line.insert(format!("{name}_error"), to_raw_value(reason)?);
+                }
                 line.remove(&format!("{name}_base64"));
                 line.insert(name.to_owned(), json.clone());
                 line.insert(format!("{name}_schema_id"), to_raw_value(schema_id)?);

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_schema::Value;
+use loggos_schema::{Partial, Value};
 use parquet::basic::{LogicalType, Repetition, TimeUnit, Type as Physical};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
@@ -21,11 +21,25 @@ use crate::column_tree::{Column, Kind, Leaf, Members, PRECISION, Plan, Step};
 const ROW_CELLS: usize = 4_000_000;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Unfit {
-    #[error("{0:.100} does not fit the type of its column")]
-    Type(String),
-    #[error("it would fill more than {ROW_CELLS} cells")]
-    TooLarge,
+#[error("it would fill more than {ROW_CELLS} cells")]
+struct TooLarge;
+
+/// The key or value that is being split.
+struct Row {
+    cells_left: usize,
+    /// The first reason why the columns lack some of it.
+    skipped: Option<String>,
+    /// Whether a time has lost its nanoseconds, which is no error.
+    is_rounded: bool,
+}
+
+impl Row {
+    fn skip(&mut self, value: &Value<'_>) {
+        self.skipped.get_or_insert_with(|| {
+            let text = value.to_string();
+            format!("{text:.100} does not fit the type of its column")
+        });
+    }
 }
 
 /// The columns of keys or of values in a row group: the typed ones, the schema id, the bytes and the error.
@@ -65,17 +79,27 @@ impl Typed {
         Ok(Self { fields, leaves: (0..all.num_columns()).map(|_| Cells::default()).collect() })
     }
 
-    /// Adds a row with a value, or else nothing. Returns the bytes of memory that it takes.
-    pub fn push(&mut self, id: Option<i32>, plans: &[Plan], value: &Value<'_>) -> Result<usize, Unfit> {
-        let (mut rest, mut left) = (&mut self.leaves[..], ROW_CELLS);
+    /// Adds a row, with its `bytes` unless the columns hold all of it. Returns the memory that it takes, and
+    /// whether it has an error.
+    pub fn push(
+        &mut self,
+        id: Option<i32>,
+        plans: &[Plan],
+        decoded: Partial<'_>,
+        bytes: Option<&[u8]>,
+    ) -> (usize, bool) {
+        let mut row = Row { cells_left: ROW_CELLS, skipped: decoded.skipped, is_rounded: false };
+        let (mut rest, value) = (&mut self.leaves[..], &decoded.value);
         let outcome = plans.iter().try_for_each(|plan| {
             let leaves = rest.split_off_mut(..plan.leaves).expect("the plan is of these columns");
-            shred(plan, value, leaves, Level::default(), &mut left)
+            shred(plan, value, leaves, Level::default(), &mut row)
         });
-        if outcome.is_err() {
+        if let Err(error) = outcome {
             self.leaves.iter_mut().for_each(Cells::roll_back);
+            return (self.push_bytes(id, bytes, Some(&error.to_string())), true);
         }
-        outcome.map(|()| self.end_row(id, None, None))
+        let error = row.skipped.as_deref();
+        (self.end_row(id, bytes.filter(|_| error.is_some() || row.is_rounded), error), error.is_some())
     }
 
     /// Adds a row whose typed columns are null.
@@ -159,7 +183,8 @@ impl Cells {
         let bits = |number: f64| number.to_bits() as i64;
         Some(match (leaf, value) {
             (Leaf::Bool, Value::Bool(value)) => (*value).into(),
-            (Leaf::Int, Value::Int(number)) | (Leaf::Time, Value::Time(number)) => *number,
+            (Leaf::Int, Value::Int(number)) => *number,
+            (Leaf::Time, Value::Time(nanos)) => nanos / 1_000,
             (Leaf::Int, Value::Unsigned(number)) => (*number).try_into().ok()?,
             (Leaf::Int, Value::Number(text)) => {
                 let (whole, fraction) = text.split_once('.')?;
@@ -201,8 +226,8 @@ fn double(text: &str) -> Option<f64> {
 }
 
 /// Ends the path here in every leaf.
-fn put_nulls(leaves: &mut [Cells], at: Level, left: &mut usize) -> Result<(), Unfit> {
-    *left = left.checked_sub(leaves.len()).ok_or(Unfit::TooLarge)?;
+fn put_nulls(leaves: &mut [Cells], at: Level, row: &mut Row) -> Result<(), TooLarge> {
+    row.cells_left = row.cells_left.checked_sub(leaves.len()).ok_or(TooLarge)?;
     leaves.iter_mut().for_each(|cells| cells.push(at.definition, at.repetition, None));
     Ok(())
 }
@@ -212,48 +237,57 @@ fn shred(
     value: &Value<'_>,
     leaves: &mut [Cells],
     at: Level,
-    left: &mut usize,
-) -> Result<(), Unfit> {
+    row: &mut Row,
+) -> Result<(), TooLarge> {
     let present = Level { definition: at.definition + 1, ..at };
     let item = |index| Level {
         definition: at.definition + 2,
         repetition: if index == 0 { at.repetition } else { at.lists + 1 },
         lists: at.lists + 1,
     };
-    let unfit = || Unfit::Type(value.to_string());
     match (&plan.step, value) {
-        (Step::Absent, _) | (_, Value::Null) => put_nulls(leaves, at, left),
+        (Step::Absent, _) | (_, Value::Null) => put_nulls(leaves, at, row),
         (Step::Leaf(leaf), _) => {
-            let number = leaves[0].convert(*leaf, value).ok_or_else(unfit)?;
+            let Some(number) = leaves[0].convert(*leaf, value) else {
+                row.skip(value);
+                return put_nulls(leaves, at, row);
+            };
+            row.is_rounded |= match value {
+                Value::Time(nanos) => nanos % 1_000 != 0,
+                Value::Timestamp { nanos, .. } => nanos % 1_000 != 0,
+                _ => false,
+            };
             leaves[0].push(present.definition, at.repetition, Some(number));
             Ok(())
         }
-        (Step::List(_), Value::List(items)) if items.is_empty() => put_nulls(leaves, present, left),
-        (Step::Map(_), Value::Object(entries)) if entries.is_empty() => put_nulls(leaves, present, left),
+        (Step::List(_), Value::List(items)) if items.is_empty() => put_nulls(leaves, present, row),
+        (Step::Map(_), Value::Object(entries)) if entries.is_empty() => put_nulls(leaves, present, row),
         (Step::List(plan), Value::List(items)) => items
             .iter()
             .enumerate()
-            .try_for_each(|(index, value)| shred(plan, value, leaves, item(index), left)),
+            .try_for_each(|(index, value)| shred(plan, value, leaves, item(index), row)),
         (Step::Map(plan), Value::Object(entries)) => {
             // DuckDB refuses a file in which a map has a key twice.
             let unique: BTreeMap<&str, _> = entries.iter().map(|(key, value)| (&**key, value)).collect();
+            if unique.len() < entries.len() {
+                row.skip(value);
+            }
             unique.into_iter().enumerate().try_for_each(|(index, (key, value))| {
                 let (at, end) = (item(index), leaves[0].append(key.as_bytes()));
                 leaves[0].push(at.definition, at.repetition, Some(end));
-                shred(plan, value, &mut leaves[1..], at, left)
+                shred(plan, value, &mut leaves[1..], at, row)
             })
         }
-        (Step::Struct(members), Value::Object(entries)) => shred_members(
-            members,
-            entries.iter().map(|(name, value)| (&**name, value)),
-            leaves,
-            present,
-            left,
-        ),
-        (Step::Struct(members), Value::Branch(name, value)) => {
-            shred_members(members, std::iter::once((*name, &**value)), leaves, present, left)
+        (Step::Struct(members), Value::Object(entries)) => {
+            shred_members(members, entries.iter().map(|(name, value)| (&**name, value)), leaves, present, row)
         }
-        _ => Err(unfit()),
+        (Step::Struct(members), Value::Branch(name, value)) => {
+            shred_members(members, std::iter::once((*name, &**value)), leaves, present, row)
+        }
+        _ => {
+            row.skip(value);
+            put_nulls(leaves, at, row)
+        }
     }
 }
 
@@ -262,19 +296,25 @@ fn shred_members<'a>(
     entries: impl Iterator<Item = (&'a str, &'a Value<'a>)>,
     mut leaves: &mut [Cells],
     at: Level,
-    left: &mut usize,
-) -> Result<(), Unfit> {
+    row: &mut Row,
+) -> Result<(), TooLarge> {
     let (mut values, mut others) = (vec![&Value::Null; members.columns.len()], Vec::new());
     for (position, (name, value)) in entries.enumerate() {
         let in_order = members.fields.get(position).filter(|(expected, _)| expected == name);
         match in_order.map(|(_, column)| column).or_else(|| members.by_name.get(name)) {
-            Some(&column) => values[column] = value,
+            Some(&column) => match std::mem::replace(&mut values[column], value) {
+                Value::Null => {}
+                earlier => row.skip(earlier),
+            },
             None => others.push((name.into(), value.clone())),
         }
     }
     let others = (!others.is_empty()).then_some(Value::Object(others));
     if let Some(others) = &others {
-        values[members.additional.ok_or_else(|| Unfit::Type(others.to_string()))?] = others;
+        match members.additional {
+            Some(column) => values[column] = others,
+            None => row.skip(others),
+        }
     }
     members.columns.iter().zip(values).try_for_each(|(plan, value)| {
         shred(
@@ -282,7 +322,7 @@ fn shred_members<'a>(
             value,
             leaves.split_off_mut(..plan.leaves).expect("the plan is of these columns"),
             at,
-            left,
+            row,
         )
     })
 }

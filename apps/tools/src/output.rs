@@ -51,7 +51,15 @@ fn has_reader() -> bool {
 /// The JSON that replaces a key or value in a template. Otherwise the bytes stay, and stderr says why.
 fn shown(decoded: Option<Decoded>, part: &str, id: &TopicPartition, record: &Record) -> Option<Bytes> {
     match decoded? {
-        Decoded::Json { json, .. } => Some(Bytes::copy_from_slice(json.get().as_bytes())),
+        Decoded::Json { json, skipped, .. } => {
+            if let Some(reason) = skipped {
+                complain(&format!(
+                    "the {part} at offset {} of {id} may be incomplete, and --json has its bytes: {reason}",
+                    record.offset
+                ));
+            }
+            Some(Bytes::copy_from_slice(json.get().as_bytes()))
+        }
         Decoded::Failed(reason) => {
             complain(&format!("the {part} at offset {} of {id} is shown as bytes: {reason}", record.offset));
             None
@@ -112,7 +120,7 @@ impl Output {
         }
         self.left -= 1;
         let [key, value] = match &self.resolver {
-            Some(resolver) => resolver.for_line(record).await.map_err(Failure::failed)?,
+            Some(resolver) => resolver.for_line(&id.topic, record).await.map_err(Failure::failed)?,
             None => [None, None],
         };
         if let Some(template) = &self.template {

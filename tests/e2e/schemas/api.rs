@@ -26,6 +26,14 @@ fn the_api_is_confluents_also_on_a_port_of_its_own() {
         assert_eq!(http_get(address, path).0, 404, "{path}");
     }
     assert_eq!(http(address, "GET", "/subjects", &[("Host", "evil.example")]).0, 421);
+    assert_eq!(api.get("/"), json!({}));
+    for (accept, status) in [
+        ("application/vnd.schemaregistry.v2+json", 406),
+        ("application/vnd.schemaregistry.v2+json, application/json; q=0.5", 200),
+        ("text/plain", 200),
+    ] {
+        assert_eq!(http(address, "GET", "/subjects", &[("Host", "localhost"), ("Accept", accept)]).0, status);
+    }
     let foreign_page = [("Host", "localhost"), ("Origin", "https://evil.example")];
     assert_eq!(http(server.addresses().http, "DELETE", "/subjects/life-value", &foreign_page).0, 403);
 }
@@ -109,6 +117,10 @@ fn levels_and_modes_apply_per_subject(api: &Schemas) {
     api.fails(40408, "GET /config/level", Null);
     api.fails(42203, "PUT /config/level", json!({ "compatibility": "SIDEWAYS" }));
     api.fails(42205, "PUT /config/level", json!({ "alias": "other" }));
+    api.fails(42205, "PUT /config/level", json!({ "validateFields": true }));
+    api.fails(42201, "POST /subjects/moved/versions", json!({ "schema": record("a-b.R", ["a"]) }));
+    api.ok("PUT /config/moved", json!({ "validateNewSchemas": false, "validateFields": false }));
+    api.register("moved", &record("a-b.R", ["a"]));
     let check = || {
         api.ok(
             "POST /compatibility/subjects/level/versions/latest?verbose=true",
@@ -146,6 +158,7 @@ fn each_context_has_its_own_ids(api: &Schemas) {
     assert_eq!(api.get("/contexts"), json!([".", ".eu"]));
     assert_eq!(api.get("/schemas/ids/1?subject=:.eu:")["schema"], "\"double\"");
     assert_eq!(api.get("/contexts/.eu/subjects/orders-value/versions/1")["subject"], ":.eu:orders-value");
+    assert_eq!(api.get("/schemas/ids/1?subject=orders-value")["schema"], "\"double\"");
     assert_ne!(api.get("/schemas/ids/1")["schema"], "\"double\"");
 }
 

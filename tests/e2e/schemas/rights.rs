@@ -65,4 +65,16 @@ fn a_user_has_the_subjects_of_its_topics_and_what_these_refer_to() {
     server.audits(&["PUT /mode/orders-key", "admin"]);
     server.audits(&["shop", "salaries"]);
     Scratch::new().run(&format!("schema list {}", server.as_server()), 0, &["salaries-value  2"]);
+
+    // The tools have the same rights, over Kafka's port.
+    let (dir, orders) = (Scratch::new(), "orders --client-config tool.properties");
+    dir.ok(&format!("user create tool --produce orders --consume orders {}", server.as_server()));
+    dir.produce(&format!("{orders} --encode"), r#"[{"a":7}]"#);
+    dir.run(&format!("consume {orders} -e --decode"), 0, &[r#"[{"a":7}]"#]);
+    dir.run(&format!("load {orders} --to lake --decode"), 0, &["1 records in 1 files\n"]);
+    let closed = admin.register("salaries-value", &record("Pay", ["a", "b"]));
+    dir.produce(orders, [0, 0, 0, 0, closed as u8, 2, 2]);
+    for command in ["consume -e --decode", "load --to lake --decode", "produce --subject salaries-value"] {
+        dir.run(&format!("{command} {orders}"), 1, &["Not authorized"]);
+    }
 }

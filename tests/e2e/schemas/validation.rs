@@ -79,7 +79,7 @@ fn ids_and_payloads_are_checked(Site { server, http }: &Site) {
         &[broker(server)],
         &[VALUES, ("confluent.key.schema.validation", "true")],
     );
-    Client::connect(server).create("payloads", &[broker(server)], &[VALUES, PAYLOAD]);
+    Client::connect(server).create("payloads", &[broker(server)], &[PAYLOAD]);
     assert_eq!(
         invalid(server, "ids", Compression::None, &[value(b"\0\0\0\0\x01")]),
         [0],

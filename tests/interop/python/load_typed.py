@@ -71,5 +71,8 @@ same(
 )
 same(
     query("documents", "key.n, value, value_bytes is not null"),
-    [(5, None, True), (5, {"n": 1, "m": 2.5, "any": "[1.10]", "_additional": '{"other":true}'}, False)],
+    [
+        (5, {"n": None, "m": 1.0, "any": None, "_additional": None}, True),
+        (5, {"n": 1, "m": 2.5, "any": "[1.10]", "_additional": '{"other":true}'}, False),
+    ],
 )

@@ -135,7 +135,9 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
     })?;
     let read = super::record::read_marked(request, partition, offset);
     let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
-    let decoded = tokio::time::timeout(SUSPECT_TIMEOUT, request.decoder().ok()?.decode(&record)).await;
+    let decoded =
+        tokio::time::timeout(SUSPECT_TIMEOUT, request.decoder().ok()?.decode(&partition.topic, &record))
+            .await;
     let Decoded { key, value } = decoded.unwrap_or(Decoded::PLAIN);
     Some(html! {
         (super::record_list::notice(uncommitted))

@@ -119,7 +119,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
         if has_passed { &mut passed } else { &mut pending }.push(group.summary.group);
     }
-    let decoded = request.decoder()?.decode(&record).await;
+    let decoded = request.decoder()?.decode(&id.topic, &record).await;
     let compression = batch.compression().map_or("unknown", |codec| codec.name());
     let producer = batch.has_producer().then_some(batch.producer_id);
     if request.is_api {

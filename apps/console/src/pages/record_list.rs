@@ -89,6 +89,8 @@ impl List {
                     (badge(found.uncommitted))
                     @if decoded.parts().iter().any(|(_, part)| matches!(part, Decoding::Failed(_))) {
                         (widgets::badge(Severity::Warning, "not decoded"))
+                    } @else if decoded.parts().iter().any(|(_, part)| matches!(part, Decoding::Json { skipped: Some(_), .. })) {
+                        (widgets::badge(Severity::Warning, "partly decoded"))
                     }
                     (preview(decoded.value.json().or(record.value.as_deref())))
                 } } }
@@ -150,7 +152,10 @@ pub fn origin(decoding: &Decoding) -> Markup {
     html! {
         @match decoding {
             Decoding::Plain => {},
-            Decoding::Json { schema_id, .. } => div { a href=(Link::schema(*schema_id)) { "Schema " (schema_id) } },
+            Decoding::Json { schema_id, context, skipped, .. } => {
+                div { a href=(Link::schema(*schema_id, context)) { "Schema " (schema_id) } }
+                @if let Some(reason) = skipped { p.notice { "Partly decoded: " (reason) } }
+            },
             Decoding::Failed(reason) => p.notice { "Not decoded: " (reason) },
         }
     }

@@ -123,7 +123,7 @@ impl Output {
         }
         // Exports keep the bytes, so that they can be produced again.
         let is_shown = !self.format.is_export() || list.names().next().is_some();
-        let decoded = &if is_shown { self.decoder.decode(record).await } else { Decoded::PLAIN };
+        let decoded = &if is_shown { self.decoder.decode(&list.topic, record).await } else { Decoded::PLAIN };
         let text = match self.format {
             Format::Page => list.row(found, decoded).0,
             Format::Json => {
@@ -292,7 +292,7 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
         for (id, fetched, marks) in fetched {
             for record in fetched.records {
                 let decoded = match query.filter.needs_decoding() {
-                    true => query.decoder.decode(&record).await,
+                    true => query.decoder.decode(&id.topic, &record).await,
                     false => Decoded::PLAIN,
                 };
                 if let Some(reason) = decoded.outage() {

@@ -57,7 +57,7 @@ pub async fn list(request: &Request) -> Result<Response> {
 async fn versions(request: &Request, id: Option<i32>) -> Result<Vec<Version>> {
     let (store, rights) = (&request.console.schemas, &*request.rights);
     let Some(id) = id else { return Ok(store.versions(request.required("name")?, rights).await?) };
-    let schema = store.schema(SchemaId::Id(id), rights).await?;
+    let schema = store.schema(SchemaId::Id(id), request.text("name"), rights).await?;
     for one in store.versions_of(&schema) {
         match store.versions(&one.subject, rights).await {
             Err(error) if !error.is_unavailable() => {}

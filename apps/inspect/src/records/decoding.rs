@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::batch::Record;
-use loggos_schema::SchemaId;
+use loggos_protocol::ids::TopicName;
+use loggos_schema::{Partial, SchemaId};
 use loggos_schema_registry::{DecodeError, Part, Resolver, Rights, Store};
 use parking_lot::Mutex;
 
@@ -19,7 +20,10 @@ pub enum Decoding {
     Plain,
     Json {
         schema_id: i32,
+        context: String,
         json: String,
+        /// Why `json` may not stand for the bytes.
+        skipped: Option<String>,
     },
     Failed(DecodeError),
 }
@@ -48,7 +52,10 @@ impl Decoded {
         for (name, part) in self.parts() {
             match part {
                 Decoding::Plain => {}
-                Decoding::Json { schema_id, json } => {
+                Decoding::Json { schema_id, json, skipped, .. } => {
+                    if let Some(reason) = skipped {
+                        object[format!("{name}_error")] = reason.as_str().into();
+                    }
                     object[format!("{name}_schema_id")] = (*schema_id).into();
                     object[format!("{name}_decoded")] = json.as_str().into();
                 }
@@ -90,37 +97,52 @@ impl Decoder {
         }
     }
 
-    pub async fn decode(&self, record: &Record) -> Decoded {
+    pub async fn decode(&self, topic: &TopicName, record: &Record) -> Decoded {
         let Some(schemas) = &self.0 else { return Decoded::PLAIN };
         Decoded {
-            key: schemas.decode(record, Part::Key, record.key.as_deref()).await,
-            value: schemas.decode(record, Part::Value, record.value.as_deref()).await,
+            key: schemas.decode(topic, record, Part::Key).await,
+            value: schemas.decode(topic, record, Part::Value).await,
         }
     }
 }
 
 impl Schemas {
-    async fn decode(&self, record: &Record, part: Part, bytes: Option<&[u8]>) -> Decoding {
+    async fn decode(&self, topic: &TopicName, record: &Record, part: Part) -> Decoding {
+        let undecodable = |error: loggos_schema::DecodeError| DecodeError::Undecodable(error.to_string());
         let outcome = match part.frame(record) {
             None | Some(Err(loggos_schema::DecodeError::NoSchemaId)) => return Decoding::Plain,
             // A small 64-bit integer begins like this, and no schema registry gives the id.
             Some(Ok(frame)) if frame.id == SchemaId::Id(0) => return Decoding::Plain,
             Some(Ok(frame)) => match self.load(frame.id).await {
-                Ok(()) => self.resolver.decode(record, part).await,
+                Ok(()) => self.resolver.resolve(topic, record, part).await,
+                Err(DecodeError::NotFound(_)) if part == Part::Key && !frame.is_in_header() => Ok(None),
                 Err(error) => Err(error),
             },
-            Some(Err(error)) => Err(error.into()),
+            Some(Err(error)) => Err(undecodable(error)),
         };
+        let outcome = outcome.and_then(|resolved| {
+            let Some(resolved) = resolved else { return Ok(Decoding::Plain) };
+            let Partial { value, skipped } = resolved
+                .payload(record, part)
+                .and_then(|payload| resolved.decode(&payload))
+                .map_err(undecodable)?;
+            Ok(Decoding::Json {
+                schema_id: resolved.id,
+                context: resolved.context.clone(),
+                json: value.to_string(),
+                skipped,
+            })
+        });
         match outcome {
-            Ok(Some(decoded)) => Decoding::Json { schema_id: decoded.id, json: decoded.json },
-            Err(error) if bytes.and_then(encoding::integer).is_none() => Decoding::Failed(error),
+            Ok(decoding) => decoding,
+            Err(error) if part.data(record).and_then(encoding::integer).is_none() => Decoding::Failed(error),
             _ => Decoding::Plain,
         }
     }
 
     /// Any binary data can look like an id, so all the unknown ids of a fetch share one catch-up.
     async fn load(&self, id: SchemaId) -> Result<(), DecodeError> {
-        if self.store.lookup(id).is_some() {
+        if self.store.has_id(id) {
             return Ok(());
         }
         let known = self.caught_up.lock().clone();
@@ -131,8 +153,8 @@ impl Schemas {
             *self.caught_up.lock() = Some((outcome.clone(), Instant::now()));
             outcome?;
         }
-        let unknown = || DecodeError::Undecodable(format!("schema {id} is not registered"));
-        self.store.lookup(id).map(drop).ok_or_else(unknown)
+        let unknown = || DecodeError::NotFound(format!("schema {id} is not registered"));
+        self.store.has_id(id).then_some(()).ok_or_else(unknown)
     }
 }
 
@@ -161,12 +183,12 @@ mod tests {
             headers: Vec::new(),
         };
         for plain in [&b"text"[..], &[0, 0, 0, 0, 0, 0, 0, 7]] {
-            assert!(matches!(decoder.decode(&record(plain)).await.value, Decoding::Plain));
+            assert!(matches!(decoder.decode(&"t".into(), &record(plain)).await.value, Decoding::Plain));
         }
         assert_eq!(ATTEMPTS.load(Relaxed), 0);
         for framed in [&[0, 0, 0, 0, 1, 2], &[0, 0, 0, 0, 2, 2]] {
             decoder.fetched();
-            assert!(decoder.decode(&record(framed)).await.outage().is_some());
+            assert!(decoder.decode(&"t".into(), &record(framed)).await.outage().is_some());
         }
         assert_eq!(ATTEMPTS.load(Relaxed), 1);
     }

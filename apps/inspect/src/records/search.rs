@@ -162,7 +162,7 @@ impl Search {
         let (began, mut matches, mut step) = (Instant::now(), Vec::new(), Step::Fetched);
         for record in &records {
             let decoded = match self.filter.needs_decoding() {
-                true => self.decoder.decode(record).await,
+                true => self.decoder.decode(&id.topic, record).await,
                 false => Decoded::PLAIN,
             };
             matches.extend(self.filter.matches(record, &decoded).then_some(record.offset));

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use clap::Args;
 use loggos_client::{Cluster, Message};
 use loggos_protocol::ids::TopicName;
-use loggos_runtime::record_json::hex;
-use loggos_schema::{EncodeError, JsonEncoding, Schema, SchemaId};
+use loggos_runtime::record_json::{self, hex};
+use loggos_schema::{EncodeError, Format, JsonEncoding, KEY_HEADER, Schema, SchemaId, VALUE_HEADER};
 use loggos_schema_registry::{Resolver, SourceOptions};
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::Failure;
@@ -45,11 +46,16 @@ pub enum LineError {
     Mismatch { part: &'static str, id: i32, error: EncodeError },
     #[error("its {0} was decoded, so it needs a schema: see --encode and --key-subject")]
     NoSchema(&'static str),
+    #[error("its {0} is a {1}, which the schema lacks: see --message")]
+    NoMessage(&'static str, String),
+    #[error("its {0} was decoded only in part, by another schema than {1}; copy it without --decode")]
+    Partial(&'static str, i32),
 }
 
 struct Target {
     id: i32,
     schema: Arc<Schema>,
+    /// Empty without `--message`.
     indexes: Vec<u32>,
 }
 
@@ -64,8 +70,16 @@ impl Target {
         Ok(Self { id: found.id, schema: found.schema, indexes })
     }
 
-    fn encode(&self, part: &'static str, json: &[u8]) -> Result<Vec<u8>, LineError> {
+    /// `message` is what the data was decoded as.
+    fn encode(&self, part: &'static str, json: &[u8], message: Option<String>) -> Result<Vec<u8>, LineError> {
         let Self { id, schema, indexes } = self;
+        let named = match message.filter(|_| schema.format() == Format::Protobuf) {
+            Some(name) if indexes.is_empty() => {
+                Some(schema.message_indexes(&name).ok_or(LineError::NoMessage(part, name))?)
+            }
+            name => name.and_then(|name| schema.message_indexes(&name)),
+        };
+        let indexes = named.as_ref().unwrap_or(indexes);
         let json = str::from_utf8(json).map_err(|_| LineError::NotText(part))?;
         let payload = schema.encode(indexes, json, JsonEncoding::Plain);
         let payload = payload.map_err(|error| LineError::Mismatch { part, id: *id, error })?;
@@ -108,13 +122,20 @@ pub struct Encoder {
 }
 
 impl Encoder {
+    /// Whether a line had only white space where JSON is expected.
+    pub fn is_blank(&self, message: &Message) -> bool {
+        self.value.is_some()
+            && message.key.is_none()
+            && message.value.as_ref().is_some_and(|value| value.trim_ascii().is_empty())
+    }
+
     /// Encodes a record that was read as text.
     pub fn message(&self, message: &mut Message) -> Result<(), LineError> {
         for (part, target, data) in
             [("key", &self.key, &mut message.key), ("value", &self.value, &mut message.value)]
         {
             if let (Some(target), Some(data)) = (target, data) {
-                *data = target.encode(part, data)?.into();
+                *data = target.encode(part, data, None)?.into();
             }
         }
         Ok(())
@@ -126,16 +147,38 @@ impl Encoder {
         let Ok(mut fields) = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&line) else {
             return Ok(line);
         };
-        for (part, target) in [("key", &self.key), ("value", &self.value)] {
-            let was_decoded = fields.remove(&format!("{part}_schema_id")).is_some();
+        for (part, target, header) in [("key", &self.key, KEY_HEADER), ("value", &self.value, VALUE_HEADER)] {
+            let id = fields.remove(&format!("{part}_schema_id"));
+            let (was_decoded, id) = (id.is_some(), id.and_then(|id| id.get().parse().ok()));
+            let message = fields
+                .remove(&format!("{part}_message"))
+                .and_then(|name| serde_json::from_str(name.get()).ok());
+            let mut original = fields.remove(&format!("{part}_bytes"));
+            if let Some(bytes) =
+                original.take_if(|_| target.as_ref().is_none_or(|target| Some(target.id) == id))
+            {
+                fields.insert(part.to_owned(), bytes);
+                continue;
+            }
             let has_failed = fields.contains_key(&format!("{part}_error"));
             let data =
                 fields.get_mut(part).filter(|data| was_decoded || !(has_failed || data.get() == "null"));
             match (target, data) {
                 (Some(target), Some(data)) => {
-                    let bytes = hex(&target.encode(part, data.get().as_bytes())?);
+                    let bytes = target.encode(part, data.get().as_bytes(), message)?;
+                    if original.is_some_and(|original| !differs_only_in_id(&original, &bytes)) {
+                        return Err(LineError::Partial(part, target.id));
+                    }
+                    let bytes = hex(&bytes);
                     *data =
                         to_raw_value(&BTreeMap::from([("hex", bytes)])).expect("a map of strings is JSON");
+                    // Readers would prefer the old id in a header to the new one before the data.
+                    if let Some(headers) = fields.get_mut("headers")
+                        && let Ok(mut list) = serde_json::from_str::<Vec<Value>>(headers.get())
+                    {
+                        list.retain(|one| one[0] != header && one["key"] != header);
+                        *headers = to_raw_value(&list).expect("it was JSON");
+                    }
                 }
                 (None, _) if was_decoded => return Err(LineError::NoSchema(part)),
                 _ => {}
@@ -143,4 +186,14 @@ impl Encoder {
         }
         Ok(serde_json::to_vec(&fields).expect("a map of JSON is JSON").into())
     }
+}
+
+/// Whether the encoder has reproduced the bytes that a line has beside their JSON.
+fn differs_only_in_id(original: &RawValue, encoded: &[u8]) -> bool {
+    const ID_BYTES: usize = 5;
+    let parsed = record_json::parse(format!(r#"{{"value":{original}}}"#).as_bytes());
+    parsed
+        .ok()
+        .and_then(|parsed| parsed.message.value)
+        .is_some_and(|bytes| bytes.get(ID_BYTES..) == encoded.get(ID_BYTES..))
 }

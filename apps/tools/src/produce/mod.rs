@@ -300,7 +300,7 @@ impl Sender<'_> {
         if self.is_json {
             return Ok(self.decoder.decode(encoder.line(line)?)?);
         }
-        let mut record = self.decoder.decode(line)?;
+        let mut record = self.decoder.decode(line)?.filter(|record| !encoder.is_blank(&record.message));
         if let Some(record) = &mut record {
             encoder.message(&mut record.message)?;
         }

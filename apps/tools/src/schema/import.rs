@@ -6,7 +6,7 @@ use std::io::Write;
 use clap::Args;
 use loggos_client::Security;
 use loggos_runtime::terminal;
-use loggos_schema_registry::{NewSchema, Remote, RemoteError, Url, path_segment, subject};
+use loggos_schema_registry::{CONFIG_KEYS, NewSchema, Remote, RemoteError, Url, path_segment, subject};
 use serde_json::{Value, json};
 
 use super::api::call;
@@ -35,6 +35,8 @@ struct Source {
     versions: BTreeMap<(String, i32), NewSchema>,
     /// By the path that sets them.
     configs: BTreeMap<String, Value>,
+    /// By context, with the permanently deleted ones if the source tells.
+    greatest_ids: BTreeMap<String, i32>,
 }
 
 impl Source {
@@ -52,6 +54,8 @@ impl Source {
             for number in remote.get::<Vec<i32>>(&format!("/subjects/{name}/versions?deleted=true")).await? {
                 let found: NewSchema =
                     remote.get(&format!("/subjects/{name}/versions/{number}?deleted=true")).await?;
+                let greatest = source.greatest_ids.entry(subject::context(&subject).to_owned()).or_default();
+                *greatest = found.id.unwrap_or(0).max(*greatest);
                 let deleted = Some(live.as_ref().is_none_or(|live| !live.contains(&number)));
                 source
                     .versions
@@ -60,6 +64,16 @@ impl Source {
             let path = format!("/config/{name}");
             let config = or_absent::<Value>(remote.get(&path).await)?;
             source.configs.extend(config.map(|config| (path, config)));
+        }
+        for (context, id) in &mut source.greatest_ids {
+            let scope = if context.is_empty() {
+                String::new()
+            } else {
+                format!("&subject={}", path_segment(context))
+            };
+            let found =
+                or_absent::<Value>(remote.get(&format!("/schemas/ids/{id}?fetchMaxId=true{scope}")).await)?;
+            *id = found.and_then(|found| found["maxId"].as_i64()?.try_into().ok()).unwrap_or(0).max(*id);
         }
         Ok(source)
     }
@@ -109,7 +123,9 @@ pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure
         )));
     }
     let before: Value = call(server, "GET", "/mode", None).await?;
-    call::<Value>(server, "PUT", "/mode?force=true", Some(json!({ "mode": "IMPORT" }))).await?;
+    // The ids of versions that fail to be copied must not go to other schemas.
+    let mode = json!({ "mode": "IMPORT", "maxIds": source.greatest_ids });
+    call::<Value>(server, "PUT", "/mode?force=true", Some(mode)).await?;
     let problems = copy(server, &source).await;
     // An interrupted run has left IMPORT behind.
     let after = if before["mode"] == "IMPORT" { json!({ "mode": "READWRITE" }) } else { before };
@@ -142,7 +158,11 @@ async fn copy(server: &Server, source: &Source) -> Vec<String> {
         send(what, "DELETE", path, None).await;
     }
     for (path, config) in &source.configs {
-        send(path, "PUT", path, Some(config.clone())).await;
+        // A setting that is refused must not take the compatibility level with it.
+        if !send(path, "PUT", path, Some(config.clone())).await {
+            let supported = CONFIG_KEYS.iter().filter_map(|key| Some((*key, config.get(key)?.clone())));
+            send(path, "PUT", path, Some(supported.collect())).await;
+        }
     }
     problems
 }
