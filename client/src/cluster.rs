@@ -21,8 +21,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::ClusterConfig;
 use crate::connection::Connection;
+use crate::deadline::{bounded, deadline_after};
 use crate::error::ClientError;
 use crate::metadata::LeaderHint;
+use crate::random::random;
+use crate::warnings::Warnings;
 use crate::wire::{check, wire_name};
 
 pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
@@ -65,6 +68,7 @@ struct Inner {
     last_responder: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
     redirect: OnceLock<Redirect>,
+    warnings: Mutex<Warnings>,
 }
 
 /// See [`Cluster::redirect`].
@@ -117,6 +121,7 @@ impl Cluster {
             last_responder: Mutex::default(),
             slots: Mutex::default(),
             redirect: OnceLock::new(),
+            warnings: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -163,7 +168,7 @@ impl Cluster {
     /// The broker's error code, after retries if it is retriable; `Unreachable`.
     #[boxed]
     pub async fn topic(&self, topic: &TopicName) -> Result<TopicMetadata, ClientError> {
-        self.topic_until(topic, Instant::now() + self.inner.config.request_timeout).await
+        self.topic_until(topic, deadline_after(self.inner.config.request_timeout)).await
     }
 
     /// As [`topic`](Self::topic), with a deadline.
@@ -327,7 +332,7 @@ impl Cluster {
         request: &T,
         version: Option<i16>,
     ) -> Result<T::Response, ClientError> {
-        let deadline = Instant::now() + self.inner.config.request_timeout;
+        let deadline = deadline_after(self.inner.config.request_timeout);
         let first = self.any().await?.address().to_owned();
         let others: Vec<String> = self.addresses().into_iter().filter(|address| *address != first).collect();
         let mut others = others.iter();
@@ -336,6 +341,7 @@ impl Cluster {
         responses.push(self.call_at_address(&first, request, version, deadline));
         loop {
             tokio::select! {
+                biased;
                 Some((address, response)) = responses.next() => match response {
                     Ok(response) => {
                         *self.inner.last_responder.lock() = Some(address.to_owned());
@@ -415,6 +421,7 @@ impl Cluster {
                 None => false,
             };
             tokio::select! {
+                biased;
                 Some(outcome) = attempts.next() => match outcome {
                     Ok(connection) => return Ok(connection),
                     Err(_) if last.is_login_failure() => {}
@@ -473,7 +480,7 @@ impl Cluster {
             sleep_until(at).await;
         }
         let config = &self.inner.config;
-        let deadline = Instant::now() + config.connect_timeout;
+        let deadline = deadline_after(config.connect_timeout);
         let opened =
             Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
         let opened = opened.map_err(|error| self.retry_later_logins(address, error));
@@ -505,7 +512,16 @@ impl Cluster {
     pub fn backoff(&self, failures: u32) -> Duration {
         let config = &self.inner.config;
         let doubled = config.retry_backoff.saturating_mul(1 << failures.saturating_sub(1).min(16));
-        doubled.min(config.retry_backoff_max).mul_f64(rand::random_range(0.8..1.2))
+        bounded(doubled.min(config.retry_backoff_max)) * (800 + random() % 400) / 1000
+    }
+
+    /// Logs a failure that no caller sees: once as a warning if its cause persists, and else at debug level.
+    pub(crate) fn warn(&self, operation: &'static str, error: &ClientError) {
+        let is_new = self.inner.warnings.lock().admit(operation, error, Instant::now().into_std());
+        match is_new {
+            true => tracing::warn!(%error, "{operation} failed"),
+            false => tracing::debug!(%error, "{operation} failed"),
+        }
     }
 }
 

@@ -29,13 +29,14 @@ impl Cluster {
         is_current: impl Fn(&Metadata) -> bool,
     ) -> Option<F::Output> {
         let mut work = pin!(work);
-        let mut delay = usual + FAILOVER_CHECK;
+        let mut delay = usual.saturating_add(FAILOVER_CHECK);
         loop {
             let recheck = async {
                 sleep(delay).await;
                 self.refresh(&topics()).await
             };
             tokio::select! {
+                biased;
                 output = &mut work => return Some(output),
                 metadata = recheck => if metadata.is_ok_and(|metadata| !is_current(&metadata)) {
                     return None;

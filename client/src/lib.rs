@@ -15,6 +15,7 @@
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire` | partition leaders, and the connections to them |
+//! | [`retry`], `deadline`, `warnings`, `random` | the retry loop, with its deadlines, warnings and jitter |
 //! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
 
 pub mod admin;
@@ -23,6 +24,7 @@ pub mod config;
 pub mod connection;
 pub mod consumer;
 mod coordinator_link;
+mod deadline;
 pub mod error;
 mod error_text;
 mod failover;
@@ -32,11 +34,14 @@ pub mod lock;
 pub mod message;
 pub mod metadata;
 pub mod producer;
+mod random;
 pub mod reader;
+pub mod retry;
 pub mod simple;
 mod streams_admin;
 pub mod transaction;
 mod uncommitted;
+mod warnings;
 mod wire;
 
 pub use admin::Admin;

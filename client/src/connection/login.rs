@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
 
 /// The share of its lifetime after which a session is renewed; random, so that connections don't renew
@@ -62,7 +63,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<Option<MutexGuard<'_, Option<Instant>>>, ClientError> {
         let Some(session) = &self.session else { return Ok(None) };
-        let deadline = Instant::now() + timeout;
+        let deadline = deadline_after(timeout);
         let mut renew_at =
             timeout_at(deadline, session.renew_at.lock()).await.map_err(|_| self.shared.late(timeout))?;
         if renew_at.is_some_and(|at| at <= Instant::now()) {

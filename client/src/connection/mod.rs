@@ -5,6 +5,8 @@
 //! connection; see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which a response is late,
 //! fails everything in flight and is never used again.
 
+#[cfg(test)]
+pub(crate) mod in_memory;
 mod login;
 mod open;
 mod socket;
@@ -17,13 +19,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use loggos_boxed::boxed;
 use loggos_protocol::kafka::{ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request};
-use loggos_trust::stream::Stream;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::socket::{read_responses, write_requests};
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
 
 /// The most requests in flight on one connection. Further ones wait.
@@ -98,7 +101,15 @@ pub(crate) struct Sent {
 }
 
 impl Connection {
-    fn start(stream: Stream, address: &str, client_id: &str, idle_limit: Duration) -> Self {
+    fn start(
+        (read_half, write_half): (
+            impl AsyncRead + Send + Unpin + 'static,
+            impl AsyncWrite + Send + Unpin + 'static,
+        ),
+        address: &str,
+        client_id: &str,
+        idle_limit: Duration,
+    ) -> Self {
         let shared = Arc::new(Shared {
             address: address.to_owned(),
             client_id: client_id.to_owned(),
@@ -111,7 +122,6 @@ impl Connection {
             }),
             ended: Notify::new(),
         });
-        let (read_half, write_half) = stream.into_split();
         let (outgoing, queue) = mpsc::channel(WRITE_QUEUE);
         let reader = tokio::spawn(read_responses(Arc::clone(&shared), read_half, idle_limit)).abort_handle();
         // The writer drains its queue and ends once the sender is dropped.
@@ -222,7 +232,7 @@ impl Connection {
 
     /// Waits for capacity among the requests in flight and in the writer's queue, and queues the request.
     async fn enqueue(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
-        let deadline = Instant::now() + timeout;
+        let deadline = deadline_after(timeout);
         let late = |_| self.shared.late(timeout);
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
         let permit = permit.expect("the semaphore is never closed");
@@ -252,7 +262,7 @@ impl Connection {
         let _session = self.hold_session(timeout).await?;
         let frame = with_correlation_id(frame, self.shared.next_correlation()?);
         let (written, done) = oneshot::channel();
-        let deadline = Instant::now() + timeout;
+        let deadline = deadline_after(timeout);
         let queued =
             timeout_at(deadline, self.outgoing.send(Outgoing { frame, written: Some(written) })).await;
         queued.map_err(|_| self.shared.late(timeout))?.map_err(|_| self.shared.broken())?;
@@ -438,7 +448,7 @@ mod tests {
         let address = listener.local_addr().expect("an address").to_string();
         let stream = tokio::net::TcpStream::connect(&address).await.expect("a connection");
         let (mut other, _) = listener.accept().await.expect("its other end");
-        let connection = Connection::start(stream.into(), &address, "test", Duration::from_millis(20));
+        let connection = Connection::start(stream.into_split(), &address, "test", Duration::from_millis(20));
         let mut byte = [0];
         let read = timeout(Duration::from_secs(60), other.read(&mut byte)).await;
         assert_eq!(read.expect("in time").expect("a clean end"), 0);

@@ -8,7 +8,6 @@ use loggos_boxed::boxed;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ErrorCode, StrBytes, VersionRange};
 use loggos_trust::client::Security;
-use loggos_trust::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -45,13 +44,19 @@ impl Connection {
     ) -> Result<Self, ClientError> {
         let settings = security.settings();
         let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
+        #[cfg(test)]
+        if let Some(stream) = super::in_memory::dial(address, client_id) {
+            let halves = tokio::io::split(stream.map_err(|error| failed(error.to_string()))?);
+            return Self::start(halves, address, client_id, IDLE_LIMIT).with_versions(deadline).await;
+        }
         let dialing = async {
             let socket = dial(address).await.map_err(|error| failed(error.to_string()))?;
             settings.wrap(socket, address).await.map_err(failed)
         };
         let stream =
             timeout_at(deadline, dialing).await.map_err(|_| failed("no response in time".to_owned()))??;
-        let mut connection = Self::over(stream, address, client_id, deadline).await?;
+        let mut connection =
+            Self::start(stream.into_split(), address, client_id, IDLE_LIMIT).with_versions(deadline).await?;
         if let Some(sasl) = &settings.sasl {
             connection
                 .log_in(security, sasl, deadline)
@@ -61,17 +66,11 @@ impl Connection {
         Ok(connection)
     }
 
-    async fn over(
-        stream: Stream,
-        address: &str,
-        client_id: &str,
-        deadline: Instant,
-    ) -> Result<Self, ClientError> {
-        let mut connection = Self::start(stream, address, client_id, IDLE_LIMIT);
+    async fn with_versions(mut self, deadline: Instant) -> Result<Self, ClientError> {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        connection.versions =
-            connection.negotiate(remaining).await.map_err(|error| not_connected(address, error))?;
-        Ok(connection)
+        self.versions =
+            self.negotiate(remaining).await.map_err(|error| not_connected(self.address(), error))?;
+        Ok(self)
     }
 
     async fn negotiate(&self, timeout: Duration) -> Result<BTreeMap<i16, VersionRange>, ClientError> {

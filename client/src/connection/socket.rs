@@ -7,8 +7,7 @@ use bytes::BytesMut;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
 use loggos_protocol::kafka;
 use loggos_trust::client::explain;
-use loggos_trust::stream::{ReadHalf, WriteHalf};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -23,7 +22,11 @@ const READ_RESERVE_MAX: usize = 1024 * 1024;
 /// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
-pub(super) async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
+pub(super) async fn read_responses(
+    shared: Arc<Shared>,
+    mut socket: impl AsyncRead + Unpin,
+    idle_limit: Duration,
+) {
     let idle = async {
         let mut at = Instant::now() + idle_limit;
         loop {
@@ -35,6 +38,7 @@ pub(super) async fn read_responses(shared: Arc<Shared>, mut socket: ReadHalf, id
         }
     };
     let reason = tokio::select! {
+        biased;
         read = read_until_broken(&shared, &mut socket) => match read {
             Ok(()) => shared.state.lock().close_reason().to_owned(),
             // A server that closes before it has read the first request resets the connection.
@@ -70,7 +74,7 @@ enum ReadError {
     Http,
 }
 
-async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), ReadError> {
+async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin)) -> Result<(), ReadError> {
     let decoder = FrameDecoder::default();
     let mut buffer = BytesMut::new();
     loop {
@@ -103,14 +107,15 @@ async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(),
 
 pub(super) async fn write_requests(
     shared: Arc<Shared>,
-    mut socket: WriteHalf,
+    mut socket: impl AsyncWrite + Unpin,
     mut queue: mpsc::Receiver<Outgoing>,
 ) {
     loop {
         let outgoing = tokio::select! {
-            outgoing = queue.recv() => outgoing,
+            biased;
             // The socket closes only when both halves are dropped.
             () = shared.ended.notified() => return,
+            outgoing = queue.recv() => outgoing,
         };
         let Some(outgoing) = outgoing else { return };
         let writing = async {

@@ -318,7 +318,7 @@ impl Producer {
             (None, Some(key)) => Some(of_key(key, partitions.count)),
             (None, None) => {
                 let bytes = message.value.as_ref().map_or(0, bytes::Bytes::len);
-                sticky.choose(topic, &partitions.available, bytes.max(1), rand::random::<u32>() as usize)
+                sticky.choose(topic, &partitions.available, bytes.max(1), crate::random::random() as usize)
             }
         }
     }
