@@ -68,8 +68,11 @@ pub enum BatchError {
         /// Which rule is broken.
         reason: InvalidBatch,
     },
-    /// The attributes name a codec that does not exist.
-    #[error("compression codec {codec} is not known")]
+    /// The attributes name a codec that does not exist, or whose Cargo feature is off.
+    #[error("compression codec {codec} {}", match crate::batch::Compression::from_code(*codec) {
+        Some(known) if !known.is_available() => format!("needs the Cargo feature `{known}`"),
+        _ => "is not known".to_owned(),
+    })]
     Codec {
         /// The three bits of the attributes.
         codec: u8,

@@ -2,6 +2,9 @@
 //!
 //! Decompression stops at a limit, because a few kilobytes can expand to gigabytes.
 
+// A build without some codecs leaves their constants and helpers unused.
+#![cfg_attr(not(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd")), allow(unused))]
+
 use std::io::{Read, Write};
 
 use bytes::Bytes;
@@ -21,12 +24,29 @@ const ZSTD_LEVEL: i32 = 3;
 const SNAPPY_RATIO_MAX: usize = 22;
 const IN_MEMORY: &str = "writing to memory and compressing valid settings don't fail";
 
+impl Compression {
+    /// Whether the Cargo feature of this codec's name is on. If not, reading fails with
+    /// [`BatchError::Codec`], and compressing panics.
+    #[inline]
+    pub const fn is_available(self) -> bool {
+        let features = [
+            true,
+            cfg!(feature = "gzip"),
+            cfg!(feature = "snappy"),
+            cfg!(feature = "lz4"),
+            cfg!(feature = "zstd"),
+        ];
+        features[self.code() as usize]
+    }
+}
+
 /// Compresses `plain`. `level` is what `compression.gzip.level` and `compression.zstd.level` mean; codecs
 /// without levels ignore it.
 pub(crate) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -> Vec<u8> {
     match codec {
         Compression::None => plain,
         // This form states the decompressed size, which saves readers a guess.
+        #[cfg(feature = "zstd")]
         Compression::Zstd => zstd::bulk::compress(&plain, zstd_level(level)).expect(IN_MEMORY),
         _ => {
             let mut encoder = Encoder::new(codec, level, plain.len() / 2);
@@ -36,6 +56,7 @@ pub(crate) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -
     }
 }
 
+#[cfg(feature = "zstd")]
 fn zstd_level(level: Option<i32>) -> i32 {
     let range = zstd::compression_level_range();
     level.unwrap_or(ZSTD_LEVEL).clamp(*range.start(), *range.end())
@@ -44,9 +65,13 @@ fn zstd_level(level: Option<i32>) -> i32 {
 /// Compresses in steps.
 pub(super) enum Encoder {
     None(Vec<u8>),
+    #[cfg(feature = "gzip")]
     Gzip(Box<flate2::write::GzEncoder<Vec<u8>>>),
+    #[cfg(feature = "snappy")]
     Snappy(Vec<u8>),
+    #[cfg(feature = "lz4")]
     Lz4(Box<lz4_flex::frame::FrameEncoder<Vec<u8>>>),
+    #[cfg(feature = "zstd")]
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
 }
 
@@ -55,48 +80,64 @@ impl Encoder {
         let mut out = Vec::with_capacity(capacity);
         match codec {
             Compression::None => Self::None(out),
+            #[cfg(feature = "gzip")]
             Compression::Gzip => {
                 let level = level
                     .and_then(|level| u32::try_from(level).ok())
                     .map_or_else(Default::default, |level| flate2::Compression::new(level.min(9)));
                 Self::Gzip(Box::new(flate2::write::GzEncoder::new(out, level)))
             }
+            #[cfg(feature = "snappy")]
             Compression::Snappy => {
                 out.extend_from_slice(&XERIAL_HEADER);
                 Self::Snappy(out)
             }
+            #[cfg(feature = "lz4")]
             Compression::Lz4 => {
                 let info = lz4_flex::frame::FrameInfo::new()
                     .block_size(lz4_flex::frame::BlockSize::Max64KB)
                     .block_mode(lz4_flex::frame::BlockMode::Independent);
                 Self::Lz4(Box::new(lz4_flex::frame::FrameEncoder::with_frame_info(info, out)))
             }
+            #[cfg(feature = "zstd")]
             Compression::Zstd => {
                 Self::Zstd(zstd::stream::write::Encoder::new(out, zstd_level(level)).expect(IN_MEMORY))
             }
+            #[allow(unreachable_patterns)]
+            _ => panic!("compressing with {codec} needs the Cargo feature of that name"),
         }
     }
 
     pub(super) fn write(&mut self, plain: &[u8]) {
         match self {
             Self::None(out) => out.extend_from_slice(plain),
+            #[cfg(feature = "gzip")]
             Self::Gzip(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
+            #[cfg(feature = "snappy")]
             Self::Snappy(out) => put_xerial_blocks(out, plain),
+            #[cfg(feature = "lz4")]
             Self::Lz4(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
+            #[cfg(feature = "zstd")]
             Self::Zstd(encoder) => encoder.write_all(plain).expect(IN_MEMORY),
         }
     }
 
     pub(super) fn finish(self) -> Vec<u8> {
         match self {
-            Self::None(out) | Self::Snappy(out) => out,
+            Self::None(out) => out,
+            #[cfg(feature = "snappy")]
+            Self::Snappy(out) => out,
+            #[cfg(feature = "gzip")]
             Self::Gzip(encoder) => encoder.finish().expect(IN_MEMORY),
+            #[cfg(feature = "lz4")]
             Self::Lz4(encoder) => encoder.finish().expect(IN_MEMORY),
+            #[cfg(feature = "zstd")]
             Self::Zstd(encoder) => encoder.finish().expect(IN_MEMORY),
         }
     }
 }
 
+#[cfg(feature = "snappy")]
 fn put_xerial_blocks(out: &mut Vec<u8>, plain: &[u8]) {
     let mut encoder = snap::raw::Encoder::new();
     let mut block = vec![0; snap::raw::max_compress_len(XERIAL_BLOCK)];
@@ -140,16 +181,23 @@ impl<'a> Decoder<'a> {
     pub(super) fn new(codec: Compression, packed: &'a [u8], limit: usize) -> Result<Self, BatchError> {
         let source = match codec {
             Compression::None => Source::Stream(Box::new(packed)),
+            #[cfg(feature = "gzip")]
             Compression::Gzip => Source::Stream(Box::new(flate2::bufread::MultiGzDecoder::new(packed))),
+            #[cfg(feature = "snappy")]
             Compression::Snappy if packed.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC]) => {
                 Source::Xerial(packed)
             }
+            #[cfg(feature = "snappy")]
             Compression::Snappy => Source::SnappyBlock(packed),
+            #[cfg(feature = "lz4")]
             Compression::Lz4 => Source::Stream(Box::new(lz4_flex::frame::FrameDecoder::new(packed))),
+            #[cfg(feature = "zstd")]
             Compression::Zstd => {
                 let decoder = zstd::stream::read::Decoder::with_buffer(packed);
                 Source::Stream(Box::new(decoder.map_err(|_| BatchError::Decompress)?))
             }
+            #[allow(unreachable_patterns)]
+            _ => return Err(BatchError::Codec { codec: codec.code() }),
         };
         Ok(Self { source, estimate: packed.len().saturating_mul(4).min(1 << 20), limit, left: limit })
     }
@@ -175,6 +223,13 @@ impl<'a> Decoder<'a> {
                 (rest.split_off(..length).ok_or(BatchError::Decompress)?, !rest.is_empty())
             }
         };
+        #[cfg(feature = "snappy")]
+        self.append_snappy(block, plain)?;
+        Ok(has_more)
+    }
+
+    #[cfg(feature = "snappy")]
+    fn append_snappy(&mut self, block: &[u8], plain: &mut Vec<u8>) -> Result<(), BatchError> {
         let length = snap::raw::decompress_len(block).map_err(|_| BatchError::Decompress)?;
         self.spend(length)?;
         if length / SNAPPY_RATIO_MAX > block.len() {
@@ -185,7 +240,7 @@ impl<'a> Decoder<'a> {
         snap::raw::Decoder::new()
             .decompress(block, &mut plain[start..])
             .map_err(|_| BatchError::Decompress)?;
-        Ok(has_more)
+        Ok(())
     }
 
     fn spend(&mut self, bytes: usize) -> Result<(), BatchError> {

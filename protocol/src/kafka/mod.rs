@@ -8,6 +8,7 @@
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
+//! | [`produce`] | a Produce request from batches |
 //! | [`redrive`] | reopening a share group's records inside ShareAcknowledge |
 //! | `unsupported_version` | responses to requests in unsupported versions |
 //! | `guard` | rejects false lengths before memory is reserved for them |
@@ -29,6 +30,7 @@ pub mod fetch_response;
 pub mod given_offsets;
 mod guard;
 pub mod messages;
+pub mod produce;
 pub mod redrive;
 mod schema;
 mod unsupported_version;
