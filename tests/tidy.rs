@@ -555,3 +555,18 @@ fn tests_share_their_build_with_cargo_run() {
     let rebuilt: Vec<_> = binary.difference(&tests).collect();
     assert!(rebuilt.is_empty(), "a dev-dependency changes the features of {rebuilt:#?}");
 }
+
+#[test]
+fn the_client_without_features_is_light_and_needs_no_c_compiler() {
+    let arguments =
+        "tree --offline --prefix none --edges normal,build -p loggos-client --no-default-features";
+    let output = Command::new(env!("CARGO"))
+        .args(arguments.split(' '))
+        .current_dir(root())
+        .output()
+        .expect("Cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let crates: BTreeSet<_> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
+    assert!(crates.len() <= 90 && !crates.iter().any(|name| name.starts_with("cc ")), "{crates:#?}");
+}

@@ -10,15 +10,16 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use loggos_boxed::boxed;
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
-use loggos_trust::client::Security;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::Security;
 use crate::config::ClusterConfig;
 use crate::connection::Connection;
 use crate::deadline::{bounded, deadline_after};
@@ -61,6 +62,7 @@ struct Inner {
     config: ClusterConfig,
     security: Security,
     metadata: Mutex<Arc<Metadata>>,
+    changes: watch::Sender<()>,
     refreshed: Mutex<BTreeMap<TopicName, Instant>>,
     /// One refresh at a time.
     refreshing: Semaphore,
@@ -68,7 +70,8 @@ struct Inner {
     last_responder: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
     redirect: OnceLock<Redirect>,
-    warnings: Mutex<Warnings>,
+    /// `None` once they are muted.
+    warnings: Mutex<Option<Warnings>>,
 }
 
 /// See [`Cluster::redirect`].
@@ -116,12 +119,13 @@ impl Cluster {
             config,
             security,
             metadata: Mutex::default(),
+            changes: watch::Sender::new(()),
             refreshed: Mutex::default(),
             refreshing: Semaphore::new(1),
             last_responder: Mutex::default(),
             slots: Mutex::default(),
             redirect: OnceLock::new(),
-            warnings: Mutex::default(),
+            warnings: Mutex::new(Some(Warnings::default())),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -147,16 +151,22 @@ impl Cluster {
         Arc::clone(&self.inner.metadata.lock())
     }
 
+    /// Signals each change of the cached metadata.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.inner.changes.subscribe()
+    }
+
     /// Applies leader hints (KIP-951), and returns the partitions whose leader has changed.
     pub(crate) fn apply_hints<'a>(
         &self,
         hints: impl Iterator<Item = LeaderHint<'a>>,
     ) -> BTreeSet<(&'a str, i32)> {
-        let hints: Vec<_> = hints.filter(|hint| hint.leader >= 0).collect();
+        let hints: Vec<_> = hints.filter(|hint| hint.leader >= 0 && self.known().accepts(hint)).collect();
         if hints.is_empty() {
             return BTreeSet::new();
         }
         let mut known = self.inner.metadata.lock();
+        self.inner.changes.send_replace(());
         let metadata = Arc::make_mut(&mut known);
         let taken = hints.into_iter().filter(|hint| metadata.apply_hint(hint));
         taken.map(|hint| (hint.topic, hint.partition)).collect()
@@ -178,33 +188,50 @@ impl Cluster {
         topic: &TopicName,
         deadline: Instant,
     ) -> Result<TopicMetadata, ClientError> {
-        let started = Instant::now();
-        let unknown_deadline = deadline.min(started + UNKNOWN_TOPIC_TIMEOUT);
-        let mut is_refreshed = false;
+        self.with_topic(topic, deadline).await?.require_topic(topic).cloned()
+    }
+
+    /// Metadata that has `topic`, from the cache unless that is too old.
+    pub(crate) async fn with_topic(
+        &self,
+        topic: &TopicName,
+        deadline: Instant,
+    ) -> Result<Arc<Metadata>, ClientError> {
+        let known = self.known();
+        if known.require_topic(topic).is_ok() && !self.is_old(topic) {
+            return Ok(known);
+        }
+        self.refresh_topic(topic, deadline).await
+    }
+
+    /// Refreshes until the metadata has `topic`. No error has an unknown outcome.
+    #[boxed]
+    pub(crate) async fn refresh_topic(
+        &self,
+        topic: &TopicName,
+        deadline: Instant,
+    ) -> Result<Arc<Metadata>, ClientError> {
+        let unknown_deadline = deadline_after(UNKNOWN_TOPIC_TIMEOUT);
+        let mut retry =
+            self.retry("fetching metadata").read_only().when(ClientError::retriable).until(deadline);
         loop {
-            let known = self.known().topics.get(topic).filter(|known| known.error.is_none()).cloned();
-            if let Some(known) = known.filter(|_| is_refreshed || !self.is_old(topic)) {
-                return Ok(known);
-            }
-            let outcome = self.refresh(std::slice::from_ref(topic)).await;
-            is_refreshed = true;
-            let error = match outcome {
-                Err(error) => error,
-                Ok(metadata) => match metadata.topics.get(topic).map(|known| known.error) {
-                    Some(ErrorCode::NONE) => continue,
-                    code => {
-                        let code = code.unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                        ClientError::refused(format!("topic '{topic}'"), code)
-                    }
+            let error = match retry.attempt(self.refresh(std::slice::from_ref(topic))).await {
+                Ok(known) => match known.require_topic(topic) {
+                    Ok(_) => return Ok(known),
+                    Err(error) => error,
                 },
+                Err(error) if error.outcome_unknown() => ClientError::Unreachable { last: error.to_string() },
+                Err(error) => error,
             };
-            let unknown = error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-            let until = if unknown { unknown_deadline } else { deadline };
-            let next = Instant::now() + self.inner.config.retry_backoff;
-            if !error.retriable() || next >= until {
-                return Err(error);
+            match error.code() {
+                Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) if Instant::now() >= unknown_deadline => {
+                    return Err(error);
+                }
+                Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::LEADER_NOT_AVAILABLE) => {
+                    retry.poll_again(error, self.inner.config.retry_backoff).await?;
+                }
+                _ => retry.failed(error).await?,
             }
-            sleep_until(next).await;
         }
     }
 
@@ -220,11 +247,8 @@ impl Cluster {
     /// As [`topic`](Self::topic); `UnknownPartition`, `NoLeader`.
     #[boxed]
     pub async fn leader(&self, partition: &TopicPartition) -> Result<BrokerId, ClientError> {
-        let topic = self.topic(&partition.topic).await?;
-        let Some(known) = topic.partitions.get(&partition.partition) else {
-            return Err(ClientError::UnknownPartition { partition: partition.clone() });
-        };
-        known.leader.ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })
+        let deadline = deadline_after(self.inner.config.request_timeout);
+        self.with_topic(&partition.topic, deadline).await?.require_leader(partition)
     }
 
     fn is_old(&self, topic: &TopicName) -> bool {
@@ -275,7 +299,7 @@ impl Cluster {
             if !times.is_empty() && times.iter().all(|time| time.is_some_and(|time| time >= called)) {
                 return Ok(self.known());
             }
-            times.into_iter().flatten().min().map(|time| time + self.inner.config.retry_backoff)
+            times.into_iter().flatten().min().map(|time| time + bounded(self.inner.config.retry_backoff))
         };
         if let Some(at) = newest_allowed {
             sleep_until(at).await;
@@ -314,13 +338,23 @@ impl Cluster {
             return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
         }
         let mut current = self.inner.metadata.lock();
-        let mut updated = current.updated(&response, topics);
+        let mut updated = current.reported(&response, topics);
         if let Some(redirect) = self.inner.redirect.get() {
             for node in updated.brokers.values_mut() {
                 redirect.apply(node);
             }
         }
+        if topics.is_some() {
+            // Most refreshes change nothing, and a copy costs as much as there are partitions.
+            if current.contains(&updated) {
+                return Ok(Arc::clone(&current));
+            }
+            for (name, topic) in &current.topics {
+                updated.topics.entry(name.clone()).or_insert_with(|| topic.clone());
+            }
+        }
         *current = Arc::new(updated);
+        self.inner.changes.send_replace(());
         Ok(Arc::clone(&current))
     }
 
@@ -511,13 +545,19 @@ impl Cluster {
     /// The backoff after `failures` in a row: exponential, with 20% jitter.
     pub fn backoff(&self, failures: u32) -> Duration {
         let config = &self.inner.config;
-        let doubled = config.retry_backoff.saturating_mul(1 << failures.saturating_sub(1).min(16));
-        bounded(doubled.min(config.retry_backoff_max)) * (800 + random() % 400) / 1000
+        let backoff = Backoff { first: config.retry_backoff, max: config.retry_backoff_max };
+        bounded(backoff.delay(failures)) * (800 + random() % 400) / 1000
+    }
+
+    /// Logs failures at debug level only, for a program that reports them itself.
+    pub fn mute_warnings(&self) {
+        *self.inner.warnings.lock() = None;
     }
 
     /// Logs a failure that no caller sees: once as a warning if its cause persists, and else at debug level.
     pub(crate) fn warn(&self, operation: &'static str, error: &ClientError) {
-        let is_new = self.inner.warnings.lock().admit(operation, error, Instant::now().into_std());
+        let now = Instant::now().into_std();
+        let is_new = self.inner.warnings.lock().as_mut().is_some_and(|all| all.admit(operation, error, now));
         match is_new {
             true => tracing::warn!(%error, "{operation} failed"),
             false => tracing::debug!(%error, "{operation} failed"),

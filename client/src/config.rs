@@ -106,7 +106,7 @@ pub struct ProducerConfig {
     pub idempotence: bool,
     /// How long `send` waits for the topic's metadata and for buffer space. Default: 60 s.
     pub max_block: Duration,
-    /// The time from `send` to the last retry. Default: 120 s.
+    /// The time from `send` to the record's outcome, whatever the brokers do. Default: 120 s.
     pub delivery_timeout: Duration,
 }
 

@@ -110,7 +110,7 @@ pub enum ClientError {
         /// The limit.
         limit: usize,
     },
-    /// A record's acknowledgement was lost, and a retry could write it twice.
+    /// A record was sent but not acknowledged, so a retry could write it twice.
     #[error("whether the record was written to {partition} is not known: {reason}")]
     OutcomeUnknown {
         /// The partition.
@@ -118,7 +118,7 @@ pub enum ClientError {
         /// How the request failed.
         reason: String,
     },
-    /// A record timed out waiting for buffer space or for its acknowledgement.
+    /// A record timed out, and was not written.
     #[error("a record for {partition} was not delivered within {} ms{}", after.as_millis(), because(last.as_deref()))]
     Undelivered {
         /// The partition.
@@ -133,7 +133,7 @@ pub enum ClientError {
     Closed,
 }
 
-fn because(last: Option<&str>) -> String {
+pub(crate) fn because(last: Option<&str>) -> String {
     last.map(|last| format!(", at last: {last}")).unwrap_or_default()
 }
 
@@ -212,9 +212,12 @@ impl ClientError {
     }
 
     /// Whether the request may have taken effect despite the error.
+    ///
+    /// For a record, this covers all attempts. The final rejection of another request keeps its code and
+    /// speaks of the last attempt: a deletion whose first response was lost reports "not found".
     pub const fn outcome_unknown(&self) -> bool {
         match self {
-            Self::Disconnected { .. } | Self::Timeout { .. } => true,
+            Self::Disconnected { .. } | Self::Timeout { .. } | Self::OutcomeUnknown { .. } => true,
             Self::Refused { code, .. } => matches!(
                 *code,
                 ErrorCode::REQUEST_TIMED_OUT

@@ -1,12 +1,13 @@
 //! Detects from the other brokers' metadata that a silent broker has been replaced. Every wait for a specific
 //! broker goes through here.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use loggos_protocol::kafka::KafkaRequest;
 use tokio::time::sleep;
 
@@ -17,8 +18,27 @@ use crate::metadata::Metadata;
 
 /// The interval of metadata refreshes while a broker is silent.
 pub const FAILOVER_CHECK: Duration = Duration::from_millis(200);
+const REPLACED: &str = "another broker has replaced it";
 
 impl Cluster {
+    /// Resolves once `broker` leads none of `partitions`, and another leads some. Race it against a request
+    /// that takes up to `usual`, since a stalled broker may never respond. Returns that request's error.
+    #[boxed]
+    pub async fn leader_replaced(
+        &self,
+        broker: BrokerId,
+        partitions: &[&TopicPartition],
+        usual: Duration,
+    ) -> ClientError {
+        let topics = || Vec::from_iter(partitions.iter().map(|at| at.topic.clone()).collect::<BTreeSet<_>>());
+        let may_lead = |known: &Metadata| {
+            let leaders = || partitions.iter().filter_map(|at| known.leader(&at.topic, at.partition));
+            leaders().next().is_none() || leaders().any(|id| id == broker)
+        };
+        self.unless_replaced(std::future::pending::<()>(), usual, topics, may_lead).await;
+        ClientError::Disconnected { address: format!("broker {broker}"), reason: REPLACED.to_owned() }
+    }
+
     /// Waits for `work`, which normally takes `usual`. When it is late, `topics` are refreshed, and the
     /// result is `None` once the metadata fails `is_current`.
     pub(crate) async fn unless_replaced<F: Future>(
@@ -69,6 +89,6 @@ impl Cluster {
         is_current: &(dyn Fn(&Metadata) -> bool + Sync),
     ) -> Result<Bytes, ClientError> {
         let response = self.unless_replaced(sent.response(), usual, topics, is_current).await;
-        response.unwrap_or_else(|| Err(connection.disconnect("another broker has replaced it")))
+        response.unwrap_or_else(|| Err(connection.disconnect(REPLACED)))
     }
 }

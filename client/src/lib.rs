@@ -14,7 +14,7 @@
 //! | [`reader`], [`simple`], `fetched`, `uncommitted` | reading without a group; decoding of fetched batches; which records are aborted or open |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
-//! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire` | partition leaders, and the connections to them |
+//! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire`, `plaintext` | partition leaders, and the connections to them |
 //! | [`retry`], `deadline`, `warnings`, `random` | the retry loop, with its deadlines, warnings and jitter |
 //! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
 
@@ -22,6 +22,8 @@ pub mod admin;
 pub mod cluster;
 pub mod config;
 pub mod connection;
+// Only the message streams use some of its shared parts, such as blocking reads.
+#[cfg_attr(not(feature = "registry"), allow(dead_code, unused_imports))]
 pub mod consumer;
 mod coordinator_link;
 mod deadline;
@@ -30,9 +32,12 @@ mod error_text;
 mod failover;
 mod fetched;
 pub mod group_admin;
+#[cfg(feature = "registry")]
 pub mod lock;
 pub mod message;
 pub mod metadata;
+#[cfg(not(feature = "security"))]
+mod plaintext;
 pub mod producer;
 mod random;
 pub mod reader;
@@ -51,13 +56,16 @@ pub use config::{
 };
 pub use connection::Connection;
 pub use consumer::{
-    AcquireMode, Acquired, Confirmation, ConsumerConnector, ConsumerError, GroupConsumer, GroupOffsets,
-    Membership, MessageStream, Offsets, Received, Revocation, ShareConfig, ShareConsumer, Subscription,
-    TransactionalConsumer,
+    AcquireMode, Acquired, Confirmation, ConsumerError, GroupConsumer, GroupOffsets, Membership, Offsets,
+    Received, Revocation, ShareConfig, ShareConsumer, Subscription, TransactionalConsumer,
 };
+#[cfg(feature = "registry")]
+pub use consumer::{ConsumerConnector, MessageStream};
 pub use error::ClientError;
 pub use message::Message;
-pub use producer::{Delivery, MessageSet, Partitioner, Producer, RecordMeta, SetDelivery};
+#[cfg(not(feature = "security"))]
+pub use plaintext::Security;
+pub use producer::{Delivery, MessageSet, Partitioner, Producer, ProducerMetrics, RecordMeta, SetDelivery};
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
 pub use transaction::{Output, Pipeline, TransactionError, TransactionalConfig, TransactionalProducer};
@@ -74,9 +82,11 @@ pub use loggos_protocol::ids::{
 };
 pub use loggos_protocol::kafka::ErrorCode;
 pub use loggos_protocol::registry::group::RunBy;
+#[cfg(feature = "registry")]
 pub use loggos_registry::{
     Done, Op, Registry, RegistryError, RegistrySecurity, Session, SessionOptions, Znode,
 };
+#[cfg(feature = "security")]
 pub use loggos_trust::client::{ConfigError, Sasl, Security};
 
 /// Any error of this crate, for a program that uses several clients. New kinds of errors are added here.
@@ -94,19 +104,24 @@ pub enum AnyError {
     Transaction(#[from] TransactionError),
     /// A lock was not acquired.
     #[error(transparent)]
+    #[cfg(feature = "registry")]
     Lock(#[from] lock::LockError),
     /// A sequencer was rejected.
     #[error(transparent)]
+    #[cfg(feature = "registry")]
     Sequencer(#[from] lock::SequencerError),
     /// A request to the coordinator failed.
     #[error(transparent)]
+    #[cfg(feature = "registry")]
     Registry(#[from] RegistryError),
     /// The settings for TLS or the login are invalid.
     #[error(transparent)]
+    #[cfg(feature = "security")]
     Config(#[from] ConfigError),
 }
 
 /// The former path of the crate `loggos-registry`.
+#[cfg(feature = "registry")]
 #[deprecated(note = "depend on the crate `loggos-registry`")]
 pub mod registry {
     #[doc(no_inline)]

@@ -3,6 +3,15 @@
 use bytes::Bytes;
 use loggos_protocol::batch::{RecordHeader, RecordView};
 use loggos_protocol::ids::Timestamp;
+// In a broker, this is the time on which the servers agree.
+#[cfg(feature = "registry")]
+use loggos_registry::clock::now;
+
+#[cfg(not(feature = "registry"))]
+fn now() -> Timestamp {
+    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp::new(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+}
 
 /// A record to be produced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,9 +54,9 @@ impl Message {
     }
 
     /// The record as the batch builder takes it.
-    pub(crate) fn view(&self, now: Timestamp) -> RecordView<'_> {
+    pub(crate) fn view(&self) -> RecordView<'_> {
         RecordView {
-            timestamp: self.timestamp.unwrap_or(now),
+            timestamp: self.timestamp.unwrap_or_else(now),
             key: self.key.as_deref(),
             value: self.value.as_deref(),
             headers: &self.headers,

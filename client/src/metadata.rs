@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::MetadataResponse;
 use loggos_protocol::kafka::messages::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+
+use crate::error::ClientError;
 
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,9 +84,9 @@ pub(crate) struct LeaderHint<'a> {
 }
 
 impl Metadata {
-    /// The metadata after `response` to a request for the `requested` topics, or for all.
-    pub(crate) fn updated(&self, response: &MetadataResponse, requested: Option<&[TopicName]>) -> Self {
-        let mut topics = if requested.is_some() { self.topics.clone() } else { BTreeMap::new() };
+    /// What `response` says about the brokers and about the `requested` topics, or about all.
+    pub(crate) fn reported(&self, response: &MetadataResponse, requested: Option<&[TopicName]>) -> Self {
+        let mut topics = BTreeMap::new();
         for topic in &response.topics {
             let Some(name) = &topic.name else { continue };
             if requested.is_none() && is_placeholder(topic) {
@@ -109,18 +111,46 @@ impl Metadata {
         }
     }
 
-    /// Applies a hint if its epoch is newer and its broker is known. Returns whether it did.
+    /// Whether `reported` has nothing new.
+    pub(crate) fn contains(&self, reported: &Self) -> bool {
+        let Self { cluster_id, controller, brokers, topics } = reported;
+        (cluster_id, controller, brokers) == (&self.cluster_id, &self.controller, &self.brokers)
+            && topics.iter().all(|(name, topic)| self.topics.get(name) == Some(topic))
+    }
+
+    /// Whether a hint's epoch is newer and its broker is known.
+    pub(crate) fn accepts(&self, hint: &LeaderHint<'_>) -> bool {
+        let topic = self.topics.get(&TopicName::from(hint.topic));
+        let known = topic.and_then(|topic| topic.partitions.get(&PartitionId::new(hint.partition)));
+        known.is_some_and(|known| hint.epoch > known.leader_epoch.raw())
+            && self.brokers.contains_key(&BrokerId::new(hint.leader))
+    }
+
+    /// Applies a hint if it is accepted. Returns whether it was.
     pub(crate) fn apply_hint(&mut self, hint: &LeaderHint<'_>) -> bool {
-        let (leader, epoch) = (BrokerId::new(hint.leader), LeaderEpoch::new(hint.epoch));
-        let topic = self.topics.get_mut(&TopicName::from(hint.topic));
-        let known = topic.and_then(|topic| topic.partitions.get_mut(&PartitionId::new(hint.partition)));
-        let Some(known) =
-            known.filter(|known| epoch > known.leader_epoch && self.brokers.contains_key(&leader))
-        else {
-            return false;
-        };
-        (known.leader, known.leader_epoch) = (Some(leader), epoch);
-        true
+        let is_accepted = self.accepts(hint);
+        if is_accepted
+            && let Some(topic) = self.topics.get_mut(&TopicName::from(hint.topic))
+            && let Some(known) = topic.partitions.get_mut(&PartitionId::new(hint.partition))
+        {
+            (known.leader, known.leader_epoch) =
+                (Some(BrokerId::new(hint.leader)), LeaderEpoch::new(hint.epoch));
+        }
+        is_accepted
+    }
+
+    /// A topic, or the broker's error for it.
+    pub(crate) fn require_topic(&self, topic: &TopicName) -> Result<&TopicMetadata, ClientError> {
+        let known = self.topics.get(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let known = known.and_then(|known| known.error.ok().map(|()| known));
+        known.map_err(|code| ClientError::refused(format!("topic '{topic}'"), code))
+    }
+
+    /// A partition's leader, or why it has none.
+    pub(crate) fn require_leader(&self, partition: &TopicPartition) -> Result<BrokerId, ClientError> {
+        let known = self.require_topic(&partition.topic)?.partitions.get(&partition.partition);
+        let known = known.ok_or_else(|| ClientError::UnknownPartition { partition: partition.clone() })?;
+        known.leader.ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })
     }
 
     /// A partition's leader according to the cached metadata.

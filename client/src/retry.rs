@@ -111,17 +111,12 @@ impl Retry {
             return Err(error);
         }
         self.failures = self.failures.saturating_add(1);
-        let next = deadline_after(self.cluster.backoff(self.failures));
-        let unknown = self.last.take().filter(|last| !self.is_read && last.outcome_unknown());
-        if next >= self.deadline {
-            return Err(unknown.unwrap_or(error));
-        }
-        if is_retriable {
+        let is_stale = may_be_new || error.stale_metadata();
+        let delay = self.cluster.backoff(self.failures);
+        if is_retriable && deadline_after(delay) < self.deadline {
             self.cluster.warn(self.operation, &error);
         }
-        let is_stale = may_be_new || error.stale_metadata();
-        self.last = Some(unknown.unwrap_or(error));
-        sleep_until(next).await;
+        self.poll_again(error, delay).await?;
         if is_stale && let Some(topics) = &self.topics {
             // If this fails too, the next attempt says why.
             let _ = timeout_at(self.deadline, self.cluster.refresh(topics)).await;
@@ -129,12 +124,75 @@ impl Retry {
         Ok(())
     }
 
+    /// As [`failed`](Self::failed), for an error that only means "not yet": a fixed delay, and no warning.
+    pub(crate) async fn poll_again(
+        &mut self,
+        error: ClientError,
+        delay: Duration,
+    ) -> Result<(), ClientError> {
+        let error = self.last.take().filter(|last| !self.is_read && last.outcome_unknown()).unwrap_or(error);
+        let next = deadline_after(delay);
+        if next >= self.deadline {
+            return Err(error);
+        }
+        self.last = Some(error);
+        sleep_until(next).await;
+        Ok(())
+    }
+
     fn timed_out(&self) -> ClientError {
         let what = match &self.last {
             Some(last) if self.is_read => return last.clone(),
             Some(last) => format!("{} ({last})", self.operation),
-            None => self.operation.to_owned(),
+            None => format!("{} at {}", self.operation, self.cluster.config().bootstrap.join(",")),
         };
         ClientError::Timeout { what, after: self.deadline - self.began }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use loggos_protocol::kafka::ErrorCode;
+
+    use super::*;
+    use crate::ClusterConfig;
+    use crate::connection::in_memory;
+
+    const SHORT: Duration = Duration::from_millis(30);
+
+    fn cluster() -> Cluster {
+        Cluster::new(ClusterConfig { retry_backoff: Duration::from_millis(1), ..ClusterConfig::new("a:1") })
+    }
+
+    #[tokio::test]
+    async fn retries_end_at_a_final_error_and_refresh_stale_metadata() {
+        let (dialed, dials) = std::sync::mpsc::channel();
+        let _network = in_memory::install(0, move |address, _| {
+            dialed.send(address.to_owned()).expect("the test waits");
+            Err(std::io::ErrorKind::ConnectionRefused.into())
+        });
+        let mut codes = vec![
+            ErrorCode::INVALID_RECORD,
+            ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            ErrorCode::NOT_ENOUGH_REPLICAS,
+        ];
+        let attempt = || ready(Err::<(), _>(ClientError::refused("", codes.pop().expect("three attempts"))));
+        let outcome = cluster().retry("writing").within(Duration::MAX).refreshing(&[]).run(attempt).await;
+        assert_eq!(outcome.expect_err("rejected").code(), Some(ErrorCode::INVALID_RECORD));
+        assert_eq!(dials.try_iter().collect::<Vec<_>>(), ["a:1"]);
+    }
+
+    #[tokio::test]
+    async fn the_deadline_does_not_hide_that_an_attempt_may_have_taken_effect() {
+        let mut first = Some(ErrorCode::REQUEST_TIMED_OUT);
+        let attempt =
+            || ready(Err(ClientError::refused("", first.take().unwrap_or(ErrorCode::NOT_COORDINATOR))));
+        let lost: Result<(), _> = cluster().retry("writing").within(SHORT).run(attempt).await;
+        let stalled = cluster().retry("writing").within(SHORT).run(pending).await;
+        for outcome in [lost, stalled] {
+            assert!(outcome.expect_err("no success").outcome_unknown());
+        }
     }
 }

@@ -12,9 +12,9 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{self, FetchRequest};
-use loggos_trust::client::Security;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::Security;
 use crate::admin::{BrokerAdmin, EARLIEST, LATEST};
 use crate::cluster::{Cluster, Lane};
 use crate::config::{ConsumerConfig, Isolation};

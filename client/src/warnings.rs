@@ -37,7 +37,8 @@ impl Warnings {
         let Some(cause) = self.0.iter_mut().find(|cause| cause.key == key) else { return false };
         cause.last = now;
         let has_waited = matches!(error, ClientError::Timeout { after, .. } if *after >= GRACE);
-        let is_due = !error.retriable() || has_waited || now - cause.first >= GRACE;
+        let may_pass = error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS);
+        let is_due = !may_pass || has_waited || now - cause.first >= GRACE;
         is_due && !std::mem::replace(&mut cause.is_reported, true)
     }
 }

@@ -135,6 +135,72 @@ async fn idempotent_records_survive_disconnects_and_lost_leaders_once_and_in_ord
 }
 
 #[tokio::test]
+async fn clones_share_a_producer_and_each_may_have_its_partitioner() {
+    let stub = Stub::start(3).await;
+    let plain = producer(&stub, ProducerConfig::default());
+    let custom = plain.clone().with_partitioner(|_, message, count| {
+        Some(PartitionId::new(count - i32::from(*message.value.as_ref()?.first()?)))
+    });
+    let keyed = |value: &'static [u8]| Message::of(value).with_key("k");
+    let by_key = plain.send_one(TOPIC, keyed(&[0])).await.expect("written").partition.raw();
+    drop(plain);
+    for (value, partition) in [(&[1u8][..], 2), (&[3], 0), (&[], by_key)] {
+        assert_eq!(custom.send_one(TOPIC, keyed(value)).await.expect("written").partition.raw(), partition);
+    }
+    assert!(matches!(custom.send_one(TOPIC, keyed(&[0])).await, Err(ClientError::UnknownPartition { .. })));
+    let metrics = custom.metrics();
+    assert_eq!((metrics.records_written, metrics.records_pending(), metrics.buffered_bytes), (4, 0, 0));
+    let unsent = custom.queue(&topic(), None, keyed(&[1])).await.expect("queued");
+    drop(custom);
+    assert_eq!(unsent.await, Err(ClientError::Closed));
+}
+
+/// Every duration is `Duration::MAX`.
+fn endless(stub: &Stub) -> ProducerConfig {
+    let mut config = ProducerConfig::new(&stub.address);
+    let ClusterConfig { connect_timeout, request_timeout, retry_backoff_max, metadata_max_age, .. } =
+        &mut config.cluster;
+    [*connect_timeout, *request_timeout, *retry_backoff_max, *metadata_max_age] = [Duration::MAX; 4];
+    [config.linger, config.max_block, config.delivery_timeout] = [Duration::MAX; 3];
+    config
+}
+
+#[tokio::test]
+async fn a_producer_works_without_any_timeout_and_without_blocking() {
+    let stub = Stub::start(1).await;
+    stub.faults.disconnect_after_produce.store(1, Ordering::SeqCst);
+    send_all(&Producer::new(endless(&stub)), 3).await;
+    assert_eq!(stub.end(0), 3);
+    let stub = Stub::start(1).await;
+    stub.faults.late_ms.store(20, Ordering::SeqCst);
+    let hasty = producer(&stub, ProducerConfig { max_block: Duration::ZERO, ..ProducerConfig::default() });
+    let deadline = Instant::now() + DEADLINE;
+    while let Err(error) = hasty.send_one(TOPIC, Message::of("x")).await {
+        assert!(!error.outcome_unknown() && Instant::now() < deadline, "{error}");
+    }
+    assert_eq!(stub.end(0), 1);
+}
+
+#[tokio::test]
+async fn only_the_delivery_timeout_is_needed_to_end_a_send_to_a_stalled_broker() {
+    let stub = Stub::start(1).await;
+    let delivery_timeout = Duration::from_millis(300);
+    let producer =
+        Producer::new(ProducerConfig { delivery_timeout, linger: Duration::ZERO, ..endless(&stub) });
+    let send =
+        async || timeout(DEADLINE, producer.send_one(TOPIC, Message::of("x"))).await.expect("an outcome");
+    let connected = async { while send().await.is_err() {} };
+    timeout(DEADLINE, connected).await.expect("a first record");
+    stub.faults.late_ms.store(3_600_000, Ordering::SeqCst);
+    let outcome = send().await;
+    assert!(
+        matches!(outcome, Err(ClientError::OutcomeUnknown { .. } | ClientError::Undelivered { .. })),
+        "{outcome:?}"
+    );
+    producer.close().await.expect("nothing is pending");
+}
+
+#[tokio::test]
 async fn a_small_buffer_pushes_back_and_without_acks_nothing_is_waited_for() {
     let stub = Stub::start(2).await;
     let config =

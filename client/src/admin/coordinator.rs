@@ -3,7 +3,6 @@
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
-use tokio::time::{Instant, sleep};
 
 use super::{Admin, BrokerAdmin};
 use crate::coordinator_link::{BATCHED_VERSION, Key};
@@ -49,23 +48,29 @@ impl Admin {
         call: impl Fn(BrokerAdmin<'a>) -> F,
     ) -> Result<T, ClientError> {
         let any = BrokerAdmin::new(&self.cluster, None);
-        let deadline = Instant::now() + any.timeout;
-        let mut failures = 0;
+        let is_transient =
+            |error: &ClientError| error.code().map_or(error.retriable(), |code| TRANSIENT.contains(&code));
+        let mut retry = self.cluster.retry("a request to a coordinator").when(is_transient);
+        let mut unknown = None;
         loop {
-            let attempt = async { call(self.broker(any.find_coordinator(&key).await?)).await };
-            let error = match attempt.await {
+            let attempt = async {
+                let id = any.find_coordinator(&key).await?;
+                if !self.cluster.known().brokers.contains_key(&id) {
+                    self.cluster.refresh(&[]).await?;
+                }
+                call(self.broker(id)).await
+            };
+            let error = match retry.attempt(attempt).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            failures += 1;
-            let pause = self.cluster.backoff(failures);
-            if error.code().is_some_and(|code| !TRANSIENT.contains(&code))
-                || Instant::now() + pause >= deadline
-            {
-                return Err(error);
-            }
-            sleep(pause).await;
-            self.cluster.refresh_all().await?;
+            unknown = unknown.or_else(|| error.outcome_unknown().then(|| error.clone()));
+            retry.failed(error).await?;
+            // As in the other admin calls, a cluster that is down ends the call at once.
+            retry
+                .attempt(self.cluster.refresh(&[]))
+                .await
+                .map_err(|error| unknown.take().unwrap_or(error))?;
         }
     }
 }

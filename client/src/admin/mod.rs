@@ -23,6 +23,7 @@ mod quotas;
 mod reassignment;
 mod share;
 mod transaction;
+#[cfg(feature = "security")]
 mod users;
 
 use std::collections::BTreeMap;
@@ -43,7 +44,6 @@ use loggos_protocol::kafka::messages::{
     DescribeClusterRequest, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, KafkaRequest, StrBytes};
-use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::error::ClientError;
@@ -155,20 +155,16 @@ impl Admin {
         &'a self,
         call: impl Fn(BrokerAdmin<'a>) -> F,
     ) -> Result<T, ClientError> {
-        let deadline = Instant::now() + self.cluster.config().request_timeout;
-        let (mut controller, mut failures) = (None, 0);
+        let has_moved = |error: &ClientError| error.code() == Some(ErrorCode::NOT_CONTROLLER);
+        let mut retry = self.cluster.retry("a request to the controller").when(has_moved);
+        let mut broker = BrokerAdmin::new(&self.cluster, None);
         loop {
-            let error = match call(BrokerAdmin::new(&self.cluster, controller)).await {
-                Err(error) if error.code() == Some(ErrorCode::NOT_CONTROLLER) => error,
-                result => return result,
+            let error = match retry.attempt(call(broker)).await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
             };
-            failures += 1;
-            let pause = self.cluster.backoff(failures);
-            if Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            sleep(pause).await;
-            controller = self.cluster.refresh_all().await?.controller;
+            retry.failed(error).await?;
+            broker.id = retry.attempt(self.cluster.refresh(&[])).await?.controller;
         }
     }
 
@@ -219,12 +215,7 @@ impl Admin {
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
     #[boxed]
     pub async fn describe_topic(&self, topic: &TopicName) -> Result<TopicMetadata, ClientError> {
-        let metadata = self.cluster.refresh(std::slice::from_ref(topic)).await?;
-        let unknown =
-            || ClientError::refused(format!("topic '{topic}'"), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        let found = metadata.topics.get(topic).ok_or_else(unknown)?;
-        found.error.ok().map_err(|code| ClientError::refused(format!("topic '{topic}'"), code))?;
-        Ok(found.clone())
+        self.cluster.refresh(std::slice::from_ref(topic)).await?.require_topic(topic).cloned()
     }
 
     /// Deletes a topic and its records.

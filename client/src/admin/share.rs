@@ -20,7 +20,6 @@ use loggos_protocol::kafka::messages::{
     DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest,
 };
 use loggos_protocol::kafka::{ErrorCode, redrive};
-use tokio::time::{Instant, sleep};
 
 use super::{Admin, BrokerAdmin, ConfigChange, ConfigValue, Results, only};
 use crate::coordinator_link::Key;
@@ -154,15 +153,11 @@ impl Admin {
         partition: &TopicPartition,
         offsets: &BTreeSet<Offset>,
     ) -> Result<(), ClientError> {
-        let (deadline, mut failures) = (Instant::now() + self.cluster.config().request_timeout, 0);
-        loop {
-            match self.redrive_once(group, partition, offsets).await {
-                Err(error) if error.stale_metadata() && Instant::now() < deadline => failures += 1,
-                result => return result,
-            }
-            sleep(self.cluster.backoff(failures)).await;
-            self.cluster.refresh(from_ref(&partition.topic)).await?;
-        }
+        let retry = self.cluster.retry("redriving records").when(ClientError::stale_metadata);
+        retry
+            .refreshing(from_ref(&partition.topic))
+            .run(|| self.redrive_once(group, partition, offsets))
+            .await
     }
 
     async fn redrive_once(

@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 pub(crate) mod in_memory;
+#[cfg(feature = "security")]
 mod login;
 mod open;
 mod socket;
@@ -48,6 +49,7 @@ pub struct Connection {
     permits: Arc<Semaphore>,
     versions: BTreeMap<i16, VersionRange>,
     reader: AbortHandle,
+    #[cfg(feature = "security")]
     session: Option<login::Session>,
 }
 
@@ -74,6 +76,7 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     response: oneshot::Sender<Result<Bytes, ClientError>>,
+    deadline: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -127,7 +130,15 @@ impl Connection {
         // The writer drains its queue and ends once the sender is dropped.
         tokio::spawn(write_requests(Arc::clone(&shared), write_half, queue));
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_LIMIT));
-        Self { shared, outgoing, permits, versions: BTreeMap::new(), reader, session: None }
+        Self {
+            shared,
+            outgoing,
+            permits,
+            versions: BTreeMap::new(),
+            reader,
+            #[cfg(feature = "security")]
+            session: None,
+        }
     }
 
     /// The broker's `host:port`.
@@ -143,7 +154,15 @@ impl Connection {
 
     /// Whether it failed; a broken connection never works again.
     pub fn is_broken(&self) -> bool {
-        self.shared.state.lock().broken.is_some()
+        let state = self.shared.state.lock();
+        // Nobody else notices that the response to a cancelled call is overdue.
+        let is_overdue = |oldest: &Waiting| oldest.response.is_closed() && oldest.deadline <= Instant::now();
+        if !state.waiting.values().next().is_some_and(is_overdue) {
+            return state.broken.is_some();
+        }
+        drop(state);
+        self.disconnect("a response is overdue");
+        true
     }
 
     /// The highest version of `key` that both sides support.
@@ -226,6 +245,7 @@ impl Connection {
     }
 
     async fn enqueue_in_session(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
+        #[cfg(feature = "security")]
         let _session = self.hold_session(timeout).await?;
         self.enqueue(frame, timeout).await
     }
@@ -239,7 +259,7 @@ impl Connection {
         let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
         let slot = slot.map_err(|_| self.shared.broken())?;
         let (sender, response) = oneshot::channel();
-        let correlation = self.shared.register(Waiting { response: sender, _permit: permit })?;
+        let correlation = self.shared.register(Waiting { response: sender, deadline, _permit: permit })?;
         slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });
         Ok(Sent { shared: Arc::clone(&self.shared), response, deadline, timeout })
     }
@@ -259,6 +279,7 @@ impl Connection {
 
     #[boxed]
     async fn write(&self, frame: Bytes, timeout: Duration) -> Result<(), ClientError> {
+        #[cfg(feature = "security")]
         let _session = self.hold_session(timeout).await?;
         let frame = with_correlation_id(frame, self.shared.next_correlation()?);
         let (written, done) = oneshot::channel();
@@ -440,6 +461,17 @@ mod tests {
             let error = tokio::join!(server, client).1.expect_err("no broker").to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_call_still_detects_a_dead_connection() {
+        let (stream, _silent) = tokio::io::duplex(1024);
+        let connection = Connection::start(tokio::io::split(stream), "a:1", "test", IDLE_LIMIT);
+        let (request, limit) =
+            (loggos_protocol::kafka::messages::ApiVersionsRequest::default(), Duration::from_millis(5));
+        drop(connection.begin_at(&request, 0, limit).await.expect("sent"));
+        tokio::time::sleep(limit).await;
+        assert!(connection.is_broken());
     }
 
     #[tokio::test]

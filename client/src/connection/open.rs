@@ -7,12 +7,12 @@ use std::time::Duration;
 use loggos_boxed::boxed;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ErrorCode, StrBytes, VersionRange};
-use loggos_trust::client::Security;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Connection, IDLE_LIMIT};
+use crate::Security;
 use crate::error::ClientError;
 
 /// The idle time before TCP keepalive probes start. They stop firewalls from dropping a silent connection.
@@ -20,6 +20,7 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The version of ApiVersions that is tried first. A broker that lacks it returns an error (KIP-511).
 const API_VERSIONS_FIRST: i16 = 3;
+const TOO_LATE: &str = "no response in time";
 
 impl Connection {
     /// Connects to `address` (`host:port`) and negotiates API versions, before `deadline`.
@@ -42,19 +43,41 @@ impl Connection {
         security: &Security,
         deadline: Instant,
     ) -> Result<Self, ClientError> {
-        let settings = security.settings();
         let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
         #[cfg(test)]
         if let Some(stream) = super::in_memory::dial(address, client_id) {
             let halves = tokio::io::split(stream.map_err(|error| failed(error.to_string()))?);
             return Self::start(halves, address, client_id, IDLE_LIMIT).with_versions(deadline).await;
         }
-        let dialing = async {
-            let socket = dial(address).await.map_err(|error| failed(error.to_string()))?;
-            settings.wrap(socket, address).await.map_err(failed)
-        };
-        let stream =
-            timeout_at(deadline, dialing).await.map_err(|_| failed("no response in time".to_owned()))??;
+        let dialed = timeout_at(deadline, dial(address)).await.map_err(|_| failed(TOO_LATE.to_owned()))?;
+        Self::over(dialed.map_err(|error| failed(error.to_string()))?, address, client_id, security, deadline)
+            .await
+    }
+
+    #[cfg(not(feature = "security"))]
+    async fn over(
+        socket: TcpStream,
+        address: &str,
+        client_id: &str,
+        _: &Security,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
+        Self::start(socket.into_split(), address, client_id, IDLE_LIMIT).with_versions(deadline).await
+    }
+
+    #[cfg(feature = "security")]
+    async fn over(
+        socket: TcpStream,
+        address: &str,
+        client_id: &str,
+        security: &Security,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
+        let settings = security.settings();
+        let stream = timeout_at(deadline, settings.wrap(socket, address))
+            .await
+            .unwrap_or_else(|_| Err(TOO_LATE.to_owned()))
+            .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
         let mut connection =
             Self::start(stream.into_split(), address, client_id, IDLE_LIMIT).with_versions(deadline).await?;
         if let Some(sasl) = &settings.sasl {

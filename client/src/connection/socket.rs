@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
 use loggos_protocol::kafka;
+#[cfg(feature = "security")]
 use loggos_trust::client::explain;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -21,6 +22,11 @@ const READ_RESERVE_MIN: usize = 16 * 1024;
 const READ_RESERVE_MAX: usize = 1024 * 1024;
 /// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
+#[cfg(not(feature = "security"))]
+fn explain(error: &std::io::Error) -> String {
+    error.to_string()
+}
 
 pub(super) async fn read_responses(
     shared: Arc<Shared>,

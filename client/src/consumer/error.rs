@@ -1,5 +1,6 @@
 //! The errors of group consumers.
 
+#[cfg(feature = "registry")]
 use std::sync::Arc;
 
 use loggos_protocol::ids::{GroupId, TopicPartition};
@@ -7,6 +8,7 @@ use loggos_protocol::registry::group::RunBy;
 use thiserror::Error;
 
 use crate::error::ClientError;
+#[cfg(feature = "registry")]
 use loggos_registry::RegistryError;
 
 /// A failed consumer operation.
@@ -19,6 +21,7 @@ pub enum ConsumerError {
     /// A request to the coordinator failed. Rebalances retry by themselves; a commit or a rewind may be
     /// repeated.
     #[error("the group's registry: {0}")]
+    #[cfg(feature = "registry")]
     Registry(Arc<RegistryError>),
     /// The group is of the other kind, broker-run or member-run. Use another group, or delete this one.
     #[error(
@@ -55,6 +58,7 @@ pub enum ConsumerError {
     Closed,
 }
 
+#[cfg(feature = "registry")]
 impl From<RegistryError> for ConsumerError {
     fn from(error: RegistryError) -> Self {
         Self::Registry(Arc::new(error))
@@ -66,6 +70,7 @@ impl ConsumerError {
     pub fn retriable(&self) -> bool {
         match self {
             Self::Client(error) => error.retriable(),
+            #[cfg(feature = "registry")]
             Self::Registry(error) => error.retriable(),
             Self::Fenced { .. } => true,
             Self::OtherKind { .. } | Self::NotAssigned { .. } | Self::Invalid(_) | Self::Closed => false,

@@ -18,6 +18,7 @@ mod mailbox;
 mod prefetch;
 mod received;
 mod share;
+#[cfg(feature = "registry")]
 mod streams;
 
 pub use error::ConsumerError;
@@ -25,4 +26,5 @@ pub use group::{GroupConsumer, GroupOffsets, Membership, Revocation, Subscriptio
 pub use prefetch::Offsets;
 pub use received::Received;
 pub use share::{AcquireMode, Acquired, Confirmation, ShareConfig, ShareConsumer};
+#[cfg(feature = "registry")]
 pub use streams::{ConsumerConnector, MessageStream, Messages};

@@ -19,16 +19,23 @@
 //!
 //! A batch that is too large for its topic is split in half; only a single record fails for its size.
 //!
+//! A batch fails at its delivery timeout even in flight, but keeps its position until its request ends.
+//!
 //! Times are durations since any fixed moment.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::time::Duration;
 
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, RecordView};
-use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicPartition};
+use loggos_limits::Backoff;
+use loggos_protocol::batch::{BatchBuilder, BatchError, BatchOptions, Compression, RecordView};
+use loggos_protocol::ids::{
+    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, TopicName, TopicPartition,
+};
 
-use super::batch_queue::{BatchQueue, Entry, GivenOffset};
+use super::batch_queue::{BatchQueue, Effects, Entry, GivenOffset, Ledger};
+use super::delivery::Delivery;
+use super::metrics::ProducerMetrics;
+use super::schedule::{Age, QueueId, Schedule, Wait};
 use crate::error::ClientError;
 
 pub use super::batch_queue::{Failure, OutgoingBatch};
@@ -56,87 +63,63 @@ pub struct Settings {
     pub transactional: bool,
     /// How long a record may stay here.
     pub delivery_timeout: Duration,
-    /// The first pause after a failed attempt.
-    pub backoff: Duration,
-    /// The longest that `backoff` grows to.
-    pub backoff_max: Duration,
+    /// The pause after failed attempts.
+    pub backoff: Backoff,
 }
 
-/// Why a record was not accepted. The waiter is returned.
+/// The batches of all partitions.
 #[derive(Debug)]
-pub enum Rejected<W> {
-    /// The buffer is full; retry when space is freed.
-    Full(W),
-    /// The record exceeds the size limit.
-    TooLarge(W, ClientError),
-    /// The transaction has failed.
-    Failed(ClientError),
-}
-
-/// The result of adding a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pushed {
-    /// The record's number, counted over all partitions.
-    pub number: u64,
-    /// Whether to wake the senders, because a batch was opened or filled.
-    pub wake: bool,
-}
-
-/// The result of `drain`.
-#[derive(Debug)]
-pub struct Drained<W> {
-    /// Batches to be sent in one request, one per partition.
-    pub outgoing_batches: Vec<OutgoingBatch>,
-    /// Records that will not be sent any more.
-    pub failed: Vec<(W, ClientError)>,
-}
-
-/// The batches of all partitions. `W` is the handle that receives a record's outcome.
-#[derive(Debug)]
-pub struct Accumulator<W> {
+pub struct Accumulator {
     settings: Settings,
-    queues: BTreeMap<TopicPartition, BatchQueue<W>>,
-    /// Queues whose batches are all written. They keep their sequences here, where the senders don't scan
-    /// them.
-    idle: BTreeMap<TopicPartition, BatchQueue<W>>,
+    /// A queue stays when it is empty, for its sequence numbers.
+    queues: Vec<BatchQueue>,
+    /// Each topic's queues, indexed by partition.
+    ids: BTreeMap<TopicName, Vec<Option<QueueId>>>,
+    schedule: Schedule,
+    ledger: Ledger,
     identity: Option<(ProducerId, ProducerEpoch)>,
-    used: usize,
-    pushed: u64,
+    /// Records up to this number don't linger.
     flush_to: u64,
-    /// A caller waits for buffer space, so open batches don't linger.
-    is_exhausted: bool,
     batches: u64,
-    /// Why the transaction has failed.
+    /// Why no records are accepted: the transaction has failed, or the producer is closed.
     failure: Option<ClientError>,
 }
 
-impl<W> Accumulator<W> {
-    pub const fn new(settings: Settings) -> Self {
+impl Accumulator {
+    pub fn new(settings: Settings) -> Self {
         Self {
             settings,
-            queues: BTreeMap::new(),
-            idle: BTreeMap::new(),
+            queues: Vec::new(),
+            ids: BTreeMap::new(),
+            schedule: Schedule::default(),
+            ledger: Ledger::default(),
             identity: None,
-            used: 0,
-            pushed: 0,
             flush_to: 0,
-            is_exhausted: false,
             batches: 0,
             failure: None,
         }
     }
 
+    /// The effects of the calls since the last time, if there are any.
+    pub fn take_effects(&mut self) -> Option<Effects> {
+        let effects = &mut self.ledger.effects;
+        let has_any = effects.has_freed || effects.wake_senders || effects.wake_supervisor;
+        (has_any || !effects.wakers.is_empty()).then(|| std::mem::take(effects))
+    }
+
     /// Sets the producer id and epoch. An idempotent producer sends nothing before.
     pub const fn set_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
+        self.ledger.effects.wake_senders = true;
     }
 
     /// Begins a transactional producer's next epoch, with sequences from 0. All earlier records must be
-    /// resolved.
+    /// resolved. Responses to those that expired in flight are ignored.
     pub fn restart(&mut self, id: ProducerId, epoch: ProducerEpoch) {
-        assert!(self.is_resolved_to(self.pushed), "a record of the last epoch is unresolved");
-        (self.queues, self.idle, self.failure) = Default::default();
-        self.set_identity(id, epoch);
+        assert_eq!(self.metrics().records_pending(), 0, "a record of the last epoch is unresolved");
+        (self.queues, self.ids, self.schedule, self.failure) = Default::default();
+        self.ledger.metrics.buffered_bytes = 0;
+        self.identity = Some((id, epoch));
     }
 
     /// Why the transaction has failed, if it has.
@@ -146,9 +129,11 @@ impl<W> Accumulator<W> {
 
     /// Fails the transaction, with all records that are not in flight. The others follow unless they are
     /// written.
-    pub fn fail_transaction(&mut self, why: ClientError) -> Vec<(W, ClientError)> {
-        let why = self.failure.get_or_insert(why).clone();
-        self.fail_all(&why)
+    pub fn fail_transaction(&mut self, now: Duration, why: ClientError) {
+        if self.failure.is_none() {
+            self.fail_waiting(now, &why);
+            self.failure = Some(why);
+        }
     }
 
     pub const fn is_idempotent(&self) -> bool {
@@ -159,6 +144,7 @@ impl<W> Accumulator<W> {
     pub const fn disable_idempotence(&mut self) {
         self.settings.idempotent = false;
         self.settings.in_flight = 1;
+        self.ledger.effects.wake_senders = true;
     }
 
     /// Whether an idempotent producer still lacks its producer id.
@@ -166,53 +152,69 @@ impl<W> Accumulator<W> {
         self.settings.idempotent && self.identity.is_none()
     }
 
-    /// Appends a record. With a given offset, it is written at that offset or not at all.
+    /// Appends a record; `None` if the buffer is full. With a given offset, it is written at that offset or
+    /// not at all. The clock is read only for the first and the last record of a batch.
     pub fn push(
         &mut self,
-        now: Duration,
-        (partition, at): (&TopicPartition, Option<GivenOffset>),
+        clock: impl Fn() -> Duration,
+        topic: &TopicName,
+        partition: PartitionId,
+        at: Option<GivenOffset>,
         record: &RecordView<'_>,
-        waiter: W,
-    ) -> Result<Pushed, Rejected<W>> {
+    ) -> Result<Option<Delivery>, ClientError> {
         if let Some(error) = &self.failure {
-            return Err(Rejected::Failed(error.clone()));
+            return Err(error.clone());
         }
         let options = self.batch_options();
+        if !options.compression.is_available() {
+            return Err(BatchError::Codec { codec: options.compression.code() }.into());
+        }
         let empty = BatchBuilder::new(options);
-        let alone = empty.len() + empty.record_len(record);
+        let record_bytes = empty.record_len(record);
+        let alone = empty.len() + record_bytes;
         if alone > self.settings.record_limit {
-            let error = ClientError::RecordTooLarge { bytes: alone, limit: self.settings.record_limit };
-            return Err(Rejected::TooLarge(waiter, error));
+            return Err(ClientError::RecordTooLarge { bytes: alone, limit: self.settings.record_limit });
         }
         // A record larger than the whole buffer goes through alone.
-        if self.used > 0 && self.used + alone > self.settings.buffer_bytes {
-            self.is_exhausted = true;
-            return Err(Rejected::Full(waiter));
+        let ProducerMetrics { buffered_bytes, records_queued, .. } = self.ledger.metrics;
+        if buffered_bytes > 0 && buffered_bytes + alone > self.settings.buffer_bytes {
+            self.flush();
+            return Ok(None);
         }
-        self.is_exhausted = false;
-        let queue = match self.queues.get_mut(partition) {
-            Some(queue) => queue,
-            None => self
-                .queues
-                .entry(partition.clone())
-                .or_insert(self.idle.remove(partition).unwrap_or_default()),
-        };
-        let batch_bytes = queue.batch_bytes(self.settings.batch_bytes);
-        let mut wake = queue.close_unless_fits(record, at, batch_bytes);
-        if queue.open.is_none() {
+        let id = self.queue_of(topic, partition);
+        let queue = &mut self.queues[id];
+        queue.close_unless_fits(record, at);
+        let mut changed_at = None;
+        let open = queue.open.get_or_insert_with(|| {
             self.batches += 1;
-            queue.open =
-                Some(Entry::new(self.batches, empty, now, self.pushed + 1, at.map(GivenOffset::start)));
-            wake = true;
-        }
-        let open = queue.open.as_mut().expect("opened just now");
-        self.used += open.push(record, at, waiter);
-        if open.is_full(batch_bytes) {
+            let age = Age { first_record: records_queued + 1, created: *changed_at.insert(clock()) };
+            let builder = BatchBuilder::with_capacity(options, record_bytes);
+            Entry::new(self.batches, builder, age, at.map(GivenOffset::start))
+        });
+        let delivery = open.push(record, at, &mut self.ledger);
+        if open.bytes >= queue.batch_bytes {
             queue.close();
-            wake = true;
+            changed_at.get_or_insert_with(clock);
         }
-        self.pushed += 1;
-        Ok(Pushed { number: self.pushed, wake })
+        if let Some(now) = changed_at {
+            // A queue that was emptied while it had no leader is still lined up, so no sender routes it.
+            self.ledger.effects.wake_supervisor |=
+                self.lacks_identity() || self.schedule.ready(None).next().is_some();
+            self.reschedule(now, id);
+        }
+        Ok(Some(delivery))
+    }
+
+    fn queue_of(&mut self, topic: &TopicName, partition: PartitionId) -> QueueId {
+        let index = usize::try_from(partition.raw()).expect("the partition is in the topic's range");
+        if let Some(id) = self.ids.get(topic).and_then(|ids| *ids.get(index)?) {
+            return id;
+        }
+        let ids = self.ids.entry(topic.clone()).or_default();
+        ids.resize(ids.len().max(index + 1), None);
+        let partition = TopicPartition { topic: topic.clone(), partition };
+        self.queues.push(BatchQueue::new(partition, self.settings.batch_bytes));
+        *ids[index].insert(self.queues.len() - 1)
     }
 
     fn batch_options(&self) -> BatchOptions {
@@ -220,224 +222,196 @@ impl<W> Accumulator<W> {
         BatchOptions { compression, level, transactional, ..BatchOptions::default() }
     }
 
-    /// Takes one batch from each partition that a broker `leads`, up to `max_bytes` in all but at least one.
-    /// `cursor` holds where the last drain ended, so that no partition is starved.
-    pub fn drain(
-        &mut self,
-        now: Duration,
-        leads: &dyn Fn(&TopicPartition) -> bool,
-        max_bytes: usize,
-        cursor: &mut Option<TopicPartition>,
-    ) -> Drained<W> {
-        let mut drained = Drained { outgoing_batches: Vec::new(), failed: Vec::new() };
-        if self.lacks_identity() {
-            return drained;
+    /// Must follow every change of a queue.
+    fn reschedule(&mut self, now: Duration, id: QueueId) {
+        let queue = &self.queues[id];
+        let wait = self.sendable(queue, now).err().unwrap_or(Wait::Turn);
+        self.ledger.effects.wake_senders |= self.schedule.set(id, wait, queue.oldest_unresolved());
+    }
+
+    /// The size of the batch that `queue` may send now, or what it waits for.
+    fn sendable(&self, queue: &BatchQueue, now: Duration) -> Result<usize, Wait> {
+        let limit = if queue.proven || !self.settings.idempotent { self.settings.in_flight } else { 1 };
+        if queue.window() >= limit || (queue.restart && queue.in_flight > 0) {
+            return Err(Wait::Event);
         }
-        let mut total = 0;
-        for partition in self.ready(now, leads, max_bytes, cursor.as_ref()) {
-            let queue = self.queues.get_mut(&partition).expect("found ready just now");
-            if queue.restart {
-                let failed = queue.start_over(&partition);
-                self.used -= failed.iter().map(|entry| entry.bytes).sum::<usize>();
-                drained.failed.extend(failed.into_iter().flat_map(Entry::into_failed));
+        let bytes = match (queue.first_waiting(), &queue.open) {
+            (Some((index, entry)), _) if entry.attempts == 0 || index == 0 => entry.bytes,
+            (None, Some(open)) if now < self.linger_end(open.age) => return Err(Wait::Linger(open.age)),
+            (None, Some(open)) => open.bytes,
+            _ => return Err(Wait::Event),
+        };
+        if now < queue.not_before { Err(Wait::Backoff(queue.not_before)) } else { Ok(bytes) }
+    }
+
+    const fn linger_end(&self, age: Age) -> Duration {
+        if age.first_record <= self.flush_to {
+            Duration::ZERO
+        } else {
+            age.created.saturating_add(self.settings.linger)
+        }
+    }
+
+    fn next_timer(&self) -> Option<(Duration, QueueId)> {
+        let linger = self.schedule.first_lingering().map(|(age, id)| (self.linger_end(age), id));
+        linger.into_iter().chain(self.schedule.first_backing_off()).min()
+    }
+
+    /// When the next linger or backoff ends.
+    pub fn next_wake(&self) -> Option<Duration> {
+        self.next_timer().map(|(at, _)| at)
+    }
+
+    /// Lines up the queues that have become ready at their leaders.
+    pub fn route(&mut self, now: Duration, leader: impl Fn(&TopicPartition) -> Option<BrokerId>) {
+        while let Some((_, id)) = self.next_timer().filter(|(at, _)| *at <= now) {
+            self.reschedule(now, id);
+        }
+        if self.schedule.route(|id| leader(&self.queues[id].partition)) {
+            self.ledger.effects.wake_senders = true;
+            self.ledger.effects.wake_supervisor |= self.schedule.ready(None).next().is_some();
+        }
+    }
+
+    /// The metadata has changed, so the next [`route`](Self::route) covers all ready queues.
+    pub fn forget_leaders(&mut self) {
+        self.schedule.forget_leaders();
+    }
+
+    /// Partitions that are ready to send, but have no leader.
+    pub fn leaderless(&self) -> impl Iterator<Item = &TopicPartition> {
+        let queues = self.schedule.ready(None).map(|id| &self.queues[id]);
+        queues.filter(|queue| queue.oldest_unresolved().is_some()).map(|queue| &queue.partition)
+    }
+
+    /// The queue whose turn it is at `broker`.
+    pub fn next_ready(&self, broker: BrokerId) -> Option<QueueId> {
+        self.schedule.ready(Some(broker)).next().filter(|_| !self.lacks_identity())
+    }
+
+    /// Takes one batch from each queue that is ready at `broker`, up to `max_bytes` in all but at least one.
+    pub fn drain(&mut self, now: Duration, broker: BrokerId, max_bytes: usize) -> Vec<OutgoingBatch> {
+        let (mut drained, mut total) = (Vec::new(), 0);
+        let producer = self.identity.filter(|_| self.settings.idempotent);
+        while let Some(id) = self.next_ready(broker) {
+            if let Ok(bytes) = self.sendable(&self.queues[id], now) {
+                total += bytes;
+                if total > max_bytes && !drained.is_empty() {
+                    break;
+                }
+                let queue = &mut self.queues[id];
+                if queue.restart {
+                    if producer.is_some_and(|(id, _)| queue.has_used_up(id)) {
+                        // The other queues go on with the old id once there is a new one.
+                        (self.identity, self.ledger.effects.wake_supervisor) = (None, true);
+                        break;
+                    }
+                    queue.start_over(&mut self.ledger);
+                }
+                drained.extend(queue.take(id, producer));
             }
-            let producer = if self.settings.idempotent { self.identity } else { None };
-            if let Some(outgoing) = queue.take(&partition, producer) {
-                total += outgoing.bytes;
-                drained.outgoing_batches.push(outgoing);
-                *cursor = Some(partition);
-            }
-            if total >= max_bytes {
-                break;
-            }
+            self.schedule.pop(broker);
+            self.reschedule(now, id);
         }
         drained
     }
 
-    /// The partitions with something to send, in round-robin order after the cursor.
-    fn ready(
-        &self,
-        now: Duration,
-        leads: &dyn Fn(&TopicPartition) -> bool,
-        max_bytes: usize,
-        cursor: Option<&TopicPartition>,
-    ) -> Vec<TopicPartition> {
-        let (after, before) = match cursor {
-            None => (self.queues.range::<TopicPartition, _>(..), None),
-            Some(at) => (
-                self.queues.range::<TopicPartition, _>((Bound::Excluded(at), Bound::Unbounded)),
-                Some(self.queues.range::<TopicPartition, _>(..=at)),
-            ),
-        };
-        let mut total = 0;
-        let mut found = Vec::new();
-        for (partition, queue) in after.chain(before.into_iter().flatten()) {
-            let Some(bytes) = self.sendable(queue, now) else { continue };
-            if !leads(partition) {
-                continue;
-            }
-            total += bytes;
-            if total > max_bytes && !found.is_empty() {
-                break;
-            }
-            found.push(partition.clone());
-        }
-        found
+    /// Resolves a batch that was written at `base`, which is negative if it is unknown.
+    pub fn acknowledged(&mut self, now: Duration, outgoing: &OutgoingBatch, base: Offset) {
+        let Some(queue) = self.queues.get_mut(outgoing.queue) else { return };
+        let Some(index) = queue.returned(outgoing.batch) else { return };
+        queue.written(now, index, base, &mut self.ledger);
+        self.reschedule(now, outgoing.queue);
     }
 
-    /// The size of the batch that `queue` may send now.
-    fn sendable(&self, queue: &BatchQueue<W>, now: Duration) -> Option<usize> {
-        let in_flight = queue.in_flight();
-        let limit = if queue.proven || !self.settings.idempotent { self.settings.in_flight } else { 1 };
-        let blocked = now < queue.not_before || queue.window() >= limit || (queue.restart && in_flight > 0);
-        if blocked {
-            return None;
-        }
-        match queue.first_waiting() {
-            Some((index, entry)) => (entry.attempts == 0 || index == 0).then_some(entry.bytes),
-            None => queue.open.as_ref().filter(|open| self.is_ready(open, now)).map(|open| open.bytes),
-        }
-    }
-
-    fn is_ready(&self, open: &Entry<W>, now: Duration) -> bool {
-        self.is_exhausted || open.first_record <= self.flush_to || now >= open.created + self.settings.linger
-    }
-
-    /// The next time after `now` at which a batch may become ready.
-    pub fn next_wake(&self, now: Duration) -> Option<Duration> {
-        let linger = self.settings.linger;
-        let times = self.queues.values().flat_map(|queue| {
-            let lingering = queue.open.as_ref().map(|open| (open.created + linger).max(queue.not_before));
-            let waiting = queue.first_waiting().map(|_| queue.not_before);
-            [lingering, waiting]
-        });
-        times.flatten().filter(|&time| time > now).min()
-    }
-
-    /// Resolves a batch that was written at `base` (negative if unknown). Returns each waiter with its
-    /// record's offset.
-    pub fn acknowledged(&mut self, partition: &TopicPartition, batch: u64, base: Offset) -> Vec<(W, Offset)> {
-        let Some(queue) = self.queues.get_mut(partition) else { return Vec::new() };
-        let Some(entry) = queue.written(batch) else { return Vec::new() };
-        queue.not_before = Duration::ZERO;
-        queue.proven = true;
-        if queue.oldest_record().is_none() {
-            self.idle.extend(self.queues.remove_entry(partition));
-        }
-        self.used -= entry.bytes;
-        let offset = |index: usize| {
-            let given =
-                entry.offsets.get(index).zip(entry.base).map(|(offset, start)| offset.raw() - start.raw());
-            if base < Offset::ZERO { base } else { base.plus(given.unwrap_or(index as i64)) }
-        };
-        entry.waiters.into_iter().enumerate().map(|(index, waiter)| (waiter, offset(index))).collect()
-    }
-
-    /// Handles a failed attempt: the batch is queued for a retry, or its waiters are returned.
-    pub fn failed(
-        &mut self,
-        now: Duration,
-        outgoing: OutgoingBatch,
-        failure: Failure,
-    ) -> Vec<(W, ClientError)> {
-        if !self.settings.transactional {
-            return self.requeue(now, outgoing, failure);
-        }
-        let (partition, error) = (outgoing.partition.clone(), failure.error().clone());
-        let mut failed = self.requeue(now, outgoing, failure);
-        if self.failure.is_some() || self.queues.get(&partition).is_some_and(|queue| queue.restart) {
-            failed.extend(self.fail_transaction(error));
-        }
-        failed
-    }
-
-    fn requeue(&mut self, now: Duration, outgoing: OutgoingBatch, failure: Failure) -> Vec<(W, ClientError)> {
-        let options = self.batch_options();
-        let Some(queue) = self.queues.get_mut(&outgoing.partition) else { return Vec::new() };
-        if matches!(failure, Failure::TooLarge(_)) {
-            self.batches += 1;
-            if let Some(bytes) = queue.split(&outgoing, options, self.batches) {
-                self.used = self.used - outgoing.bytes + bytes;
-                return Vec::new();
-            }
-        }
-        let idempotent = self.settings.idempotent;
+    /// Handles a failed attempt: the batch is queued for a retry, split or failed.
+    pub fn failed(&mut self, now: Duration, outgoing: OutgoingBatch, failure: Failure) {
+        let (id, options, error) = (outgoing.queue, self.batch_options(), failure.error().clone());
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let Some(index) = queue.returned(outgoing.batch) else { return };
+        self.batches += 1;
+        let is_split = matches!(failure, Failure::TooLarge(_))
+            && queue.split(index, &outgoing, options, self.batches, &mut self.ledger).is_some();
         let is_moved = matches!(failure, Failure::Moved(_));
-        match queue.requeue(outgoing, failure, idempotent) {
-            Some(entry) => {
-                self.used -= entry.bytes;
-                entry.into_failed()
-            }
-            None if is_moved => {
-                queue.not_before = now;
-                Vec::new()
-            }
-            None => {
-                let attempts = queue.first_waiting().map_or(1, |(_, entry)| entry.attempts);
-                let doubled = self.settings.backoff.saturating_mul(1 << attempts.saturating_sub(1).min(16));
-                queue.not_before = now + doubled.min(self.settings.backoff_max);
-                Vec::new()
-            }
+        if !is_split && queue.requeue(index, outgoing, failure, &mut self.ledger) {
+            let attempts = queue.first_waiting().map_or(1, |(_, entry)| entry.attempts);
+            let delay = if is_moved { Duration::ZERO } else { self.settings.backoff.delay(attempts) };
+            queue.not_before = now.saturating_add(delay);
         }
+        if let Some(why) = &self.failure {
+            queue.fail_waiting(why, &mut self.ledger);
+        } else if self.settings.transactional && queue.restart {
+            self.fail_transaction(now, error);
+        }
+        self.reschedule(now, id);
     }
 
-    /// Fails the records that have passed the delivery timeout and are not in flight.
-    pub fn expire(&mut self, now: Duration) -> Vec<(W, ClientError)> {
+    fn oldest(&self) -> Option<(Age, QueueId)> {
+        self.schedule.unresolved().next()
+    }
+
+    /// Fails the records that have passed the delivery timeout. `cause` explains those without an error of
+    /// their own. Returns the earliest time at which another record can expire.
+    pub fn expire(&mut self, now: Duration, cause: Option<&str>) -> Duration {
         let after = self.settings.delivery_timeout;
-        let mut expired = Vec::new();
-        for (partition, queue) in &mut self.queues {
-            for entry in queue.expire(now, after) {
-                self.used -= entry.bytes;
-                let last = entry.last.as_ref().map(ToString::to_string);
-                let error = ClientError::Undelivered { partition: partition.clone(), after, last };
-                expired.extend(entry.failed_with(error).into_failed());
+        while let Some((age, id)) = self.oldest() {
+            let deadline = age.created.saturating_add(after);
+            if now < deadline {
+                return deadline;
+            }
+            let queue = &mut self.queues[id];
+            let last = queue.last_error().map(ToString::to_string).or_else(|| cause.map(str::to_owned));
+            let error = ClientError::Undelivered { partition: queue.partition.clone(), after, last };
+            queue.fail_oldest(error.clone(), &mut self.ledger);
+            self.reschedule(now, id);
+            if self.settings.transactional {
+                self.fail_transaction(now, error);
             }
         }
-        if let Some(error) =
-            expired.first().filter(|_| self.settings.transactional).map(|(_, error)| error.clone())
-        {
-            expired.extend(self.fail_transaction(error));
-        }
-        expired
+        now.saturating_add(after)
     }
 
     /// Fails all records that are not in flight.
-    pub fn fail_all(&mut self, why: &ClientError) -> Vec<(W, ClientError)> {
-        let mut failed = Vec::new();
-        for queue in self.queues.values_mut() {
-            for entry in queue.expire(Duration::MAX, Duration::ZERO) {
-                self.used -= entry.bytes;
-                failed.extend(entry.failed_with(why.clone()).into_failed());
-            }
+    pub fn fail_waiting(&mut self, now: Duration, why: &ClientError) {
+        for (_, id) in self.schedule.unresolved().collect::<Vec<_>>() {
+            self.queues[id].fail_waiting(why, &mut self.ledger);
+            self.reschedule(now, id);
         }
-        failed
+    }
+
+    /// Fails all records, and accepts no more. Returns how many there were.
+    pub fn close(&mut self, now: Duration) -> u64 {
+        let pending = self.metrics().records_pending();
+        self.failure = Some(ClientError::Closed);
+        while let Some((_, id)) = self.oldest() {
+            self.queues[id].fail_oldest(ClientError::Closed, &mut self.ledger);
+            self.reschedule(now, id);
+        }
+        // The caller reports them all at once.
+        self.ledger.effects.failures.clear();
+        self.ledger.effects.has_freed = true;
+        pending
     }
 
     /// Ends the linger of all records so far. Returns the number to wait for with
     /// [`is_resolved_to`](Self::is_resolved_to).
-    pub const fn flush(&mut self) -> u64 {
-        self.flush_to = self.pushed;
+    pub fn flush(&mut self) -> u64 {
+        self.flush_to = self.ledger.metrics.records_queued;
+        self.ledger.effects.wake_senders |= self.schedule.first_lingering().is_some();
         self.flush_to
     }
 
     /// Whether each record up to number `to` is written or failed.
     pub fn is_resolved_to(&self, to: u64) -> bool {
-        self.queues.values().all(|queue| queue.oldest_record().is_none_or(|oldest| oldest > to))
+        self.oldest().is_none_or(|(age, _)| age.first_record > to)
     }
 
-    /// Partitions that have something to send.
-    pub fn waiting_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
-        let waits = |queue: &BatchQueue<W>| queue.open.is_some() || queue.first_waiting().is_some();
-        self.queues.iter().filter(move |(_, queue)| waits(queue)).map(|(partition, _)| partition)
-    }
-
-    /// The last error of some batch that is being retried.
+    /// The last error of the oldest batch that is being retried.
     pub fn last_error(&self) -> Option<&ClientError> {
-        self.queues.values().find_map(BatchQueue::last_error)
+        self.schedule.unresolved().find_map(|(_, id)| self.queues[id].last_error())
     }
 
-    /// The bytes of unresolved records.
-    pub const fn used(&self) -> usize {
-        self.used
+    pub const fn metrics(&self) -> ProducerMetrics {
+        self.ledger.metrics
     }
 }

@@ -3,15 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_limits::Backoff;
 use loggos_protocol::batch::{Compression, RecordView, records};
-use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use loggos_protocol::ids::{
+    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicPartition,
+};
 use loggos_protocol::kafka::ErrorCode;
 use proptest::prelude::*;
 
-use super::accumulator::{Accumulator, Failure, OutgoingBatch, Rejected, Settings};
+use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
+use super::batch_queue::GivenOffset;
+use super::delivery::Delivery;
 use crate::error::ClientError;
 
 const MILLI: Duration = Duration::from_millis(1);
+const BROKER: BrokerId = BrokerId::new(1);
 
 fn settings(idempotent: bool) -> Settings {
     Settings {
@@ -25,24 +31,12 @@ fn settings(idempotent: bool) -> Settings {
         idempotent,
         transactional: false,
         delivery_timeout: Duration::from_secs(3_600),
-        backoff: MILLI,
-        backoff_max: 4 * MILLI,
+        backoff: Backoff::from_millis(1, 4),
     }
 }
 
 fn at(partition: i32) -> TopicPartition {
     TopicPartition::new("t", PartitionId::new(partition))
-}
-
-fn push(
-    accumulator: &mut Accumulator<u64>,
-    now: Duration,
-    partition: i32,
-    value: u64,
-) -> Result<(), Rejected<u64>> {
-    let bytes = value.to_be_bytes();
-    let record = RecordView { timestamp: Timestamp::new(1), value: Some(&bytes), ..RecordView::default() };
-    accumulator.push(now, (&at(partition), None), &record, value).map(|_| ())
 }
 
 /// A leader's log, and what it remembers of the one producer: epoch, next sequence, and the last five
@@ -103,6 +97,9 @@ enum Step {
     LoseRequest,
     NotLeader,
     Moved,
+    /// The leader appends, and is replaced before it can acknowledge.
+    Deposed,
+    Denied,
     TooLarge,
     LoseProducerState(i32),
     Pass(u64),
@@ -124,9 +121,9 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 struct World {
-    accumulator: Accumulator<u64>,
+    accumulator: Accumulator,
     now: Duration,
-    cursor: Option<TopicPartition>,
+    deliveries: BTreeMap<u64, Delivery>,
     logs: BTreeMap<TopicPartition, BrokerLog>,
     wire: Vec<OutgoingBatch>,
     pushed: BTreeMap<TopicPartition, Vec<u64>>,
@@ -136,12 +133,16 @@ struct World {
 
 impl World {
     fn new(idempotent: bool) -> Self {
-        let mut accumulator = Accumulator::new(settings(idempotent));
+        Self::with(settings(idempotent))
+    }
+
+    fn with(settings: Settings) -> Self {
+        let mut accumulator = Accumulator::new(settings);
         accumulator.set_identity(ProducerId::new(7), ProducerEpoch::new(0));
         Self {
             accumulator,
             now: Duration::ZERO,
-            cursor: None,
+            deliveries: BTreeMap::new(),
             logs: (0..3).map(|partition| (at(partition), BrokerLog::default())).collect(),
             wire: Vec::new(),
             pushed: BTreeMap::new(),
@@ -150,16 +151,36 @@ impl World {
         }
     }
 
-    fn drain(&mut self) {
-        let drained = self.accumulator.drain(self.now, &|_| true, 10_000, &mut self.cursor);
-        self.wire.extend(drained.outgoing_batches.into_iter().map(OutgoingBatch::seal));
-        self.note_failed(drained.failed);
+    /// Returns whether the buffer had space.
+    fn push(&mut self, partition: i32, offset: Option<GivenOffset>, value: u64) -> Result<bool, ClientError> {
+        let (bytes, at) = (value.to_be_bytes(), at(partition));
+        let record =
+            RecordView { timestamp: Timestamp::new(1), value: Some(&bytes), ..RecordView::default() };
+        let Some(delivery) = self.accumulator.push(|| self.now, &at.topic, at.partition, offset, &record)?
+        else {
+            return Ok(false);
+        };
+        self.deliveries.insert(value, delivery);
+        self.pushed.entry(at).or_default().push(value);
+        Ok(true)
     }
 
-    fn note_failed(&mut self, failed: Vec<(u64, ClientError)>) {
-        for (value, error) in failed {
-            assert!(self.failed.insert(value, error).is_none(), "resolved once");
-        }
+    fn drain(&mut self) {
+        self.accumulator.route(self.now, |_| Some(BROKER));
+        self.wire
+            .extend(self.accumulator.drain(self.now, BROKER, 10_000).into_iter().map(OutgoingBatch::seal));
+    }
+
+    fn collect(&mut self) {
+        self.deliveries.retain(|value, delivery| {
+            match delivery.try_outcome() {
+                Some(Ok(meta)) => _ = self.acknowledged.insert(*value, meta.offset),
+                Some(Err(error)) => _ = self.failed.insert(*value, error),
+                None => return true,
+            }
+            false
+        });
+        assert_eq!(self.accumulator.metrics().records_pending(), self.deliveries.len() as u64);
     }
 
     /// The broker serves the oldest request; `lost` is whether its response is lost.
@@ -171,19 +192,13 @@ impl World {
         let outcome = self.logs.get_mut(&outgoing.partition).expect("three logs").append(&outgoing);
         match outcome {
             _ if lost => self.fail(outgoing, Failure::Retry(disconnected())),
-            Ok(base) => {
-                let written = self.accumulator.acknowledged(&outgoing.partition, outgoing.batch, base);
-                for (value, offset) in written {
-                    assert!(self.acknowledged.insert(value, offset).is_none(), "resolved once");
-                }
-            }
+            Ok(base) => self.accumulator.acknowledged(self.now, &outgoing, base),
             Err(code) => self.fail(outgoing, Failure::Sequence(ClientError::refused("writing", code))),
         }
     }
 
     fn fail(&mut self, outgoing: OutgoingBatch, failure: Failure) {
-        let failed = self.accumulator.failed(self.now, outgoing, failure);
-        self.note_failed(failed);
+        self.accumulator.failed(self.now, outgoing, failure);
     }
 
     fn reject(&mut self, failure: Failure) {
@@ -195,10 +210,17 @@ impl World {
 
     fn step(&mut self, step: Step, value: u64) {
         match step {
-            Step::Push(partition) => {
-                push(&mut self.accumulator, self.now, partition, value).expect("buffer space");
-                self.pushed.entry(at(partition)).or_default().push(value);
+            Step::Push(partition) => assert_eq!(self.push(partition, None, value), Ok(true)),
+            Step::Deposed => {
+                if let Some(outgoing) = self.wire.first() {
+                    let _ = self.logs.get_mut(&outgoing.partition).expect("three logs").append(outgoing);
+                }
+                self.reject(Failure::Moved(not_leader()));
             }
+            Step::Denied => self.reject(Failure::Fatal(ClientError::refused(
+                "writing",
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ))),
             Step::Drain => self.drain(),
             Step::Respond => self.respond(false),
             Step::LoseResponse => self.respond(true),
@@ -211,15 +233,18 @@ impl World {
             Step::LoseProducerState(partition) => {
                 self.logs.get_mut(&at(partition)).expect("three logs").lose_state();
             }
-            Step::Pass(millis) => self.now += MILLI * u32::try_from(millis).expect("small"),
+            Step::Pass(millis) => {
+                self.now += Duration::from_millis(millis);
+                self.accumulator.expire(self.now, None);
+            }
         }
     }
 
     fn finish(&mut self) {
         let to = self.accumulator.flush();
         for _ in 0..10_000 {
-            if self.accumulator.is_resolved_to(to) {
-                return;
+            if self.accumulator.is_resolved_to(to) && self.wire.is_empty() {
+                return self.collect();
             }
             self.drain();
             self.respond(false);
@@ -272,6 +297,7 @@ fn the_next_leader_detects_a_stalled_leaders_batch_as_a_duplicate() {
         send(&mut world, value);
         world.respond(false);
     }
+    world.collect();
     assert_eq!(world.acknowledged.len(), 5, "no more than a broker remembers");
     world.fail(silent, Failure::Retry(disconnected()));
     world.finish();
@@ -306,7 +332,37 @@ proptest! {
                 }
             }
         }
-        prop_assert_eq!(world.accumulator.used(), 0, "all buffer space is freed");
+        prop_assert_eq!(world.accumulator.metrics().buffered_bytes, 0, "all buffer space is freed");
+    }
+
+    #[test]
+    fn records_end_by_their_deadline_and_errors_tell_the_truth(
+        steps in proptest::collection::vec(
+            prop_oneof![20 => step(), 2 => Just(Step::Deposed), 1 => Just(Step::Denied)], 0..150,
+        ),
+        idempotent in any::<bool>(),
+    ) {
+        let delivery_timeout = 20 * MILLI;
+        let mut world = World::with(Settings { delivery_timeout, ..settings(idempotent) });
+        let mut times = Vec::new();
+        for (value, &step) in steps.iter().enumerate() {
+            // No leader rejects for its content a batch that its predecessor has replicated to it.
+            let contradicts = matches!(step, Step::TooLarge | Step::LoseProducerState(_));
+            world.step(if contradicts { Step::Drain } else { step }, value as u64);
+            times.push(world.now);
+            world.collect();
+            let oldest = world.deliveries.keys().next().map_or(world.now, |value| times[*value as usize]);
+            prop_assert!(world.now < oldest + delivery_timeout);
+        }
+        world.accumulator.close(world.now);
+        world.finish();
+        for log in world.logs.values() {
+            prop_assert!(!idempotent || log.values.is_sorted_by(|a, b| a < b), "{:?}", log.values);
+            for error in log.values.iter().filter_map(|value| world.failed.get(value)) {
+                prop_assert!(error.outcome_unknown(), "written despite {error:?}");
+            }
+        }
+        prop_assert_eq!((world.deliveries.len(), world.accumulator.metrics().buffered_bytes), (0, 0));
     }
 
     #[test]
@@ -329,27 +385,28 @@ proptest! {
             prop_assert_eq!(&seen, pushed, "first writings are in order and complete");
             prop_assert!(pushed.iter().all(|value| world.acknowledged.contains_key(value)));
         }
-        prop_assert_eq!(world.accumulator.used(), 0);
+        prop_assert_eq!(world.accumulator.metrics().buffered_bytes, 0);
     }
 }
 
 #[test]
 fn batches_go_when_full_or_when_they_lingered_or_when_flushed() {
     let mut world = World::new(true);
-    push(&mut world.accumulator, MILLI, 0, 1).expect("buffer space");
+    world.now = MILLI;
+    world.step(Step::Push(0), 1);
     world.now = 2 * MILLI;
     world.drain();
     assert!(world.wire.is_empty(), "it lingers");
-    assert_eq!(world.accumulator.next_wake(world.now), Some(6 * MILLI));
+    assert_eq!(world.accumulator.next_wake(), Some(6 * MILLI));
     world.now = 6 * MILLI;
     world.drain();
     assert_eq!(world.wire.len(), 1);
     for value in 2..6 {
-        push(&mut world.accumulator, world.now, 1, value).expect("buffer space");
+        world.step(Step::Push(1), value);
     }
     world.drain();
     assert_eq!(world.wire.len(), 2, "a full batch doesn't linger");
-    push(&mut world.accumulator, world.now, 2, 9).expect("buffer space");
+    world.step(Step::Push(2), 9);
     let to = world.accumulator.flush();
     world.finish();
     assert!(world.accumulator.is_resolved_to(to));
@@ -357,79 +414,138 @@ fn batches_go_when_full_or_when_they_lingered_or_when_flushed() {
 
 #[test]
 fn a_full_buffer_pushes_back_and_an_old_record_expires() {
-    let mut accumulator = Accumulator::new(Settings { buffer_bytes: 250, ..settings(false) });
-    let mut taken = 0;
-    while push(&mut accumulator, Duration::ZERO, 0, taken).is_ok() {
-        taken += 1;
-        assert!(taken < 100, "the buffer is bounded");
-    }
-    assert!(accumulator.used() <= 250 && taken > 1);
-    let expired = accumulator.expire(Duration::from_secs(3_600));
-    assert_eq!(expired.len() as u64, taken);
-    assert!(matches!(expired[0].1, ClientError::Undelivered { .. }));
-    assert_eq!(accumulator.used(), 0);
-    let huge = vec![0; 2_000];
-    let record = RecordView { value: Some(&huge), ..RecordView::default() };
-    let rejected = accumulator.push(Duration::ZERO, (&at(0), None), &record, 1);
-    assert!(matches!(rejected, Err(Rejected::TooLarge(1, ClientError::RecordTooLarge { limit: 1_000, .. }))));
+    let mut world = World::with(Settings { buffer_bytes: 250, ..settings(false) });
+    let taken = (0..100).take_while(|value| world.push(0, None, *value) == Ok(true)).count();
+    assert!(world.accumulator.metrics().buffered_bytes <= 250 && (2..100).contains(&taken));
+    world.step(Step::Pass(3_600_000), 0);
+    world.collect();
+    assert_eq!(world.failed.len(), taken);
+    assert!(matches!(world.failed[&0], ClientError::Undelivered { .. }));
+    assert_eq!(world.accumulator.metrics().buffered_bytes, 0);
+    let rejected = World::with(Settings { record_limit: 70, ..settings(false) }).push(0, None, 0);
+    assert!(matches!(rejected, Err(ClientError::RecordTooLarge { limit: 70, .. })));
 }
 
 #[test]
-fn a_batch_says_at_which_offset_it_goes_and_holds_no_gap() {
-    let mut accumulator = Accumulator::new(settings(false));
-    for offset in [7, 8, 10, 11] {
-        let record = RecordView { value: Some(b"x"), ..RecordView::default() };
-        let target =
-            (&at(0), Some(super::batch_queue::GivenOffset { offset: Offset::new(offset), skipped: 0 }));
-        accumulator.push(Duration::ZERO, target, &record, offset.unsigned_abs()).expect("buffer space");
+fn expiry_without_a_leader_is_reported_and_the_next_record_looks_for_one() {
+    let mut world = World::new(true);
+    world.step(Step::Push(0), 0);
+    world.accumulator.route(5 * MILLI, |_| None);
+    world.step(Step::Pass(3_600_000), 0);
+    let failures = world.accumulator.take_effects().expect("effects").failures;
+    assert!(matches!(failures[..], [ClientError::Undelivered { .. }]));
+    world.step(Step::Push(0), 1);
+    assert!(world.accumulator.take_effects().expect("effects").wake_supervisor);
+    assert_eq!(world.accumulator.leaderless().collect::<Vec<_>>(), [&at(0)]);
+}
+
+#[test]
+fn only_a_partition_that_has_used_up_its_epochs_takes_a_new_producer_id() {
+    let mut world = World::with(Settings { linger: Duration::ZERO, ..settings(true) });
+    world.accumulator.set_identity(ProducerId::new(7), ProducerEpoch::new(i16::MAX - 1));
+    let steps = [
+        Step::Push(0),
+        Step::Push(1),
+        Step::Drain,
+        Step::Denied,
+        Step::Respond,
+        Step::Push(0),
+        Step::Push(1),
+        Step::Drain,
+    ];
+    steps.into_iter().zip(0..).for_each(|(step, value)| world.step(step, value));
+    assert!(world.accumulator.lacks_identity() && world.wire.is_empty());
+    world.accumulator.set_identity(ProducerId::new(8), ProducerEpoch::new(0));
+    world.drain();
+    let headers = world.wire.iter().map(|outgoing| &outgoing.sealed().expect("sealed").header);
+    let stamps: Vec<_> =
+        headers.map(|header| (header.producer_id.raw(), header.base_sequence.raw())).collect();
+    assert_eq!(stamps, [(8, 0), (7, 1)]);
+}
+
+#[test]
+fn a_change_of_leader_does_not_hide_why_a_record_is_rejected() {
+    for mut world in [true, false].map(World::new) {
+        for step in [Step::Push(0), Step::Pass(5), Step::Drain, Step::Moved, Step::Drain, Step::TooLarge] {
+            world.step(step, 0);
+        }
+        world.collect();
+        assert_eq!(world.failed[&0].code(), Some(ErrorCode::MESSAGE_TOO_LARGE));
     }
-    accumulator.flush();
-    let mut bases = Vec::new();
-    for _ in 0..2 {
-        let drained = accumulator.drain(Duration::ZERO, &|_| true, 1_000, &mut None);
-        let outgoing = drained.outgoing_batches.into_iter().next().expect("a batch").seal();
-        let header = &outgoing.sealed().expect("sealed").header;
-        bases.push((header.base_offset.raw(), header.record_count));
-        // A retry keeps it.
-        accumulator.failed(Duration::ZERO, outgoing, Failure::Retry(disconnected()));
-        let drained = accumulator.drain(100 * MILLI, &|_| true, 1_000, &mut None);
-        let again = drained.outgoing_batches.into_iter().next().expect("the batch again").seal();
-        assert_eq!(again.sealed().expect("sealed").header.base_offset, Offset::new(bases[bases.len() - 1].0));
-        accumulator.acknowledged(&at(0), again.batch, Offset::new(bases[bases.len() - 1].0));
+}
+
+#[test]
+fn a_ready_partition_is_routed_once_until_the_metadata_changes() {
+    let mut world = World::with(Settings { linger: Duration::ZERO, ..settings(true) });
+    (0..1_000).for_each(|value| world.step(Step::Push(value as i32), value));
+    world.accumulator.route(MILLI, |at| (at.partition.raw() < 990).then_some(BROKER));
+    for partition in 0..990 {
+        world.accumulator.route(MILLI, |at| panic!("{at} is visited again"));
+        assert_eq!(world.accumulator.drain(MILLI, BROKER, 1)[0].partition, at(partition));
     }
-    assert_eq!(bases, [(7, 2), (10, 2)]);
+    assert_eq!(world.accumulator.leaderless().count(), 10);
+    world.accumulator.forget_leaders();
+    world.drain();
+    assert_eq!(world.wire.len(), 10);
+}
+
+#[test]
+fn a_batch_says_at_which_offset_it_goes_and_skips_only_declared_gaps() {
+    let mut world = World::new(false);
+    for (offset, skipped) in [(7, 0), (10, 0), (13, 2)] {
+        let given = GivenOffset { offset: Offset::new(offset), skipped };
+        assert_eq!(world.push(0, Some(given), offset.unsigned_abs()), Ok(true));
+    }
+    world.accumulator.flush();
+    for (base, records) in [(Offset::new(7), 1), (Offset::new(10), 2)] {
+        for is_retry in [false, true] {
+            world.step(Step::Pass(100), 0);
+            world.drain();
+            let outgoing = world.wire.remove(0);
+            let header = &outgoing.sealed().expect("sealed").header;
+            assert_eq!((header.base_offset, header.record_count), (base, records));
+            match is_retry {
+                false => world.fail(outgoing, Failure::Retry(disconnected())),
+                true => world.accumulator.acknowledged(world.now, &outgoing, base),
+            }
+        }
+    }
+    world.collect();
+    assert_eq!(world.acknowledged.values().map(|offset| offset.raw()).collect::<Vec<_>>(), [7, 10, 13]);
 }
 
 #[test]
 fn a_transaction_fails_as_a_whole_and_keeps_its_epoch() {
-    let mut accumulator =
-        Accumulator::new(Settings { transactional: true, linger: Duration::ZERO, ..settings(true) });
-    let drain = |accumulator: &mut Accumulator<u64>| {
-        accumulator.drain(MILLI, &|_| true, usize::MAX, &mut None).outgoing_batches
-    };
-    accumulator.restart(ProducerId::new(7), ProducerEpoch::new(3));
-    (0..2).for_each(|partition| {
-        assert!(push(&mut accumulator, Duration::ZERO, partition, partition as u64).is_ok())
-    });
-    let [first, second] = drain(&mut accumulator).try_into().expect("a batch for each partition");
-    assert!(push(&mut accumulator, Duration::ZERO, 2, 2).is_ok());
+    let mut world = World::with(Settings { transactional: true, linger: Duration::ZERO, ..settings(true) });
+    world.accumulator.restart(ProducerId::new(7), ProducerEpoch::new(3));
+    (0..2).for_each(|value| world.step(Step::Push(value as i32), value));
+    world.drain();
+    world.step(Step::Push(2), 2);
     let error = ClientError::refused("writing", ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
-    assert_eq!(
-        accumulator.failed(MILLI, first, Failure::Sequence(error.clone())),
-        [(0, error.clone()), (2, error.clone())]
-    );
-    assert_eq!(accumulator.failed(MILLI, second, Failure::Retry(ClientError::Closed)), [(1, error)]);
-    assert!(
-        matches!(push(&mut accumulator, MILLI, 0, 3), Err(Rejected::Failed(_)))
-            && drain(&mut accumulator).is_empty()
-    );
+    world.reject(Failure::Sequence(error.clone()));
+    world.collect();
+    assert_eq!(world.failed, [(0, error.clone()), (2, error.clone())].into());
+    world.reject(Failure::Retry(ClientError::Closed));
+    world.collect();
+    assert_eq!(world.failed[&1], error);
+    assert_eq!(world.push(0, None, 3), Err(error));
+    world.drain();
+    assert!(world.wire.is_empty());
 
-    accumulator.restart(ProducerId::new(7), ProducerEpoch::new(4));
-    assert!(push(&mut accumulator, Duration::ZERO, 0, 4).is_ok());
-    let outgoing = drain(&mut accumulator).remove(0).seal();
-    let header = &outgoing.sealed().expect("sealed").header;
+    world.accumulator.restart(ProducerId::new(7), ProducerEpoch::new(4));
+    world.step(Step::Push(0), 4);
+    world.drain();
+    let header = &world.wire[0].sealed().expect("sealed").header;
     assert_eq!(
         (header.is_transactional(), header.producer_epoch.raw(), header.base_sequence.raw()),
         (true, 4, 0)
     );
+
+    // A batch that has expired in flight can't fail the next transaction.
+    world.step(Step::Pass(3_600_000), 0);
+    world.accumulator.restart(ProducerId::new(7), ProducerEpoch::new(5));
+    world.step(Step::Push(0), 5);
+    world.step(Step::Denied, 0);
+    world.finish();
+    assert!(world.failed[&4].outcome_unknown() && world.acknowledged.contains_key(&5));
 }

@@ -2,12 +2,18 @@
 //! them. Pure.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Record, RecordView, records};
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
 
-use crate::error::ClientError;
+use super::delivery::{Delivery, Outcome, Promise, RecordMeta};
+use super::metrics::ProducerMetrics;
+use super::schedule::{Age, QueueId};
+use crate::error::{ClientError, because};
 
 /// A batch's records, before and after they were compressed and checksummed.
 #[derive(Debug)]
@@ -20,10 +26,9 @@ enum Body {
 #[derive(Debug)]
 pub struct OutgoingBatch {
     pub partition: TopicPartition,
+    pub(super) queue: QueueId,
     /// Its id in the accumulator.
     pub batch: u64,
-    /// Its approximate size.
-    pub bytes: usize,
     body: Body,
     producer: Option<BatchProducer>,
     base: Option<Offset>,
@@ -95,6 +100,12 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether the leader has examined the batch, and not recognised it as one that it has.
+    const fn is_about_the_batch(&self) -> bool {
+        matches!(self, Self::Sequence(_) | Self::TooLarge(_))
+            || matches!(self.error().code(), Some(ErrorCode::INVALID_RECORD | ErrorCode::INVALID_TIMESTAMP))
+    }
+
     pub(super) const fn error(&self) -> &ClientError {
         let (Self::Retry(error)
         | Self::Moved(error)
@@ -105,52 +116,69 @@ impl Failure {
     }
 }
 
+/// What the accumulator's owner must do once it has released the lock.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// The tasks that wait for resolved records.
+    pub wakers: Vec<Waker>,
+    /// The errors of failed batches. Their callers may never look at them.
+    pub failures: Vec<ClientError>,
+    /// Records were resolved, or buffer space was freed.
+    pub has_freed: bool,
+    pub wake_senders: bool,
+    /// A leader or the producer id is missing.
+    pub wake_supervisor: bool,
+}
+
+/// The accounts that all queues share.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pub metrics: ProducerMetrics,
+    pub effects: Effects,
+}
+
 /// A batch in the queue.
 #[derive(Debug)]
-pub(super) struct Entry<W> {
+pub(super) struct Entry {
     number: u64,
     /// Absent in flight.
     body: Option<Body>,
-    pub(super) waiters: Vec<W>,
+    /// Absent once the batch has expired in flight. It stays in the queue until its request ends.
+    promise: Option<Arc<Promise>>,
+    records: usize,
     /// Its offsets, the skipped ones included.
     count: i32,
-    /// The offset of each record, if they are given.
-    pub(super) offsets: Vec<Offset>,
     pub(super) bytes: usize,
-    pub(super) created: Duration,
-    pub(super) first_record: u64,
+    pub(super) age: Age,
     pub(super) attempts: u32,
     /// An earlier attempt may have been written.
     ambiguous: bool,
+    /// A broker rejected it as a former leader, which it may have become after the append.
+    deposed: bool,
     sequence: Option<Sequence>,
     /// The offset at which the batch must begin.
-    pub(super) base: Option<Offset>,
-    pub(super) last: Option<ClientError>,
+    base: Option<Offset>,
+    last: Option<ClientError>,
 }
 
-impl<W> Entry<W> {
-    pub(super) const fn new(
-        number: u64,
-        builder: BatchBuilder,
-        created: Duration,
-        first_record: u64,
-        base: Option<Offset>,
-    ) -> Self {
-        Self {
+impl Entry {
+    /// Boxed, so that an idle queue is small.
+    pub(super) fn new(number: u64, builder: BatchBuilder, age: Age, base: Option<Offset>) -> Box<Self> {
+        Box::new(Self {
             number,
             bytes: builder.len(),
+            records: builder.count() as usize,
             body: Some(Body::Open(builder)),
-            waiters: Vec::new(),
+            promise: Some(Arc::default()),
             count: 0,
-            offsets: Vec::new(),
-            created,
-            first_record,
+            age,
             attempts: 0,
             ambiguous: false,
+            deposed: false,
             sequence: None,
             base,
             last: None,
-        }
+        })
     }
 
     const fn builder(&mut self) -> Option<&mut BatchBuilder> {
@@ -160,44 +188,59 @@ impl<W> Entry<W> {
         }
     }
 
-    /// Appends a record to an open batch. Returns the bytes added, which for the first record include the
-    /// header.
-    pub(super) fn push(&mut self, record: &RecordView<'_>, at: Option<GivenOffset>, waiter: W) -> usize {
+    /// Appends a record to an open batch.
+    pub(super) fn push(
+        &mut self,
+        record: &RecordView<'_>,
+        at: Option<GivenOffset>,
+        ledger: &mut Ledger,
+    ) -> Delivery {
         let before = if self.count == 0 { 0 } else { self.bytes };
         let builder = self.builder().expect("the open batch has its builder");
         let skipped = at.map_or(0, |at| at.skipped);
         builder.skip(skipped);
         builder.push(record);
-        let bytes = builder.len();
-        (self.bytes, self.count) = (bytes, self.count + skipped + 1);
-        self.offsets.extend(at.map(|at| at.offset));
-        self.waiters.push(waiter);
-        bytes - before
+        self.bytes = builder.len();
+        self.count += skipped + 1;
+        self.records += 1;
+        ledger.metrics.buffered_bytes += self.bytes - before;
+        ledger.metrics.records_queued += 1;
+        Delivery::new(self.promise.clone().expect("the open batch is unresolved"), self.count - 1)
     }
 
-    pub(super) const fn is_full(&self, limit: usize) -> bool {
-        self.bytes >= limit
+    const fn may_be_written(&self) -> bool {
+        self.ambiguous || self.deposed || self.body.is_none()
     }
 
-    pub(super) fn failed_with(mut self, error: ClientError) -> Self {
-        self.last = Some(error);
-        self
-    }
-
-    /// The waiters, each with the last error.
-    pub(super) fn into_failed(self) -> Vec<(W, ClientError)> {
-        let error = self.last.unwrap_or(ClientError::Closed);
-        self.waiters.into_iter().map(|waiter| (waiter, error.clone())).collect()
+    /// Fails the records. Every failure passes here, so that none denies a write that may have happened.
+    fn fail(&mut self, partition: &TopicPartition, mut error: ClientError, ledger: &mut Ledger) {
+        let Some(promise) = self.promise.take() else { return };
+        if self.may_be_written() && !error.outcome_unknown() {
+            let reason = match error {
+                ClientError::Undelivered { after, last, .. } => {
+                    format!("no acknowledgement within {} ms{}", after.as_millis(), because(last.as_deref()))
+                }
+                other => other.to_string(),
+            };
+            error = ClientError::OutcomeUnknown { partition: partition.clone(), reason };
+        }
+        ledger.effects.failures.push(error.clone());
+        ledger.metrics.records_failed += self.records as u64;
+        ledger.effects.wakers.extend(promise.resolve(Outcome::Failed(Box::new(error))));
+        ledger.effects.has_freed = true;
     }
 }
 
 /// One partition's batches and sequence state.
 #[derive(Debug)]
-pub(super) struct BatchQueue<W> {
-    pub(super) open: Option<Entry<W>>,
-    closed: VecDeque<Entry<W>>,
+pub(super) struct BatchQueue {
+    pub(super) partition: TopicPartition,
+    pub(super) open: Option<Box<Entry>>,
+    closed: VecDeque<Box<Entry>>,
+    pub(super) in_flight: usize,
     next_sequence: Sequence,
-    epoch_bumps: i16,
+    /// The producer id and epoch of its sequence numbers, from its first batch on.
+    identity: Option<(ProducerId, ProducerEpoch)>,
     pub(super) not_before: Duration,
     /// The sequences start over in the next epoch, as soon as nothing is in flight.
     pub(super) restart: bool,
@@ -208,130 +251,142 @@ pub(super) struct BatchQueue<W> {
     /// first record of the newest.
     overtakers: usize,
     newest_overtaker: u64,
-    /// The size at which batches are closed, once the topic has rejected a larger one.
-    batch_bytes: Option<usize>,
+    /// The size at which batches are closed. It shrinks when the topic rejects one.
+    pub(super) batch_bytes: usize,
 }
 
-impl<W> Default for BatchQueue<W> {
-    fn default() -> Self {
+impl BatchQueue {
+    pub(super) const fn new(partition: TopicPartition, batch_bytes: usize) -> Self {
         Self {
+            partition,
             open: None,
             closed: VecDeque::new(),
+            in_flight: 0,
             next_sequence: Sequence::new(0),
-            epoch_bumps: 0,
+            identity: None,
             not_before: Duration::ZERO,
             restart: false,
             proven: false,
             overtakers: 0,
             newest_overtaker: 0,
-            batch_bytes: None,
+            batch_bytes,
         }
     }
-}
 
-impl<W> BatchQueue<W> {
-    /// The size at which a batch is closed.
-    pub(super) fn batch_bytes(&self, configured: usize) -> usize {
-        self.batch_bytes.unwrap_or(configured)
-    }
-
-    /// Closes the open batch if `record` would exceed `limit` or doesn't have its next offset. Returns
-    /// whether it did.
-    pub(super) fn close_unless_fits(
-        &mut self,
-        record: &RecordView<'_>,
-        at: Option<GivenOffset>,
-        limit: usize,
-    ) -> bool {
-        let Some(open) = &mut self.open else { return false };
+    /// Closes the open batch if `record` would make it too large or doesn't have its next offset.
+    pub(super) fn close_unless_fits(&mut self, record: &RecordView<'_>, at: Option<GivenOffset>) {
+        let Some(open) = &mut self.open else { return };
         let follows = at.map(GivenOffset::start) == open.base.map(|base| base.plus(i64::from(open.count)))
             && at.is_none_or(|at| open.count + at.skipped <= GivenOffset::SKIPPED_MAX);
-        let Some(builder) = open.builder() else { return false };
-        let fits = follows && builder.len() + builder.record_len(record) <= limit;
-        if !fits {
+        let Some(builder) = open.builder() else { return };
+        if !follows || builder.len() + builder.record_len(record) > self.batch_bytes {
             self.close();
         }
-        !fits
     }
 
     pub(super) fn close(&mut self) {
         self.closed.extend(self.open.take());
     }
 
-    pub(super) fn in_flight(&self) -> usize {
-        self.closed.iter().filter(|entry| entry.body.is_none()).count()
-    }
-
     /// The batches that a broker may have written since the oldest one in flight. Brokers detect duplicates
     /// only among the last few, so batches that overtook it count too.
-    pub(super) fn window(&self) -> usize {
-        self.in_flight() + self.overtakers
+    pub(super) const fn window(&self) -> usize {
+        self.in_flight + self.overtakers
     }
 
-    fn count_overtakers(&mut self) {
-        if self.closed.front().is_none_or(|front| front.first_record > self.newest_overtaker) {
+    /// Removes a resolved batch, and frees its buffer space.
+    fn remove(&mut self, index: usize, ledger: &mut Ledger) {
+        let entry = self.closed.remove(index).expect("the batch is queued");
+        assert!(entry.promise.is_none(), "a record would wait forever");
+        ledger.metrics.buffered_bytes -= entry.bytes;
+        ledger.effects.has_freed = true;
+        if self.closed.front().is_none_or(|front| front.age.first_record > self.newest_overtaker) {
             self.overtakers = 0;
         }
     }
 
-    pub(super) fn first_waiting(&self) -> Option<(usize, &Entry<W>)> {
-        self.closed.iter().enumerate().find(|(_, entry)| entry.body.is_some())
+    /// Fails and removes a batch that is not in flight.
+    fn discard(&mut self, index: usize, error: ClientError, ledger: &mut Ledger) {
+        // A sequence number that was used but perhaps not written would leave a gap.
+        self.restart |= self.closed[index].sequence.is_some();
+        self.closed[index].fail(&self.partition, error, ledger);
+        self.remove(index, ledger);
     }
 
-    /// Takes the first batch that isn't in flight, and assigns its sequence number if it has none. `None`
-    /// also once the partition's 32767 epochs are used up.
+    pub(super) fn first_waiting(&self) -> Option<(usize, &Entry)> {
+        self.closed.iter().map(Box::as_ref).enumerate().find(|(_, entry)| entry.body.is_some())
+    }
+
+    /// Takes the first batch that isn't in flight, and assigns its sequence number if it has none.
     pub(super) fn take(
         &mut self,
-        partition: &TopicPartition,
+        id: QueueId,
         producer: Option<(ProducerId, ProducerEpoch)>,
     ) -> Option<OutgoingBatch> {
         if self.first_waiting().is_none() {
             self.close();
         }
-        let (bumps, next) = (self.epoch_bumps, &mut self.next_sequence);
         let entry = self.closed.iter_mut().find(|entry| entry.body.is_some())?;
-        let producer = match producer {
-            None => None,
-            Some(identity) => {
-                let sequence = *entry.sequence.get_or_insert_with(|| {
-                    let sequence = *next;
-                    *next = sequence.plus(entry.count);
-                    sequence
-                });
-                Some(batch_producer(identity, bumps, sequence)?)
-            }
-        };
+        let producer = producer.map(|newest| {
+            let (id, epoch) = *self.identity.get_or_insert(newest);
+            let next = &mut self.next_sequence;
+            let base_sequence =
+                *entry.sequence.get_or_insert_with(|| std::mem::replace(next, next.plus(entry.count)));
+            BatchProducer { id, epoch, base_sequence }
+        });
         let body = entry.body.take()?;
+        self.in_flight += 1;
         Some(OutgoingBatch {
-            partition: partition.clone(),
+            partition: self.partition.clone(),
+            queue: id,
             batch: entry.number,
-            bytes: entry.bytes,
             body,
             producer,
             base: entry.base,
         })
     }
 
-    /// Removes a batch that was written.
-    pub(super) fn written(&mut self, batch: u64) -> Option<Entry<W>> {
+    /// Notes that a batch's request has ended, and returns the batch's index.
+    pub(super) fn returned(&mut self, batch: u64) -> Option<usize> {
         let index = self.closed.iter().position(|entry| entry.number == batch)?;
-        if index > 0 {
-            self.overtakers += 1;
-            self.newest_overtaker = self.newest_overtaker.max(self.closed[index].first_record);
-        }
-        let entry = self.closed.remove(index);
-        self.count_overtakers();
-        entry
+        self.in_flight -= 1;
+        Some(index)
     }
 
-    /// Requeues a batch after `failure`, or removes and returns it if it can't be retried.
+    /// Resolves and removes a batch that was written at `offset`.
+    pub(super) fn written(&mut self, now: Duration, index: usize, offset: Offset, ledger: &mut Ledger) {
+        let entry = &mut self.closed[index];
+        if index > 0 {
+            self.overtakers += 1;
+            self.newest_overtaker = self.newest_overtaker.max(entry.age.first_record);
+        }
+        if let Some(promise) = entry.promise.take() {
+            let Ledger { metrics, effects } = ledger;
+            metrics.records_written += entry.records as u64;
+            metrics.batches_written += 1;
+            metrics.bytes_written += entry.bytes as u64;
+            metrics.batch_latency += now.saturating_sub(entry.age.created);
+            let base = RecordMeta { partition: self.partition.partition, offset };
+            effects.wakers.extend(promise.resolve(Outcome::Written(base)));
+        }
+        (self.not_before, self.proven) = (Duration::ZERO, true);
+        self.remove(index, ledger);
+    }
+
+    /// Requeues a batch after `failure`, or fails it. Returns whether it will be retried.
     pub(super) fn requeue(
         &mut self,
+        index: usize,
         outgoing: OutgoingBatch,
         failure: Failure,
-        idempotent: bool,
-    ) -> Option<Entry<W>> {
-        let index = self.closed.iter().position(|entry| entry.number == outgoing.batch)?;
+        ledger: &mut Ledger,
+    ) -> bool {
+        // Without a sequence number, a batch with a given offset is also rejected for being there already.
+        let is_recognisable = outgoing.producer.is_some() || outgoing.base.is_none();
+        if index == 0 && is_recognisable && !self.restart && failure.is_about_the_batch() {
+            // The leader lacks this batch, and so those with later sequence numbers.
+            self.closed.iter_mut().for_each(|entry| entry.deposed = false);
+        }
         let entry = &mut self.closed[index];
         let (error, again) = match failure {
             Failure::Retry(error) | Failure::Moved(error) => (error, true),
@@ -339,45 +394,41 @@ impl<W> BatchQueue<W> {
             Failure::Sequence(error) if index > 0 || self.restart => (error, true),
             Failure::Sequence(error) => {
                 self.restart = true;
-                let again = !entry.ambiguous;
-                let reason = error.to_string();
-                let unknown = ClientError::OutcomeUnknown { partition: outgoing.partition.clone(), reason };
-                (if again { error } else { unknown }, again)
+                (error, !entry.ambiguous)
             }
-            Failure::Fatal(error) | Failure::TooLarge(error) => {
-                // The later sequence numbers would leave a gap.
-                self.restart = idempotent;
-                (error, false)
-            }
+            Failure::Fatal(error) | Failure::TooLarge(error) => (error, false),
         };
-        entry.attempts += 1;
+        entry.attempts = entry.attempts.saturating_add(1);
         entry.ambiguous |= error.outcome_unknown();
-        entry.last = Some(error);
-        if again {
-            entry.body = Some(outgoing.body);
-            return None;
+        entry.deposed |=
+            matches!(error.code(), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR));
+        entry.body = Some(outgoing.body);
+        if !again || entry.promise.is_none() {
+            self.discard(index, error, ledger);
+            return false;
         }
-        let entry = self.closed.remove(index);
-        self.count_overtakers();
-        entry
+        entry.last = Some(error);
+        ledger.metrics.retries += 1;
+        true
     }
 
     /// Replaces a batch that is too large with its two halves, which keep its position and sequence numbers
-    /// so that later batches still follow. The second half gets the id `second`. Returns the bytes of both;
-    /// `None` for a single record.
+    /// so that later batches still follow. The second half gets the id `second`. `None` for a single record.
     pub(super) fn split(
         &mut self,
+        index: usize,
         outgoing: &OutgoingBatch,
         options: BatchOptions,
         second: u64,
-    ) -> Option<usize> {
-        let index = self.closed.iter().position(|entry| entry.number == outgoing.batch)?;
+        ledger: &mut Ledger,
+    ) -> Option<()> {
         let records: Vec<Record> = records(outgoing.sealed()?).ok()?.collect::<Result<_, _>>().ok()?;
         let half = records.len() / 2;
         let entry = &mut self.closed[index];
-        if half == 0 || records.len() != entry.waiters.len() {
+        if half == 0 || records.len() != entry.records {
             return None;
         }
+        let whole = entry.promise.take()?;
         let built = |records: &[Record], mut next: Offset| {
             let mut builder = BatchBuilder::new(options);
             for Record { offset, timestamp, key, value, headers } in records {
@@ -390,79 +441,77 @@ impl<W> BatchQueue<W> {
         };
         let (start, middle) = (entry.base.unwrap_or(Offset::ZERO), records[half - 1].offset.next());
         let (front, back) = (built(&records[..half], start), built(&records[half..], middle));
-        let bytes = front.len() + back.len();
-        self.batch_bytes = Some(entry.bytes / 2);
+        ledger.metrics.buffered_bytes =
+            ledger.metrics.buffered_bytes - entry.bytes + front.len() + back.len();
+        self.batch_bytes = entry.bytes / 2;
         let count = (middle.raw() - start.raw()) as i32;
         let base = entry.base.map(|base| base.plus(i64::from(count)));
-        let mut rest = Entry::new(second, back, entry.created, entry.first_record, base);
-        rest.waiters = entry.waiters.split_off(half);
-        rest.offsets = entry.offsets.split_off(half.min(entry.offsets.len()));
+        let mut rest = Entry::new(second, back, entry.age, base);
         rest.count = entry.count - count;
         rest.sequence = entry.sequence.map(|sequence| sequence.plus(count));
-        rest.ambiguous = entry.ambiguous;
-        (entry.bytes, entry.count, entry.attempts) = (front.len(), count, 0);
+        (rest.ambiguous, rest.deposed) = (entry.ambiguous, entry.deposed);
+        (entry.bytes, entry.records, entry.count, entry.attempts) = (front.len(), half, count, 0);
         entry.body = Some(Body::Open(front));
+        let [front, back] = [entry, &mut rest].map(|half| Arc::clone(half.promise.get_or_insert_default()));
+        ledger.effects.wakers.extend(whole.resolve(Outcome::Split { at: count, front, back }));
         self.closed.insert(index + 1, rest);
-        Some(bytes)
+        Some(())
     }
 
-    /// Restarts the sequences in the next epoch. Returns the batches that may have been written in the old
-    /// one.
-    pub(super) fn start_over(&mut self, partition: &TopicPartition) -> Vec<Entry<W>> {
-        self.restart = false;
-        self.proven = false;
-        self.epoch_bumps = self.epoch_bumps.saturating_add(1);
-        self.next_sequence = Sequence::new(0);
-        self.overtakers = 0;
-        let (unknown, kept): (VecDeque<_>, VecDeque<_>) =
-            std::mem::take(&mut self.closed).into_iter().partition(|entry| entry.ambiguous);
-        self.closed = kept;
+    /// Whether it has no further epoch under this producer id.
+    pub(super) fn has_used_up(&self, producer: ProducerId) -> bool {
+        self.identity.is_some_and(|(id, epoch)| id == producer && epoch.raw() >= i16::MAX - 1)
+    }
+
+    /// Restarts the sequences in the next epoch, or after the last under the newest producer id. Fails the
+    /// batches that may have been written in the old epoch.
+    pub(super) fn start_over(&mut self, ledger: &mut Ledger) {
+        assert_eq!(self.in_flight, 0, "a batch of the old epoch is in flight");
+        while let Some(index) = self.closed.iter().position(|entry| entry.may_be_written()) {
+            let last = self.closed[index].last.as_ref();
+            let reason = last.map_or_else(|| "no response came".to_owned(), ToString::to_string);
+            self.discard(
+                index,
+                ClientError::OutcomeUnknown { partition: self.partition.clone(), reason },
+                ledger,
+            );
+        }
         for entry in &mut self.closed {
             (entry.sequence, entry.attempts) = (None, 0);
         }
-        let error = |entry: &Entry<W>| ClientError::OutcomeUnknown {
-            partition: partition.clone(),
-            reason: entry.last.as_ref().map_or_else(|| "no response came".to_owned(), ToString::to_string),
-        };
-        unknown
-            .into_iter()
-            .map(|entry| (error(&entry), entry))
-            .map(|(error, entry)| entry.failed_with(error))
-            .collect()
+        (self.restart, self.proven, self.overtakers) = (false, false, 0);
+        self.identity = self
+            .identity
+            .filter(|(id, _)| !self.has_used_up(*id))
+            .map(|(id, epoch)| (id, ProducerEpoch::new(epoch.raw() + 1)));
+        self.next_sequence = Sequence::new(0);
     }
 
-    /// Removes the batches that are older than `after` and not in flight.
-    pub(super) fn expire(&mut self, now: Duration, after: Duration) -> Vec<Entry<W>> {
-        let is_late = |entry: &Entry<W>| now >= entry.created + after;
-        if self.open.as_ref().is_some_and(is_late) {
+    /// Fails the oldest unresolved batch, even in flight.
+    pub(super) fn fail_oldest(&mut self, error: ClientError, ledger: &mut Ledger) {
+        let index = self.closed.iter().take_while(|entry| entry.promise.is_none()).count();
+        if index == self.closed.len() {
             self.close();
         }
-        let mut expired = Vec::new();
-        while let Some(index) = self.closed.iter().position(|entry| entry.body.is_some() && is_late(entry)) {
-            let Some(entry) = self.closed.remove(index) else { break };
-            // A sequence number that was used but perhaps not written would leave a gap.
-            self.restart |= entry.sequence.is_some();
-            expired.push(entry);
+        match self.closed[index].body {
+            Some(_) => self.discard(index, error, ledger),
+            None => self.closed[index].fail(&self.partition, error, ledger),
         }
-        self.count_overtakers();
-        expired
+    }
+
+    /// Fails the batches that are not in flight.
+    pub(super) fn fail_waiting(&mut self, error: &ClientError, ledger: &mut Ledger) {
+        self.close();
+        while let Some((index, _)) = self.first_waiting() {
+            self.discard(index, error.clone(), ledger);
+        }
     }
 
     pub(super) fn last_error(&self) -> Option<&ClientError> {
         self.closed.front()?.last.as_ref()
     }
 
-    pub(super) fn oldest_record(&self) -> Option<u64> {
-        self.closed.front().or(self.open.as_ref()).map(|entry| entry.first_record)
+    pub(super) fn oldest_unresolved(&self) -> Option<Age> {
+        self.closed.iter().chain(&self.open).find(|entry| entry.promise.is_some()).map(|entry| entry.age)
     }
-}
-
-/// The producer's numbers as a batch carries them, `bumps` epochs on; `None` when the epochs are used up.
-fn batch_producer(
-    (id, epoch): (ProducerId, ProducerEpoch),
-    bumps: i16,
-    base_sequence: Sequence,
-) -> Option<BatchProducer> {
-    let epoch = ProducerEpoch::new(epoch.raw().checked_add(bumps)?);
-    Some(BatchProducer { id, epoch, base_sequence })
 }

@@ -10,6 +10,7 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use super::{Delivery, Producer, RecordMeta};
 use crate::error::ClientError;
 use crate::message::Message;
+use crate::random::random;
 
 /// How a set's partitions are chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,8 +98,8 @@ impl Producer {
             Partitioner::ByKey => None,
             Partitioner::Fixed(partition) => Some(partition),
             Partitioner::Random => {
-                let partitions = self.cluster().partitions(&topic).await?;
-                partitions.get(rand::random_range(0..partitions.len().max(1))).copied()
+                let count = self.partition_count(&topic).await?;
+                Some(PartitionId::new((random() % count.cast_unsigned()).cast_signed()))
             }
         };
         let mut deliveries = Vec::with_capacity(set.len());

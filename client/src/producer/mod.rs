@@ -2,112 +2,117 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `partitioner` | which partition |
+//! | `partitioner`, `routing` | which partition |
 //! | `message_set` | sets of messages, as in 2011 |
-//! | `accumulator`, `batch_queue` | which batch, and which batch when |
-//! | `sender` | requests and responses: one task per broker, and a supervisor |
+//! | `accumulator`, `batch_queue`, `schedule` | which batch, and which batch when |
+//! | `sender`, `supervisor`, `shared` | one task per broker; expiry and metadata; their state |
+//! | `delivery`, `metrics` | a record's outcome; totals |
+//! | `single_batch` | one batch without a producer |
 //!
 //! One caller's records for one partition are written in the order of the calls.
 
 mod accumulator;
 mod batch_queue;
+mod delivery;
 mod message_set;
+mod metrics;
 mod partitioner;
+mod routing;
+mod schedule;
 mod sender;
+mod shared;
+mod single_batch;
+mod supervisor;
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use loggos_boxed::boxed;
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName, TopicPartition};
-use loggos_registry::clock;
-use loggos_trust::client::Security;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
-use self::accumulator::{Rejected, Settings};
+use self::accumulator::{Accumulator, Settings};
 use self::batch_queue::GivenOffset;
-use self::partitioner::Sticky;
-use self::sender::{Shared, Waiter};
+use self::routing::Routing;
+use self::shared::Shared;
+use self::supervisor::Supervisor;
+use crate::Security;
 use crate::cluster::Cluster;
 use crate::config::{IDEMPOTENT_IN_FLIGHT, ProducerConfig};
+use crate::deadline::{bounded, deadline_after};
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::metadata::Metadata;
 
+pub use self::delivery::{Delivery, RecordMeta};
 pub use self::message_set::{MessageSet, Partitioner, SetDelivery};
+pub use self::metrics::ProducerMetrics;
 pub use self::partitioner::{murmur2, of_key};
-pub(crate) use self::sender::Transactional;
+pub(crate) use self::shared::Transactional;
 
-/// Added to a flush's timeout, for the responses to the last requests.
-const FLUSH_GRACE: Duration = Duration::from_secs(5);
+/// How long a flush waits beyond the delivery timeout for the producer's task to expire the records.
+const FLUSH_GRACE: Duration = Duration::from_secs(30);
 
-/// Where a record was written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordMeta {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The offset; -1 if the broker didn't report it, as with `Acks::None`.
-    pub offset: Offset,
-}
+type CustomPartitioner = dyn Fn(&TopicName, &Message, i32) -> Option<PartitionId> + Send + Sync;
 
-/// The future of a queued record's partition and offset. Dropping it doesn't cancel the record.
-#[derive(Debug)]
-#[must_use = "a record may fail after it was queued"]
-pub struct Delivery {
-    outcome: oneshot::Receiver<Result<RecordMeta, ClientError>>,
-}
-
-impl Delivery {
-    /// The outcome, if it is ready; the delivery must not be used after that. Polling is no substitute: tokio
-    /// reports "pending" once a task has taken 128 outcomes without yielding.
-    pub fn try_outcome(&mut self) -> Option<Result<RecordMeta, ClientError>> {
-        match self.outcome.try_recv() {
-            Err(oneshot::error::TryRecvError::Empty) => None,
-            received => Some(received.unwrap_or(Err(ClientError::Closed))),
-        }
-    }
-}
-
-impl Future for Delivery {
-    type Output = Result<RecordMeta, ClientError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Ready(ready!(Pin::new(&mut self.outcome).poll(context)).unwrap_or(Err(ClientError::Closed)))
-    }
-}
-
-/// Sends records to topics. Shared by reference; dropping it drops what is not yet written, see
-/// [`Producer::close`].
-#[derive(Debug)]
+/// Sends records to topics. Clones share the buffer and the connections. Dropping the last one fails what is
+/// not yet written; see [`Producer::close`].
+#[derive(Clone)]
 pub struct Producer {
+    shared: Arc<Shared>,
+    handle: Arc<Handle>,
+    partitioner: Option<Arc<CustomPartitioner>>,
+}
+
+/// What only the clones share, so that the last one ends the tasks.
+struct Handle {
     shared: Arc<Shared>,
     routing: Mutex<Routing>,
     closed: AtomicBool,
     supervisor: AbortHandle,
 }
 
-/// The data for choosing partitions, derived once per metadata snapshot.
-#[derive(Debug)]
-struct Routing {
-    sticky: Sticky,
-    metadata: Arc<Metadata>,
-    topics: BTreeMap<TopicName, Partitions>,
+impl Handle {
+    fn stop(&self) {
+        self.shared.close();
+        self.supervisor.abort();
+    }
 }
 
-#[derive(Debug)]
-struct Partitions {
-    count: i32,
-    /// Partitions with a leader; all of them when none has one.
-    available: Vec<PartitionId>,
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl std::fmt::Debug for Producer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Producer").field("config", &self.shared.config).finish_non_exhaustive()
+    }
+}
+
+/// Where a record is to go. The partitioner chooses a missing partition.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    topic: &'a TopicName,
+    partition: Option<PartitionId>,
+    offset: Option<GivenOffset>,
+    /// Whether the caller's partitioner has been called, which happens once for each record.
+    is_partitioned: bool,
+}
+
+impl<'a> Target<'a> {
+    const fn new(topic: &'a TopicName, partition: Option<PartitionId>, offset: Option<GivenOffset>) -> Self {
+        Self { topic, partition, offset, is_partitioned: partition.is_some() }
+    }
+
+    fn topic_partition(self) -> TopicPartition {
+        TopicPartition::new(self.topic.clone(), self.partition.unwrap_or(PartitionId::new(0)))
+    }
 }
 
 impl Producer {
@@ -140,17 +145,29 @@ impl Producer {
             idempotent,
             transactional: transactional.is_some(),
             delivery_timeout: config.delivery_timeout,
-            backoff: config.cluster.retry_backoff,
-            backoff_max: config.cluster.retry_backoff_max,
+            backoff: Backoff { first: config.cluster.retry_backoff, max: config.cluster.retry_backoff_max },
         };
-        let routing = Routing {
-            sticky: Sticky::new(config.batch_bytes),
-            metadata: Arc::default(),
-            topics: BTreeMap::new(),
-        };
+        let routing = Mutex::new(Routing::new(cluster.clone()));
         let shared = Arc::new(Shared::new(cluster, config, settings, transactional));
-        let supervisor = tokio::spawn(sender::supervise(Arc::clone(&shared))).abort_handle();
-        Self { shared, routing: Mutex::new(routing), closed: AtomicBool::new(false), supervisor }
+        let supervisor = tokio::spawn(Supervisor(Arc::clone(&shared)).run()).abort_handle();
+        let handle =
+            Handle { shared: Arc::clone(&shared), routing, closed: AtomicBool::new(false), supervisor };
+        Self { shared, handle: Arc::new(handle), partitioner: None }
+    }
+
+    /// Has `partitioner(topic, message, partition_count)` choose the partition of each record that is given
+    /// none. `None` leaves a record to the default partitioner. Earlier clones keep their partitioner.
+    #[must_use]
+    pub fn with_partitioner(
+        self,
+        partitioner: impl Fn(&TopicName, &Message, i32) -> Option<PartitionId> + Send + Sync + 'static,
+    ) -> Self {
+        Self { partitioner: Some(Arc::new(partitioner)), ..self }
+    }
+
+    /// The totals so far.
+    pub fn metrics(&self) -> ProducerMetrics {
+        self.shared.with(|accumulator| accumulator.metrics())
     }
 
     /// The cluster, for metadata lookups.
@@ -160,7 +177,7 @@ impl Producer {
 
     /// Why queued records are still waiting, if an attempt to send them has failed.
     pub fn last_error(&self) -> Option<String> {
-        let of_batch = self.shared.accumulator.lock().last_error().map(ToString::to_string);
+        let of_batch = self.shared.with(|accumulator| accumulator.last_error().map(ToString::to_string));
         of_batch.or_else(|| self.shared.last_failure.lock().clone())
     }
 
@@ -182,14 +199,14 @@ impl Producer {
     ///
     /// # Errors
     /// `Closed`, `RecordTooLarge`, `UnknownPartition`; `Undelivered` if the buffer stays full for
-    /// `max_block`; those of [`Cluster::topic`].
+    /// `max_block`; `Batch` if the codec's feature is off; those of [`Cluster::topic`].
     pub async fn queue(
         &self,
         topic: &TopicName,
         partition: Option<PartitionId>,
         message: impl Borrow<Message>,
     ) -> Result<Delivery, ClientError> {
-        self.queue_if(topic, (partition, None), message.borrow()).await
+        self.queue_to(Target::new(topic, partition, None), message.borrow()).await
     }
 
     /// As [`queue`](Self::queue), for a topic with `loggos.append.offsets=given`. The record gets this
@@ -223,42 +240,42 @@ impl Producer {
     ) -> Result<Delivery, ClientError> {
         let skipped = gap.end.raw().saturating_sub(gap.start.raw()).clamp(0, Self::GAP_MAX) as i32;
         let at = GivenOffset { offset: gap.end, skipped };
-        self.queue_if(&partition.topic, (Some(partition.partition), Some(at)), message.borrow()).await
+        self.queue_to(Target::new(&partition.topic, Some(partition.partition), Some(at)), message.borrow())
+            .await
     }
 
-    async fn queue_if(
-        &self,
-        topic: &TopicName,
-        (partition, at): (Option<PartitionId>, Option<GivenOffset>),
-        message: &Message,
-    ) -> Result<Delivery, ClientError> {
-        if self.closed.load(Ordering::Acquire) {
+    async fn queue_to(&self, mut target: Target<'_>, message: &Message) -> Result<Delivery, ClientError> {
+        if self.handle.closed.load(Ordering::Acquire) {
             return Err(ClientError::Closed);
         }
-        let max_block = self.shared.config.max_block;
-        let deadline = Instant::now() + max_block;
-        let partition = match self.route(topic, partition, message) {
-            Some(partition) => partition,
-            None => self.refresh_and_route(topic, partition, message, deadline).await?,
-        };
-        let target = TopicPartition { topic: topic.clone(), partition };
-        let (sender, outcome) = oneshot::channel();
-        let mut waiter = match self.push((&target, at), message, sender)? {
-            None => return Ok(Delivery { outcome }),
-            Some(waiter) => waiter,
-        };
+        if let Some(partition) = self.route(&mut target, message)
+            && let Some(delivery) = self.push(&target, partition, message)?
+        {
+            return Ok(delivery);
+        }
+        self.wait_and_push(target, message).await
+    }
+
+    /// The slow path, which waits for metadata and for buffer space.
+    #[boxed]
+    async fn wait_and_push(&self, target: Target<'_>, message: &Message) -> Result<Delivery, ClientError> {
+        let after = self.shared.config.max_block;
+        let deadline = deadline_after(after);
+        let partition = self.refresh_and_route(target, message).await?;
         loop {
             let mut freed = std::pin::pin!(self.shared.freed.notified());
             // Registered before the attempt, so that space freed in between isn't missed.
             freed.as_mut().enable();
-            waiter = match self.push((&target, at), message, waiter)? {
-                None => return Ok(Delivery { outcome }),
-                Some(waiter) => waiter,
-            };
-            self.shared.wake();
+            if let Some(delivery) = self.push(&target, partition, message)? {
+                return Ok(delivery);
+            }
             if timeout_at(deadline, freed).await.is_err() {
-                let last = Some("the buffer is full".to_owned());
-                return Err(ClientError::Undelivered { partition: target, after: max_block, last });
+                let partition = TopicPartition::new(target.topic.clone(), partition);
+                return Err(ClientError::Undelivered {
+                    partition,
+                    after,
+                    last: Some("the buffer is full".to_owned()),
+                });
             }
         }
     }
@@ -276,90 +293,83 @@ impl Producer {
         self.queue(topic, partition, message).await?.await
     }
 
-    /// Queues a record. Returns the waiter if the buffer is full.
+    /// Queues a record, unless the buffer is full.
     fn push(
         &self,
-        target: (&TopicPartition, Option<GivenOffset>),
+        target: &Target<'_>,
+        partition: PartitionId,
         message: &Message,
-        waiter: Waiter,
-    ) -> Result<Option<Waiter>, ClientError> {
-        let view = message.view(clock::now());
-        let pushed = self.shared.accumulator.lock().push(self.shared.now(), target, &view, waiter);
-        match pushed {
-            Ok(pushed) => {
-                if pushed.number == 1 {
-                    self.shared.wake_supervisor.notify_one();
-                }
-                if pushed.wake {
-                    self.shared.wake();
-                }
-                Ok(None)
-            }
-            Err(Rejected::Full(waiter)) => Ok(Some(waiter)),
-            Err(Rejected::TooLarge(_, error) | Rejected::Failed(error)) => Err(error),
-        }
+    ) -> Result<Option<Delivery>, ClientError> {
+        let (view, clock) = (message.view(), || self.shared.now());
+        self.shared.with(|accumulator| accumulator.push(clock, target.topic, partition, target.offset, &view))
     }
 
-    /// The partition, if the topic is known.
-    fn route(&self, topic: &TopicName, fixed: Option<PartitionId>, message: &Message) -> Option<PartitionId> {
-        let mut routing = self.routing.lock();
-        let known = self.shared.cluster.known();
-        if !Arc::ptr_eq(&known, &routing.metadata) {
-            routing.metadata = known;
-            routing.topics.clear();
+    /// Chooses the target's partition, and returns it if the cached metadata has it.
+    fn route(&self, target: &mut Target<'_>, message: &Message) -> Option<PartitionId> {
+        if let Some(partitioner) = self.partitioner.as_ref().filter(|_| !target.is_partitioned) {
+            let count = self.known_count(target.topic)?;
+            (target.partition, target.is_partitioned) = (partitioner(target.topic, message, count), true);
         }
-        let Routing { sticky, metadata, topics } = &mut *routing;
-        if !topics.contains_key(topic) {
-            topics.insert(topic.clone(), partitions_of(metadata, topic)?);
-        }
-        let partitions = topics.get(topic)?;
-        match (fixed, &message.key) {
-            (Some(fixed), _) => (0..partitions.count).contains(&fixed.raw()).then_some(fixed),
-            (None, Some(key)) => Some(of_key(key, partitions.count)),
-            (None, None) => {
-                let bytes = message.value.as_ref().map_or(0, bytes::Bytes::len);
-                sticky.choose(topic, &partitions.available, bytes.max(1), crate::random::random() as usize)
-            }
-        }
+        let (mut routing, batch_bytes) = (self.handle.routing.lock(), self.shared.config.batch_bytes);
+        let chosen = routing.with(target.topic, |all| all.choose(target.partition, message, batch_bytes))?;
+        target.partition = Some(chosen);
+        target.partition
     }
 
+    fn known_count(&self, topic: &TopicName) -> Option<i32> {
+        self.handle.routing.lock().with(topic, |partitions| Some(partitions.count))
+    }
+
+    /// Waits up to `max_block` for the topic's metadata.
+    #[boxed]
+    async fn partition_count(&self, topic: &TopicName) -> Result<i32, ClientError> {
+        if let Some(count) = self.known_count(topic) {
+            return Ok(count);
+        }
+        if let Err(error) =
+            self.cluster().with_topic(topic, deadline_after(self.shared.config.max_block)).await
+        {
+            if matches!(error, ClientError::Unreachable { .. }) {
+                // The lookup goes on, or a `max_block` below a round trip would never let a record through.
+                self.shared.mark_stale([topic.clone()]);
+            }
+            return Err(error);
+        }
+        let partition = TopicPartition::new(topic.clone(), PartitionId::new(0));
+        self.known_count(topic).ok_or(ClientError::UnknownPartition { partition })
+    }
+
+    #[boxed]
     async fn refresh_and_route(
         &self,
-        topic: &TopicName,
-        partition: Option<PartitionId>,
+        mut target: Target<'_>,
         message: &Message,
-        deadline: Instant,
     ) -> Result<PartitionId, ClientError> {
-        self.shared.cluster.topic_until(topic, deadline).await?;
-        let mut routed = self.route(topic, partition, message);
-        if routed.is_none() {
-            // The topic may have gained partitions since the last refresh.
-            self.shared.cluster.refresh(std::slice::from_ref(topic)).await?;
-            routed = self.route(topic, partition, message);
+        let deadline = deadline_after(self.shared.config.max_block);
+        self.partition_count(target.topic).await?;
+        if let Some(partition) = self.route(&mut target, message) {
+            return Ok(partition);
         }
-        self.shared.wake_supervisor.notify_one();
-        let requested = partition.unwrap_or(PartitionId::new(0));
-        routed.ok_or_else(|| ClientError::UnknownPartition {
-            partition: TopicPartition { topic: topic.clone(), partition: requested },
-        })
+        // The topic may have gained partitions since the last refresh.
+        self.cluster().refresh_topic(target.topic, deadline).await?;
+        let routed = self.route(&mut target, message);
+        routed.ok_or_else(|| ClientError::UnknownPartition { partition: target.topic_partition() })
     }
 
     /// Sends everything that was queued before this call, and waits until each record is written or has
     /// failed. Each [`Delivery`] says which.
     ///
     /// # Errors
-    /// `Timeout` after the delivery timeout plus the request timeout, which means that a broker is stuck.
+    /// `Timeout` if records outlive the delivery timeout, which means that the producer's runtime is blocked.
     #[boxed]
     pub async fn flush(&self) -> Result<(), ClientError> {
-        let to = self.shared.accumulator.lock().flush();
-        self.shared.wake();
-        let config = &self.shared.config;
-        let max_wait = config.delivery_timeout + config.cluster.request_timeout + FLUSH_GRACE;
+        let to = self.shared.with(Accumulator::flush);
+        let max_wait = bounded(self.shared.config.delivery_timeout) + FLUSH_GRACE;
         let resolved = async {
             loop {
                 let mut resolved = std::pin::pin!(self.shared.freed.notified());
                 resolved.as_mut().enable();
-                if self.shared.accumulator.lock().is_resolved_to(to) {
+                if self.shared.with(|accumulator| accumulator.is_resolved_to(to)) {
                     return;
                 }
                 resolved.await;
@@ -375,12 +385,12 @@ impl Producer {
         self.shared.retry_reason.lock().take()
     }
 
-    /// Accepts no more records, and flushes the queued ones; errors as [`flush`](Self::flush).
+    /// Accepts no more records from any clone, and flushes the queued ones; errors as [`flush`](Self::flush).
     #[boxed]
     pub async fn close(&self) -> Result<(), ClientError> {
-        self.closed.store(true, Ordering::Release);
+        self.handle.closed.store(true, Ordering::Release);
         let flushed = self.flush().await;
-        self.supervisor.abort();
+        self.handle.stop();
         flushed
     }
 }
@@ -394,47 +404,27 @@ impl Producer {
         fixed: Option<PartitionId>,
         message: &Message,
     ) -> Result<PartitionId, ClientError> {
-        match self.route(topic, fixed, message) {
+        let mut target = Target::new(topic, fixed, None);
+        match self.route(&mut target, message) {
             Some(partition) => Ok(partition),
-            None => {
-                self.refresh_and_route(topic, fixed, message, Instant::now() + self.shared.config.max_block)
-                    .await
-            }
+            None => self.refresh_and_route(target, message).await,
         }
     }
 
-    /// Begins an epoch. No record may be buffered or in flight.
+    /// Begins an epoch. All records must be resolved.
     pub(crate) fn restart(&self, id: ProducerId, epoch: ProducerEpoch) {
-        self.shared.accumulator.lock().restart(id, epoch);
+        self.shared.with(|accumulator| accumulator.restart(id, epoch));
     }
 
     /// Why the transaction has failed, if it has.
     pub(crate) fn failure(&self) -> Option<ClientError> {
-        self.shared.accumulator.lock().failure().cloned()
+        self.shared.with(|accumulator| accumulator.failure().cloned())
     }
 
     /// Fails the buffered records, and takes no more in this epoch.
     pub(crate) fn fail_transaction(&self, why: ClientError) {
-        let failed = self.shared.accumulator.lock().fail_transaction(why);
-        self.shared.fail(failed);
+        self.shared.with(|accumulator| accumulator.fail_transaction(self.shared.now(), why));
     }
-}
-
-impl Drop for Producer {
-    fn drop(&mut self) {
-        self.supervisor.abort();
-    }
-}
-
-fn partitions_of(metadata: &Metadata, topic: &TopicName) -> Option<Partitions> {
-    let known =
-        metadata.topics.get(topic).filter(|known| known.error.is_none() && !known.partitions.is_empty())?;
-    let led = known.partitions.iter().filter(|(_, partition)| partition.leader.is_some());
-    let mut available: Vec<PartitionId> = led.map(|(number, _)| *number).collect();
-    if available.is_empty() {
-        available = known.partitions.keys().copied().collect();
-    }
-    Some(Partitions { count: i32::try_from(known.partitions.len()).ok()?, available })
 }
 
 #[cfg(test)]

@@ -3,9 +3,7 @@
 //! With a key it is Java's murmur2 hash, so that all clients agree. Without one it sticks to a partition for
 //! a batch's worth of bytes (KIP-794), which makes full batches.
 
-use std::collections::BTreeMap;
-
-use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::ids::PartitionId;
 
 const SEED: u32 = 0x9747_b28c;
 const MIX: u32 = 0x5bd1_e995;
@@ -38,48 +36,34 @@ pub fn of_key(key: &[u8], count: i32) -> PartitionId {
     PartitionId::new((murmur2(key) & 0x7fff_ffff) as i32 % count)
 }
 
-/// Remembers where records without a key go.
-#[derive(Debug)]
-pub struct Sticky {
-    switch_after: usize,
-    topics: BTreeMap<TopicName, Current>,
-}
-
+/// Remembers where a topic's records without a key go.
 #[derive(Clone, Copy, Debug)]
-struct Current {
+pub struct Sticky {
     partition: PartitionId,
+    /// Where `partition` was last found among the available ones, which saves a search for each record.
+    index: usize,
     bytes: usize,
 }
 
 impl Sticky {
-    /// Goes on to the next partition after `switch_after` bytes.
-    pub const fn new(switch_after: usize) -> Self {
-        Self { switch_after, topics: BTreeMap::new() }
+    pub const fn new(first: PartitionId) -> Self {
+        Self { partition: first, index: 0, bytes: 0 }
     }
 
-    /// A partition of `available` (ascending) for a record of `bytes`; `random` picks a topic's first one.
-    /// `None` if none is available.
-    pub fn choose(
-        &mut self,
-        topic: &TopicName,
-        available: &[PartitionId],
-        bytes: usize,
-        random: usize,
-    ) -> Option<PartitionId> {
-        let first = *available.get(random % available.len().max(1))?;
-        let switch_after = self.switch_after;
-        let current = match self.topics.get_mut(topic) {
-            Some(current) => current,
-            None => self.topics.entry(topic.clone()).or_insert(Current { partition: first, bytes: 0 }),
-        };
-        let stays = current.bytes < switch_after && available.binary_search(&current.partition).is_ok();
-        if !stays {
-            let next =
-                available.iter().find(|&&partition| partition > current.partition).or(available.first())?;
-            *current = Current { partition: *next, bytes: 0 };
+    /// A partition of `available` (ascending, not empty) for a record of `bytes`. Goes on to the next one
+    /// after `switch_after` bytes.
+    pub fn choose(&mut self, available: &[PartitionId], bytes: usize, switch_after: usize) -> PartitionId {
+        if available.get(self.index) != Some(&self.partition) {
+            self.index = available.partition_point(|partition| *partition < self.partition) % available.len();
         }
-        current.bytes += bytes;
-        Some(current.partition)
+        if available[self.index] != self.partition {
+            self.bytes = 0;
+        } else if self.bytes >= switch_after {
+            (self.index, self.bytes) = ((self.index + 1) % available.len(), 0);
+        }
+        self.partition = available[self.index];
+        self.bytes += bytes;
+        self.partition
     }
 }
 
@@ -105,15 +89,11 @@ mod tests {
 
     #[test]
     fn keyless_records_stick_to_each_partition_in_turn() {
-        let mut sticky = Sticky::new(10);
-        let topic = TopicName::from("t");
+        let mut sticky = Sticky::new(PartitionId::new(1));
         let all: Vec<PartitionId> = (0..3).map(PartitionId::new).collect();
-        let mut chosen = |available: &[PartitionId]| {
-            sticky.choose(&topic, available, 5, 1).expect("something is available").raw()
-        };
+        let mut chosen = |available: &[PartitionId]| sticky.choose(available, 5, 10).raw();
         let seen: Vec<i32> = (0..8).map(|_| chosen(&all)).collect();
         assert_eq!(seen, [1, 1, 2, 2, 0, 0, 1, 1]);
         assert_eq!(chosen(&all[..1]), 0, "a partition without a leader is left at once");
-        assert_eq!(sticky.choose(&topic, &[], 5, 1), None);
     }
 }

@@ -8,16 +8,16 @@ use std::time::Duration;
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::Outcome;
-use loggos_trust::client::Security;
 
 use super::error::TransactionError;
 use super::requests::{Coordinators, Protocol, is_transient};
+use crate::Security;
 use crate::cluster::Cluster;
 use crate::config::{Acks, ProducerConfig};
 use crate::consumer::GroupOffsets;
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::producer::{Delivery, Producer, Transactional};
+use crate::producer::{Delivery, Producer, ProducerMetrics, Transactional};
 
 /// The settings of a [`TransactionalProducer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +25,8 @@ use crate::producer::{Delivery, Producer, Transactional};
 pub struct TransactionalConfig {
     /// Unique among running producers, and the same after a restart.
     pub id: TransactionalId,
-    /// Batching and timeouts. `acks` and `idempotence` are ignored, and `max_block` also bounds the retries
-    /// at coordinators.
+    /// Batching and timeouts. `acks` and `idempotence` are ignored, and `max_block` also bounds the requests
+    /// to coordinators, which get at least 3 s.
     pub producer: ProducerConfig,
     /// Brokers abort a transaction that is open for longer. Default: 60 s.
     pub timeout: Duration,
@@ -118,6 +118,20 @@ impl TransactionalProducer {
         );
         records.restart(coordinators.producer.id, coordinators.producer.epoch);
         Ok(Self { records, coordinators, state: State::Idle, added: BTreeSet::new() })
+    }
+
+    /// As [`Producer::with_partitioner`].
+    #[must_use]
+    pub fn with_partitioner(
+        self,
+        partitioner: impl Fn(&TopicName, &Message, i32) -> Option<PartitionId> + Send + Sync + 'static,
+    ) -> Self {
+        Self { records: self.records.with_partitioner(partitioner), ..self }
+    }
+
+    /// The totals so far, aborted records included.
+    pub fn metrics(&self) -> ProducerMetrics {
+        self.records.metrics()
     }
 
     /// The cluster, for metadata lookups.

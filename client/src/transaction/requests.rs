@@ -14,7 +14,6 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 use loggos_protocol::registry::transaction::{Outcome, Producer};
-use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::consumer::GroupOffsets;
@@ -28,6 +27,8 @@ const FEATURES_VERSION: i16 = 3;
 const ADD_PARTITIONS_VERSION: i16 = 3;
 /// The pause while the last transaction's markers are written, as in Java's client.
 const MARKERS_PAUSE: Duration = Duration::from_millis(20);
+/// A `max_block` that only means "don't wait for buffer space" must still leave time for a response.
+const BLOCK_MIN: Duration = Duration::from_secs(3);
 
 /// The transaction protocol. Brokers infer it from the versions of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,30 +212,22 @@ impl Coordinators {
         if index == links.len() {
             links.push(CoordinatorLink::new(key));
         }
-        let (link, deadline, mut failures) = (&mut links[index], Instant::now() + *max_block, 0);
+        let (link, timeout) = (&mut links[index], cluster.config().request_timeout);
+        let mut retry =
+            cluster.retry("a request of a transaction").within(BLOCK_MIN.max(*max_block)).refreshing(&[]);
         loop {
-            let error = match link.send(cluster, request, max_version, cluster.config().request_timeout).await
-            {
+            let error = match retry.attempt(link.send(cluster, request, max_version, timeout)).await {
                 Ok(response) => match ErrorCode::new(code(&response)) {
                     ErrorCode::NONE => return Ok(response),
                     code => ClientError::refused(format!("{what} for transactional id '{id}'"), code),
                 },
                 Err(error) => error,
             };
-            let mut pause = MARKERS_PAUSE;
-            if error.retriable() {
+            if error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS) {
+                retry.poll_again(error, MARKERS_PAUSE).await?;
+            } else {
                 link.invalidate();
-                failures += 1;
-                pause = cluster.backoff(failures);
-            }
-            if !is_transient(&error) || Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            tracing::debug!(%error, "a request of a transaction failed; retrying");
-            sleep(pause).await;
-            if error.code().is_none() {
-                // The broker may be back at another address. A failure shows in the next attempt.
-                drop(cluster.refresh(&[]).await);
+                retry.failed(error).await?;
             }
         }
     }

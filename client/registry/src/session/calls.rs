@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_limits::Backoff;
 use zookeeper_client as zk;
 
 use super::request_size::TOO_LARGE;
@@ -9,9 +10,8 @@ use crate::RegistryError;
 
 /// The timeout of a call, which is longer than a failover of the ensemble.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// The first backoff after a server has throttled a call. It doubles each time.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The backoff after a server has throttled a call.
+const BUSY: Backoff = Backoff::from_millis(50, 1_000);
 
 /// Sends a request and waits for its response. A throttled call had no effect and is retried here; otherwise
 /// a sequence of calls might never complete.
@@ -27,13 +27,13 @@ pub(super) async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
     mut work: impl FnMut() -> F,
 ) -> Result<Result<T, zk::Error>, RegistryError> {
     let attempts = async {
-        let mut pause = BUSY_PAUSE;
+        let mut pause = BUSY.first;
         loop {
             match work().await {
                 Err(zk::Error::Throttled) => tokio::time::sleep(pause).await,
                 result => return result,
             }
-            pause = (pause * 2).min(BUSY_PAUSE_MAX);
+            pause = BUSY.after(pause);
         }
     };
     tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)

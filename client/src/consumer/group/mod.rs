@@ -26,7 +26,6 @@ use std::time::Duration;
 use futures::Stream;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicPartition};
-use loggos_trust::client::Security;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,6 +36,7 @@ use self::revocation::Callback;
 use super::error::ConsumerError;
 use super::prefetch::{Offsets, Prefetch, Receiver};
 use super::received::Received;
+use crate::Security;
 use crate::config::GroupConfig;
 use crate::simple::OffsetSpec;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_protocol::ids::TopicPartition;
-use loggos_trust::client::Security;
 
 use super::group_offsets::GroupOffsets;
 use super::heartbeat::{Command, Subscription};
 use super::reconciler::Request;
 use super::{GroupConsumer, Revocation};
+use crate::Security;
 use crate::config::{GroupConfig, Isolation};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::received::Received;

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
-use loggos_trust::client::Security;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::error::ConsumerError;
 use super::fetcher::{FetchTarget, Fetcher};
+use crate::Security;
 use crate::config::{GroupConfig, OffsetReset};
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;

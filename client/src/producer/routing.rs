@@ -1,0 +1,84 @@
+//! The partitions that records can be sent to, derived once for each change of the metadata.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{PartitionId, TopicName};
+use tokio::sync::watch;
+
+use super::partitioner::{Sticky, of_key};
+use crate::cluster::Cluster;
+use crate::message::Message;
+use crate::random::random;
+
+#[derive(Debug)]
+pub(super) struct Routing {
+    cluster: Cluster,
+    changes: watch::Receiver<()>,
+    /// The changes that were seen.
+    generation: u64,
+    topics: BTreeMap<TopicName, Partitions>,
+}
+
+#[derive(Debug)]
+pub(super) struct Partitions {
+    generation: u64,
+    pub count: i32,
+    /// Partitions with a leader; all of them when none has one.
+    available: Vec<PartitionId>,
+    sticky: Sticky,
+}
+
+impl Routing {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self { changes: cluster.changes(), cluster, generation: 0, topics: BTreeMap::new() }
+    }
+
+    /// Calls `choose` with the topic's partitions, if the topic is known.
+    pub(super) fn with<T>(
+        &mut self,
+        topic: &TopicName,
+        choose: impl FnOnce(&mut Partitions) -> Option<T>,
+    ) -> Option<T> {
+        if self.changes.has_changed().unwrap_or(false) {
+            self.changes.mark_unchanged();
+            self.generation += 1;
+        }
+        match self.topics.get_mut(topic) {
+            Some(partitions) if partitions.generation == self.generation => choose(partitions),
+            _ => choose(self.derive(topic)?),
+        }
+    }
+
+    fn derive(&mut self, topic: &TopicName) -> Option<&mut Partitions> {
+        let (metadata, before) = (self.cluster.known(), self.topics.remove(topic));
+        let count = i32::try_from(metadata.require_topic(topic).ok()?.partitions.len()).ok()?;
+        let all = (0..count).map(PartitionId::new);
+        let mut available: Vec<_> = all.clone().filter(|id| metadata.leader(topic, *id).is_some()).collect();
+        if available.is_empty() {
+            available = all.collect();
+        }
+        let first = available[(random() as usize).checked_rem(available.len())?];
+        let sticky = before.map_or(Sticky::new(first), |before| before.sticky);
+        let partitions = Partitions { generation: self.generation, count, available, sticky };
+        Some(self.topics.entry(topic.clone()).or_insert(partitions))
+    }
+}
+
+impl Partitions {
+    /// The partition of `message`; `None` if the `fixed` one doesn't exist.
+    pub(super) fn choose(
+        &mut self,
+        fixed: Option<PartitionId>,
+        message: &Message,
+        batch_bytes: usize,
+    ) -> Option<PartitionId> {
+        match (fixed, &message.key) {
+            (Some(fixed), _) => (0..self.count).contains(&fixed.raw()).then_some(fixed),
+            (None, Some(key)) => Some(of_key(key, self.count)),
+            (None, None) => {
+                let bytes = message.value.as_ref().map_or(0, bytes::Bytes::len);
+                Some(self.sticky.choose(&self.available, bytes.max(1), batch_bytes))
+            }
+        }
+    }
+}
