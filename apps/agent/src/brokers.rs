@@ -37,6 +37,7 @@ pub struct Brokers {
 impl Brokers {
     /// Starts to watch the connection. Must be called within a runtime.
     pub fn new(cluster: Cluster, status: Arc<Status>) -> Self {
+        cluster.mute_warnings();
         let mut task = JoinSet::new();
         let (probed, reported) = (cluster.clone(), Arc::clone(&status));
         task.spawn(async move {

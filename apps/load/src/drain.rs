@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use loggos_client::simple::FetchedRaw;
 use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
+use loggos_limits::Backoff;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
 use loggos_registry::clock;
@@ -31,7 +32,7 @@ pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
 /// The first and the longest pause after an empty fetch.
-const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const IDLE: Backoff = Backoff::from_millis(100, 2_000);
 /// The pause after schemas were unreachable.
 const SCHEMA_RETRY: Duration = Duration::from_secs(2);
 
@@ -116,13 +117,8 @@ impl Job {
     /// data.
     async fn check_topic(&self, tp: &TopicPartition) -> Result<(), LoadError> {
         let cluster = self.consumer.cluster();
-        let deadline = Instant::now() + cluster.config().request_timeout;
-        let metadata = loop {
-            match cluster.refresh_now(std::slice::from_ref(&tp.topic)).await {
-                Err(error) if error.retriable() && Instant::now() < deadline => sleep(IDLE.0).await,
-                outcome => break outcome?,
-            }
-        };
+        let refresh = || cluster.refresh_now(std::slice::from_ref(&tp.topic));
+        let metadata = cluster.retry("fetching metadata").read_only().run(refresh).await?;
         let id = metadata.topics.get(&tp.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
         if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
             return Err(LoadError::Partition(
@@ -351,7 +347,7 @@ impl Drain<'_> {
     async fn run(&mut self, goal: Offset, stop: &mut watch::Receiver<bool>) -> Held {
         let mut open: Option<Open> = None;
         let mut position = self.manifest.next();
-        let mut idle = IDLE.0;
+        let mut idle = IDLE.first;
         while (self.job.follow || position < goal) && !*stop.borrow() {
             let (records, next) = match self.fetch(position).await {
                 Ok(fetched) => fetched,
@@ -364,11 +360,11 @@ impl Drain<'_> {
             if next == position {
                 held!(self.renew(false).await);
                 tokio::select! {
-                    () = sleep(idle) => idle = (idle * 2).min(IDLE.1),
+                    () = sleep(idle) => idle = IDLE.after(idle),
                     _ = stop.wait_for(|stop| *stop) => {}
                 }
             } else {
-                idle = IDLE.0;
+                idle = IDLE.first;
             }
             self.job.progress.inc(distance(position, next.min(goal)));
             position = next;

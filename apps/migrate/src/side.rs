@@ -13,7 +13,6 @@ use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::client_config::Target;
-use tokio::time::{Instant, sleep};
 
 use crate::access::{Access, Quotas};
 use crate::error::MigrateError;
@@ -26,7 +25,6 @@ pub const IN_FLIGHT: usize = 32;
 const ALTER_CONNECTIONS: usize = 10;
 /// How long a retriable error, such as a failover, is waited out.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a partition without a leader delays a snapshot.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const SAMPLE_BYTES: usize = 16 * 1024;
@@ -53,18 +51,17 @@ impl Side {
         MigrateError::Client { cluster: self.name, source: source.into() }
     }
 
-    /// Repeats `attempt` while its error is retriable.
+    /// Repeats `attempt` while its error is retriable. None is cancelled, as a large cluster takes long.
     pub async fn retrying<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, MigrateError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let (deadline, mut pause) = (Instant::now() + RETRY_TIMEOUT, RETRY_BACKOFF);
+        let mut retry = self.admin.cluster().retry("a request of the migration").within(RETRY_TIMEOUT);
         loop {
             match attempt().await {
-                Err(error) if error.retriable() && Instant::now() < deadline => sleep(pause).await,
-                outcome => return outcome.map_err(|error| self.error(error)),
+                Ok(value) => return Ok(value),
+                Err(error) => retry.failed(error).await.map_err(|error| self.error(error))?,
             }
-            pause = (pause * 2).min(RETRY_BACKOFF * 20);
         }
     }
 

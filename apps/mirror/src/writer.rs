@@ -15,20 +15,18 @@ use loggos_protocol::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName,
     TopicPartition,
 };
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
 use loggos_protocol::kafka::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use loggos_protocol::kafka::messages::{self, InitProducerIdRequest, ProduceRequest, WriteTxnMarkersRequest};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
-use tokio::time::sleep;
+use loggos_protocol::kafka::{ErrorCode, StrBytes, produce};
 
 use crate::error::{Trouble, is_lasting};
 use crate::shape::Piece;
 
-/// How often a broker that doesn't respond is checked for still being the leader.
-const FAILOVER_CHECK: Duration = Duration::from_secs(1);
+/// After this time without a response, a broker is checked for still being the leader.
+const USUAL_ROUND: Duration = Duration::from_secs(1);
 
 /// Who writes to a topic without given offsets.
 #[derive(Clone, Copy, Debug)]
@@ -92,11 +90,10 @@ pub async fn write(cluster: &Cluster, broker: BrokerId, writes: &[Write]) -> Vec
         }
         Ok::<_, ClientError>(())
     };
+    let targets: Vec<_> = writes.iter().map(|write| &write.target).collect();
     let outcome = tokio::select! {
         outcome = round => outcome,
-        () = replaced(cluster, broker, writes) => {
-            Err(ClientError::refused("writing", ErrorCode::NOT_LEADER_OR_FOLLOWER))
-        }
+        error = cluster.leader_replaced(broker, &targets, USUAL_ROUND) => Err(error),
     };
     let error =
         outcome.err().unwrap_or_else(|| ClientError::refused("writing", ErrorCode::UNKNOWN_SERVER_ERROR));
@@ -114,22 +111,6 @@ impl Written {
             _ if self.failure.is_some() => {}
             Ok(()) => self.pieces += 1,
             Err(failure) => self.failure = Some(failure),
-        }
-    }
-}
-
-/// Returns when `broker` leads none of the partitions any more.
-async fn replaced(cluster: &Cluster, broker: BrokerId, writes: &[Write]) {
-    loop {
-        sleep(FAILOVER_CHECK).await;
-        let mut topics: Vec<TopicName> = writes.iter().map(|write| write.target.topic.clone()).collect();
-        topics.dedup();
-        let Ok(metadata) = cluster.refresh(&topics).await else { continue };
-        if writes
-            .iter()
-            .all(|write| metadata.leader(&write.target.topic, write.target.partition) != Some(broker))
-        {
-            return;
         }
     }
 }
@@ -167,20 +148,11 @@ async fn produce(
 
 /// The request with each write's batch number `turn`, if any has one.
 fn request(writes: &[Write], turn: usize, timeout: Duration) -> Option<ProduceRequest> {
-    let mut topics: BTreeMap<&TopicName, Vec<PartitionProduceData>> = BTreeMap::new();
-    for write in writes {
-        if let Some(Piece::Batch(batch)) = write.pieces.get(turn) {
-            let data = PartitionProduceData::default()
-                .with_index(write.target.partition.raw())
-                .with_records(Some(stamped(batch.clone(), write.identity).to_bytes()));
-            topics.entry(&write.target.topic).or_default().push(data);
-        }
-    }
-    let topic =
-        |(name, data)| TopicProduceData::default().with_name(wire_name(name)).with_partition_data(data);
-    let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(timeout_ms);
-    (!topics.is_empty()).then(|| request.with_topic_data(topics.into_iter().map(topic).collect()))
+    let batches = writes.iter().filter_map(|write| match write.pieces.get(turn) {
+        Some(Piece::Batch(batch)) => Some((&write.target, stamped(batch.clone(), write.identity).to_bytes())),
+        _ => None,
+    });
+    Some(produce::request(batches, timeout)).filter(|request| !request.topic_data.is_empty())
 }
 
 fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {

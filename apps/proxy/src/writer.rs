@@ -10,17 +10,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use loggos_client::metadata::TopicMetadata;
 use loggos_client::producer::of_key;
-use loggos_client::{
-    BrokerId, ClientError, Cluster, ErrorCode, Lane, Message, PartitionId, TopicName, TopicPartition,
-};
+use loggos_client::{ClientError, Cluster, ErrorCode, Message, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
-use loggos_protocol::kafka::messages::{self, MetadataRequest, ProduceRequest};
+use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_runtime::options::now;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::error::{Error, Result};
 use crate::formats::Addressed;
@@ -32,8 +28,6 @@ const BATCH_BYTES: usize = 1_000_000;
 const SUSPECT_BATCH_BYTES: usize = 16 << 10;
 /// How long a batch is retried, and how long its acknowledgement may take.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the leader is looked up while it is silent.
-const LEADER_CHECK: Duration = Duration::from_millis(500);
 
 /// What became of a partition's records.
 pub struct Written {
@@ -108,15 +102,16 @@ async fn write_partition(
     records: &[Addressed],
     written: &mut Written,
 ) -> Result<()> {
-    let (mut limit, mut failures, mut deadline) = (BATCH_BYTES, 0, Instant::now() + TIMEOUT);
+    let new_retry = || cluster.retry("writing records from HTTP").within(TIMEOUT);
+    let (mut limit, mut retry) = (BATCH_BYTES, new_retry());
     while written.offsets.len() < written.indexes.len() {
         let rest = &written.indexes[written.offsets.len()..];
         let batch = first_batch(rest.iter().map(|index| &records[*index].1), limit);
         let count = i64::from(batch.header.record_count);
-        let error = match send(cluster, target, &batch).await {
+        let error = match cluster.produce_batch(target, &batch, TIMEOUT).await {
             Ok(response) if response.error_code == 0 => {
                 written.offsets.extend(response.base_offset..response.base_offset + count);
-                (failures, deadline) = (0, Instant::now() + TIMEOUT);
+                retry = new_retry();
                 continue;
             }
             Ok(response) => {
@@ -152,11 +147,8 @@ async fn write_partition(
         }
         if error.outcome_unknown() {
             return Err(Error::Unavailable(format!("the records may or may not have been written: {error}")));
-        } else if !error.retriable() || Instant::now() >= deadline {
-            return Err(error.into());
         }
-        failures += 1;
-        sleep(cluster.backoff(failures)).await;
+        retry.failed(error).await?;
     }
     Ok(())
 }
@@ -173,45 +165,4 @@ fn first_batch<'a>(messages: impl Iterator<Item = &'a Message>, limit: usize) ->
         builder.push(&view);
     }
     builder.build()
-}
-
-async fn send(
-    cluster: &Cluster,
-    target: &TopicPartition,
-    batch: &Batch,
-) -> std::result::Result<PartitionProduceResponse, ClientError> {
-    let no_leader = || ClientError::NoLeader { partition: target.clone() };
-    let leader = cluster.known().leader(&target.topic, target.partition).ok_or_else(no_leader)?;
-    let connection = cluster.connection(leader, Lane::Produce).await?;
-    let data = PartitionProduceData::default()
-        .with_index(target.partition.raw())
-        .with_records(Some(batch.to_bytes()));
-    let topic =
-        TopicProduceData::default().with_name(wire_name(&target.topic)).with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(TIMEOUT.as_millis() as i32)
-        .with_topic_data(vec![topic]);
-    let broken = |reason: &str| ClientError::Disconnected {
-        address: connection.address().to_owned(),
-        reason: reason.to_owned(),
-    };
-    let response = tokio::select! {
-        response = connection.call(&request, cluster.config().request_timeout) => response?,
-        () = replaced(cluster, target, leader) => return Err(broken("another broker has replaced it")),
-    };
-    let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
-    result.ok_or_else(|| broken("its response omits the partition"))
-}
-
-/// Resolves when the partition has another leader, since a hung one may never respond.
-async fn replaced(cluster: &Cluster, target: &TopicPartition, leader: BrokerId) {
-    loop {
-        sleep(LEADER_CHECK).await;
-        if let Ok(metadata) = cluster.refresh(from_ref(&target.topic)).await
-            && metadata.leader(&target.topic, target.partition).is_some_and(|now| now != leader)
-        {
-            return;
-        }
-    }
 }

@@ -6,14 +6,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use loggos_client::admin::{ConfigOwner, LATEST, NewTopic};
 use loggos_client::{
-    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, Fetched, Isolation, Lane, LeaderEpoch,
+    Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, Fetched, Isolation, LeaderEpoch,
     Offset, PartitionId, SimpleConsumer, TopicId, TopicName, TopicPartition,
 };
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{self, MetadataRequest, ProduceRequest};
+use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_runtime::options::now;
 
 use crate::record::Entry;
@@ -124,16 +123,7 @@ impl Topic {
         }
         let mut batch = builder.build();
         batch.header.give_offset(Offset::new(offset));
-        let data = PartitionProduceData::default().with_records(Some(batch.to_bytes()));
-        let topic = TopicProduceData::default().with_name(wire_name()).with_partition_data(vec![data]);
-        let request =
-            ProduceRequest::default().with_acks(-1).with_timeout_ms(APPEND_TIMEOUT.as_millis() as i32);
-        let connection = self.0.connection(self.0.leader(&partition()).await?, Lane::Produce).await?;
-        let response = connection.call(&request.with_topic_data(vec![topic]), 2 * APPEND_TIMEOUT).await?;
-        let partition = response.responses.iter().flat_map(|topic| &topic.partition_responses).next();
-        match partition
-            .map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |partition| ErrorCode::new(partition.error_code))
-        {
+        match ErrorCode::new(self.0.produce_batch(&partition(), &batch, APPEND_TIMEOUT).await?.error_code) {
             ErrorCode::NONE => Ok(true),
             ErrorCode::INVALID_RECORD => Ok(false),
             code => Err(refused(code)),

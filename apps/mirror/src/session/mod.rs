@@ -16,6 +16,7 @@ use std::time::Duration;
 use loggos_client::{
     Admin, ClientError, Cluster, ClusterConfig, ConsumerConfig, Isolation, Membership, SimpleConsumer,
 };
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{TopicName, TopicPartition};
 use loggos_runtime::client_config::Target;
 use tokio::sync::watch;
@@ -35,7 +36,7 @@ use crate::topic::Topic;
 
 /// The time between passes, and its bounds while something fails.
 const REFRESH: Duration = Duration::from_secs(5);
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::from_millis(25, 1_000);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `once`, being blocked for so long ends the run.
@@ -173,10 +174,10 @@ impl Session<'_> {
                 return self.error.take().map_or(Ok(Some(report)), |error| Err(error.into()));
             }
             blocked = blocked.filter(|_| is_waiting && !is_working);
-            backoff = if is_waiting { (backoff * 2).clamp(BACKOFF.0, BACKOFF.1) } else { Duration::ZERO };
+            backoff = if is_waiting { BACKOFF.after(backoff) } else { Duration::ZERO };
             let has_padding = self.partitions.values().any(|one| one.padded_to.raw() > 0);
             let pause = match backoff {
-                Duration::ZERO if has_padding || (once && !is_working) => BACKOFF.1,
+                Duration::ZERO if has_padding || (once && !is_working) => BACKOFF.max,
                 Duration::ZERO => REFRESH,
                 backoff => backoff,
             };

@@ -10,10 +10,9 @@ use bytes::Bytes;
 use loggos_client::admin::{Admin, NewTopic};
 use loggos_client::{Cluster, ClusterConfig, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::ids::Timestamp;
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{ProduceRequest, TopicName};
-use loggos_protocol::kafka::{StrBytes, decode_response, encode_request};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicPartition};
+use loggos_protocol::kafka::messages::ProduceRequest;
+use loggos_protocol::kafka::{decode_response, encode_request, produce};
 use loggos_runtime::data_dir;
 use loggos_storage::probe::incompressible;
 
@@ -139,16 +138,8 @@ fn request(partition: usize, bytes: usize) -> io::Result<Bytes> {
     for value in incompressible(bytes).chunks(RECORD_BYTES) {
         batch.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
     }
-    let data = PartitionProduceData::default()
-        .with_index(partition as i32)
-        .with_records(Some(batch.build().to_bytes()));
-    let topic = TopicProduceData::default()
-        .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
-        .with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(DEADLINE.as_millis() as i32)
-        .with_topic_data(vec![topic]);
+    let target = TopicPartition::new(TOPIC, PartitionId::new(partition as i32));
+    let request = produce::request([(&target, batch.build().to_bytes())], DEADLINE);
     encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
 }
 
@@ -159,8 +150,7 @@ fn read_acknowledgement(socket: &mut TcpStream) -> io::Result<()> {
     socket.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
     let (_, response) =
         decode_response::<ProduceRequest>(frame.into(), PRODUCE_VERSION).map_err(io::Error::other)?;
-    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    match partitions.find(|partition| partition.error_code != 0) {
+    match produce::only_result(response).filter(|partition| partition.error_code != 0) {
         Some(rejected) => {
             Err(io::Error::other(format!("it rejected a batch with error code {}", rejected.error_code)))
         }
