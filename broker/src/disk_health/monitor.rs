@@ -24,8 +24,7 @@ const PROBE_EVERY_MS: i64 = 1000;
 const PROBE_STARVING_MS: i64 = 200;
 /// No write may take this many timeouts, however slow the other disks are.
 const TIMEOUTS_MAX: u32 = 5;
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const PAUSE: loggos_limits::Backoff = loggos_limits::Backoff::from_millis(1_000, 60_000);
 /// A fault after so long is not a relapse.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
 
@@ -37,7 +36,7 @@ impl Backoff {
     /// The pause after a fault that begins `now`.
     pub fn after_fault(&mut self, now: Moment) -> Duration {
         let last = self.0.filter(|(at, _)| now < at.plus(RELAPSE_WITHIN));
-        let pause = last.map_or(BACKOFF_MIN, |(_, pause)| (pause * 2).min(BACKOFF_MAX));
+        let pause = last.map_or(PAUSE.first, |(_, pause)| PAUSE.after(pause));
         self.0 = Some((now, pause));
         pause
     }

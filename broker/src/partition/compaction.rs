@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_registry::clock;
@@ -19,9 +20,8 @@ loggos_metrics::declare! {
         "Bytes that compaction has freed";
 }
 
-/// The pause after a failed pass doubles between these bounds.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(600);
+/// The pause after a failed pass.
+const BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 
 const CLEANING: &str = "cleaning";
 
@@ -150,7 +150,7 @@ impl Partition {
 
     fn cleaning_failed(&self, reason: String) {
         let mut cleaner = self.cleaner.lock();
-        let pause = cleaner.failure.as_ref().map_or(RETRY_MIN, |last| (last.pause * 2).min(RETRY_MAX));
+        let pause = cleaner.failure.as_ref().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
         tracing::error!(topic = %self.topic, partition = %self.id, error = reason, pause_s = pause.as_secs(), "can't compact a log; retrying after a pause");
         cleaner.failure = Some(Failure { reason, at: Instant::now(), pause });
     }

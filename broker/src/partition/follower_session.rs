@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
@@ -27,9 +28,7 @@ use super::{Partition, Table, pipelining};
 /// How long a partition is held back for a flush or by the throttle, before it is looked at again.
 const HELD_WAIT: Duration = Duration::from_millis(20);
 /// The backoff of a partition whose fetch failed, perhaps because its leader doesn't know yet that it leads.
-/// It doubles up to the maximum.
-const BACKOFF_MIN: Duration = Duration::from_millis(5);
-const BACKOFF_MAX: Duration = Duration::from_millis(320);
+const BACKOFF: Backoff = Backoff::from_millis(5, 320);
 /// The maximum bytes of a partition in a response, unless it is streamed.
 const PARTITION_BYTES: i32 = 1 << 20;
 /// The maximum bytes of a throttled partition, small enough for an even rate.
@@ -45,7 +44,7 @@ struct Member {
     /// Its state while it is in the leader's session.
     stream: Option<Stream>,
     /// After a failed fetch.
-    backoff: Option<Backoff>,
+    backoff: Option<Retry>,
     /// Its entry among the held members.
     held_until: Option<Instant>,
 }
@@ -72,7 +71,7 @@ enum Pace {
 }
 
 #[derive(Clone, Copy)]
-struct Backoff {
+struct Retry {
     until: Instant,
     pause: Duration,
 }
@@ -326,7 +325,7 @@ impl FollowerSession {
             }
             let Some(member) = self.members.get_mut(&key) else { continue };
             let Some(stream) = &mut member.stream else { continue };
-            let pause = member.backoff.take().map_or(BACKOFF_MIN, |last| (last.pause * 2).min(BACKOFF_MAX));
+            let pause = member.backoff.take().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
             match outcome {
                 Outcome::Empty => {}
                 Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
@@ -334,7 +333,7 @@ impl FollowerSession {
                 }
                 Outcome::Appended { .. } | Outcome::Restart => member.stream = None,
                 Outcome::Failed => {
-                    (member.stream, member.backoff) = (None, Some(Backoff { until: now + pause, pause }));
+                    (member.stream, member.backoff) = (None, Some(Retry { until: now + pause, pause }));
                 }
             }
             if member.stream.is_some() {

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Record, RecordHeader, RecordView, records};
-use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{self, ProduceRequest};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::ids::{TopicName, TopicPartition};
+use loggos_protocol::kafka::{ErrorCode, produce};
 use loggos_registry::clock;
 use loggos_share::{Cause, Letters};
 use tokio::task::JoinSet;
@@ -32,7 +30,7 @@ const BATCH_LETTERS: usize = 2000;
 const BATCH_BYTES: usize = 512 << 10;
 const PRODUCE_VERSION: i16 = 9;
 /// Below the deadline of a call to a peer.
-const PRODUCE_TIMEOUT_MS: i32 = 2500;
+const PRODUCE_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
@@ -156,18 +154,11 @@ impl Writer {
     async fn produce(&self, topic: &TopicView, source: usize, batch: &Batch) -> Result<(), LetterError> {
         let unreachable = || LetterError::Unreachable(topic.name.clone());
         let target = topic.partitions.iter().nth(source % topic.partitions.len().max(1));
-        let (index, leader) = target.map(|(id, view)| (id.raw(), view.leader)).ok_or_else(unreachable)?;
-        let data = PartitionProduceData::default().with_index(index).with_records(Some(batch.to_bytes()));
-        let data = TopicProduceData::default()
-            .with_name(messages::TopicName(StrBytes::from_string(topic.name.to_string())))
-            .with_partition_data(vec![data]);
-        let request = ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(PRODUCE_TIMEOUT_MS)
-            .with_topic_data(vec![data]);
+        let (index, leader) = target.map(|(id, view)| (*id, view.leader)).ok_or_else(unreachable)?;
+        let target = TopicPartition::new(topic.name.clone(), index);
+        let request = produce::request([(&target, batch.to_bytes())], PRODUCE_TIMEOUT);
         let response = self.peers.call(leader, &request, PRODUCE_VERSION).await.ok_or_else(unreachable)?;
-        let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
-        let code = ErrorCode::new(result.ok_or_else(unreachable)?.error_code);
+        let code = ErrorCode::new(produce::only_result(response).ok_or_else(unreachable)?.error_code);
         code.ok().map_err(|code| LetterError::Rejected(topic.name.clone(), code))
     }
 }

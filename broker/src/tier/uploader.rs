@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use loggos_limits::Backoff;
 use loggos_limits::TokenBucket;
 use loggos_registry::clock;
 use loggos_tier::part::Built;
@@ -33,7 +34,7 @@ const PARTITIONS_MAX: usize = 16;
 /// The parts of one turn.
 const TURN_PARTS: usize = 16;
 /// The pause after a failed turn doubles between these bounds.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 /// A large part that takes longer shows a saturated link, on which parallel ones only delay each other.
 const SLOW_PUT: Duration = Duration::from_secs(10);
@@ -58,7 +59,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     });
     let (tier, mut turns) = (&uploader.tier, JoinSet::new());
     let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
-    let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.0);
+    let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.first);
     let key = |partition: &Partition| (partition.topic_id(), partition.id());
     let mut check = Box::pin(tier.next_round(CHECK_INTERVAL));
     loop {
@@ -76,8 +77,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
             }
             Some(Ok((partition, outcome))) = turns.join_next() => {
                 match outcome {
-                    Ok(_) => (limit, backoff) = ((limit + 1).min(PARTITIONS_MAX), BACKOFF.0),
-                    Err(true) => (limit, backoff) = (limit.div_ceil(2), (backoff * 2).min(BACKOFF.1)),
+                    Ok(_) => (limit, backoff) = ((limit + 1).min(PARTITIONS_MAX), BACKOFF.first),
+                    Err(true) => (limit, backoff) = (limit.div_ceil(2), BACKOFF.after(backoff)),
                     Err(false) => {}
                 }
                 if outcome == Ok(true) {

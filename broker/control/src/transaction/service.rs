@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use loggos_boxed::boxed;
+use loggos_limits::Backoff;
 use loggos_protocol::ids::{BrokerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -28,8 +29,7 @@ pub const CLIENT_WAIT: Duration = Duration::from_secs(1);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// How long [`Transactions::enlist`] retries: longer than a failover.
 const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
-/// Its initial and maximum backoff.
-const ENLIST_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
+const ENLIST_BACKOFF: Backoff = Backoff::from_millis(1, 64);
 /// Commands that wait for the driver.
 pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
@@ -153,7 +153,7 @@ impl Transactions {
     ) -> Result<(), ErrorCode> {
         let enlistment = Enlistment { id: id.clone(), producer, participant, mode };
         let attempts = tokio::time::timeout(ENLIST_DEADLINE, async {
-            let (mut backoff, longest) = ENLIST_BACKOFF;
+            let mut backoff = ENLIST_BACKOFF.first;
             loop {
                 match self.enlist_once(enlistment.clone()).await {
                     Err(ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::OPERATION_NOT_ATTEMPTED) => {}
@@ -161,7 +161,7 @@ impl Transactions {
                     result => return result,
                 }
                 tokio::time::sleep(backoff).await;
-                backoff = longest.min(backoff * 2);
+                backoff = ENLIST_BACKOFF.after(backoff);
             }
         });
         attempts.await.unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))

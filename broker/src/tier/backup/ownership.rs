@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use loggos_limits::Backoff;
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::catalog::{self, Catalog};
 use loggos_tier::ownership::{self, Refusal, Verdict};
@@ -17,7 +18,7 @@ use crate::tier::Ownership;
 /// A check is repeated so often while the catalog changes under it.
 const ATTEMPTS: usize = 5;
 /// The pause after a check without a verdict doubles between these bounds.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::from_millis(200, 5_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Checked {
@@ -98,8 +99,7 @@ impl Backup {
             Err(_) => known.clone(),
         };
         let has_verdict = matches!(outcome, Ok(_) | Err(BackupError::Refused(_)));
-        checked.backoff =
-            if has_verdict { Duration::ZERO } else { checked.backoff * 2 }.clamp(BACKOFF.0, BACKOFF.1);
+        checked.backoff = if has_verdict { BACKOFF.first } else { BACKOFF.after(checked.backoff) };
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
         match (&outcome, &ownership) {
             (Ok(_), Ownership::Owner { generation }) => {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use loggos_boxed::boxed;
 use loggos_client::{ClientError, Connection};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
-use loggos_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Sequence, TopicName};
-use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{self, ProduceRequest};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::ids::{
+    BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName, TopicPartition,
+};
+use loggos_protocol::kafka::{ErrorCode, produce};
 use loggos_registry::clock;
 use tokio::time::Instant;
 
@@ -104,16 +104,9 @@ impl TopicWriter {
             Some((known, connection)) if known == leader && !connection.is_broken() => connection,
             _ => self.dialer.connect(leader, Instant::now() + TIMEOUT).await?,
         };
-        let data = TopicProduceData::default()
-            .with_name(messages::TopicName(StrBytes::from_static_str(TOPIC)))
-            .with_topic_id(topic.id.raw())
-            .with_partition_data(vec![PartitionProduceData::default().with_records(Some(batch))]);
-        let request = ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(TIMEOUT.as_millis() as i32)
-            .with_topic_data(vec![data]);
-        let response = connection.call(&request, 2 * TIMEOUT).await?;
-        let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
+        let target = TopicPartition::new(TOPIC, PartitionId::new(0));
+        let request = produce::request([(&target, batch)], TIMEOUT);
+        let result = produce::only_result(connection.call(&request, 2 * TIMEOUT).await?);
         ErrorCode::new(result.ok_or(WriteError::EmptyResponse)?.error_code)
             .ok()
             .map_err(WriteError::Rejected)?;
