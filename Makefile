@@ -18,9 +18,10 @@ setup:
 fmt:
 	$(CARGO) fmt --all --check
 
-# With all features, and so with the fuzz targets.
+# With all features, and so with the fuzz targets; then the client with none.
 lint:
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+	$(CARGO) clippy -p loggos-client --no-default-features -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
@@ -183,6 +184,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
 	$(CARGO) bench -p loggos-benches --bench tls_stream
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
+	$(CARGO) bench -p loggos-benches --bench client_cpu
 	$(CARGO) bench -p loggos-benches --bench decoding
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 	$(CARGO) bench -p loggos-benches --bench moving
