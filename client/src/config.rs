@@ -228,12 +228,14 @@ pub struct GroupConfig {
     pub group: GroupId,
     /// How records are fetched.
     pub fetch: ConsumerConfig,
-    /// Where a partition without a committed offset starts. Default: `Latest`.
+    /// Where a partition without a committed offset starts. With `Latest`, one that is created after the
+    /// member has subscribed starts at its beginning. Default: `Latest`.
     pub reset: OffsetReset,
     /// The interval of automatic commits. They cover processed records: those after which the caller has
     /// requested more. With `None`, only manual commits mark records as processed. Default: 5 s.
     pub auto_commit: Option<Duration>,
-    /// How long a broker-run group waits for a member to revoke partitions. Default: 5 min.
+    /// The longest time between two polls, as Kafka's `max.poll.interval.ms`, and the longest that a
+    /// rebalance waits for this member. A slower one gives up its partitions. Default: 5 min.
     pub rebalance_timeout: Duration,
     /// The bytes to prefetch for each stream, exceeded by at most one response per broker. Default: 16 MiB.
     pub prefetch_bytes: usize,

@@ -143,6 +143,27 @@ impl FetchedBatches {
         self.aborted.upcoming.iter().any(|&(first, id)| id == producer.raw() && first <= offset.raw())
     }
 
+    /// Decodes whole batches, until their records have used up `budget` bytes of memory.
+    pub(crate) fn decode_within(&mut self, budget: &mut usize) -> Result<Vec<Record>, ClientError> {
+        let mut found = Vec::new();
+        while *budget > 0 && self.next_batch()? {
+            for record in self.current.take().into_iter().flatten() {
+                let record = record?;
+                if record.offset >= self.from {
+                    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+                    let headers = record
+                        .headers
+                        .iter()
+                        .map(|header| size_of_val(header) + header.key.len() + length(&header.value));
+                    let size = size_of::<Record>() + length(&record.key) + length(&record.value);
+                    *budget = budget.saturating_sub(size + headers.sum::<usize>());
+                    found.push(record);
+                }
+            }
+        }
+        Ok(found)
+    }
+
     /// Advances to the next visible batch; false if there is none.
     fn next_batch(&mut self) -> Result<bool, ClientError> {
         for batch in self.batches.by_ref() {

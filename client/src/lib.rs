@@ -11,7 +11,7 @@
 //! | [`producer`], [`message`] | batches records and sends them, with retries that keep their order |
 //! | [`consumer`] | consumers in groups |
 //! | [`transaction`] | transactions, and exactly-once pipelines |
-//! | [`reader`], [`simple`], `fetched`, `uncommitted` | reading without a group; decoding of fetched batches; which records are aborted or open |
+//! | [`reader`], `range`, [`simple`], `fetched`, `uncommitted` | reading without a group; decoding of fetched batches; which records are aborted or open |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire`, `plaintext` | partition leaders, and the connections to them |
@@ -40,6 +40,7 @@ pub mod metadata;
 mod plaintext;
 pub mod producer;
 mod random;
+mod range;
 pub mod reader;
 pub mod retry;
 pub mod simple;
@@ -56,8 +57,9 @@ pub use config::{
 };
 pub use connection::Connection;
 pub use consumer::{
-    AcquireMode, Acquired, Confirmation, ConsumerError, GroupConsumer, GroupOffsets, Membership, Offsets,
-    Received, Revocation, ShareConfig, ShareConsumer, Subscription, TransactionalConsumer,
+    AcquireMode, Acquired, Confirmation, ConsumerError, ConsumerMetrics, GroupConsumer, GroupHandle,
+    GroupOffsets, Membership, Offsets, Received, Revocation, ShareConfig, ShareConsumer, Subscription,
+    TransactionalConsumer,
 };
 #[cfg(feature = "registry")]
 pub use consumer::{ConsumerConnector, MessageStream};
@@ -66,6 +68,7 @@ pub use message::Message;
 #[cfg(not(feature = "security"))]
 pub use plaintext::Security;
 pub use producer::{Delivery, MessageSet, Partitioner, Producer, ProducerMetrics, RecordMeta, SetDelivery};
+pub use range::RangeReader;
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
 pub use transaction::{Output, Pipeline, TransactionError, TransactionalConfig, TransactionalProducer};

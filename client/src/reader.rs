@@ -1,34 +1,38 @@
-//! Reads many partitions without a group. The reader keeps a position for each, and fetches one request
-//! ahead.
+//! Reads many partitions without a group. The reader drives its fetcher itself, one request ahead, so it
+//! costs nothing between polls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, TopicId, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consumer::fetcher::{FetchTarget, Fetcher, Outcomes};
+use crate::consumer::ConsumerMetrics;
+use crate::consumer::prefetch::{Chunk, Chunks, Cursor, Fetcher, Policy, Position, Progress, Queue, State};
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
-use crate::simple::{FetchFrom, Fetched, OffsetSpec, SimpleConsumer};
+use crate::simple::{Fetched, OffsetSpec, SimpleConsumer};
 use crate::uncommitted::{Marks, Transactions};
 
-/// A partition's records, with their transactions and the offset from which they were fetched.
-type Polled = (FetchFrom, Fetched, Transactions);
+/// The memory of the records of one poll, which one batch may exceed. The rest stays compressed.
+const POLL_BYTES: usize = 8 << 20;
+
+type Polled = Vec<(TopicPartition, Fetched, Marks)>;
 
 /// Reads many partitions. Dropping it cancels the requests in flight.
+///
+/// After a truncation it goes back to where the logs diverge, and it reads a recreated topic from its
+/// beginning. It logs a warning in both cases.
 #[derive(Debug)]
 pub struct Reader {
     consumer: SimpleConsumer,
-    fetcher: Fetcher<(), (Transactions, Fetched)>,
-    max_bytes: usize,
-    positions: BTreeMap<TopicPartition, Position>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Position {
-    offset: Offset,
-    end: Option<Offset>,
+    fetcher: Fetcher,
+    cursors: BTreeMap<TopicPartition, Arc<Cursor>>,
+    queue: Chunks,
+    /// The rest of the last response, with the marks that have been looked up.
+    chunks: VecDeque<(Chunk, Option<Marks>)>,
 }
 
 impl Reader {
@@ -37,15 +41,11 @@ impl Reader {
         consumer: SimpleConsumer,
         positions: impl IntoIterator<Item = (TopicPartition, Offset)>,
     ) -> Self {
-        let position = |(partition, offset)| (partition, Position { offset, end: None });
-        Self {
-            max_bytes: consumer.config().partition_max_bytes,
-            consumer: consumer.clone(),
-            fetcher: Fetcher::new(consumer, |batches| {
-                Ok((Transactions::of(&batches), Fetched::decode(batches)?))
-            }),
-            positions: positions.into_iter().map(position).collect(),
-        }
+        let fetcher = Fetcher::new(consumer.clone(), Policy { reset: None, follows_recreation: true });
+        let queue = Queue::new(usize::MAX, Arc::clone(&fetcher.link.drained));
+        let mut reader = Self { consumer, fetcher, cursors: BTreeMap::new(), queue, chunks: VecDeque::new() };
+        positions.into_iter().for_each(|(partition, offset)| reader.seek(partition, offset));
+        reader
     }
 
     /// Reads all partitions of a topic, from `spec` in each.
@@ -65,29 +65,40 @@ impl Reader {
 
     /// The offset that comes next, for each partition.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Offset)> {
-        self.positions.iter().map(|(partition, position)| (partition, position.offset))
+        self.cursors.iter().map(|(partition, cursor)| (partition, cursor.progress().delivered.offset))
     }
 
     /// The offset that comes next.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.positions.get(partition).map(|position| position.offset)
+        self.cursors.get(partition)?.position()
     }
 
     /// The high watermark or last stable offset, as of the last response.
     pub fn high_watermark(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.positions.get(partition)?.end
+        self.cursors.get(partition)?.progress().end
+    }
+
+    /// The reader's counters and its lag.
+    pub fn metrics(&self) -> ConsumerMetrics {
+        self.fetcher.link.metrics(std::slice::from_ref(&self.queue), self.cursors.values())
     }
 
     /// Reads `partition` from `offset` on, whether it was read before or not. Prefetched records are
     /// discarded.
     pub fn seek(&mut self, partition: TopicPartition, offset: Offset) {
-        let end = self.high_watermark(&partition);
-        self.positions.insert(partition, Position { offset, end });
+        let cursor = self.cursors.entry(partition.clone()).or_insert_with(|| {
+            let progress = Progress::new(Position::at(TopicId::NONE, offset), None, false);
+            Cursor::new(partition, Arc::clone(&self.queue), self.fetcher.link.changes.clone(), progress)
+        });
+        cursor.seek(offset);
+        cursor.enter(State::Reading);
     }
 
     /// Stops reading `partition`.
     pub fn remove(&mut self, partition: &TopicPartition) {
-        self.positions.remove(partition);
+        if let Some(cursor) = self.cursors.remove(partition) {
+            cursor.enter(State::Closed);
+        }
     }
 
     /// Returns the next records of some partitions, or none after `max_wait`. Transient errors are retried
@@ -98,8 +109,8 @@ impl Reader {
     /// partition to continue.
     #[boxed]
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
-        let polled = self.receive(max_wait).await?;
-        Ok(polled.into_iter().map(|(from, fetched, _)| (from.partition, fetched)).collect())
+        let polled = self.receive(max_wait, false).await?;
+        Ok(polled.into_iter().map(|(partition, fetched, _)| (partition, fetched)).collect())
     }
 
     /// As [`poll`](Self::poll), and tells which records are aborted or open. The lookup for that may take
@@ -112,63 +123,100 @@ impl Reader {
         &mut self,
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Fetched, Marks)>, ClientError> {
-        let polled = self.receive(max_wait).await?;
-        // Records are fetched again if their lookup fails or is cancelled.
-        polled.iter().for_each(|(from, ..)| self.seek(from.partition.clone(), from.offset));
-        let (mut found, mut fatal) = (Vec::new(), None);
-        for (FetchFrom { partition, .. }, fetched, transactions) in polled {
-            match transactions.resolve(&self.consumer, &partition).await {
-                Ok(marks) => found.push((partition, fetched, marks)),
-                Err(error) if error.retriable_read() => {}
-                Err(error) => fatal = Some(error),
-            }
-        }
-        found.iter().for_each(|(partition, fetched, _)| self.seek(partition.clone(), fetched.next));
-        fatal.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+        self.receive(max_wait, true).await
     }
 
-    async fn receive(&mut self, max_wait: Duration) -> Result<Vec<Polled>, ClientError> {
-        let deadline = Instant::now() + max_wait;
-        self.fetch();
-        while let Ok(outcomes) = timeout_at(deadline, self.fetcher.receive()).await {
-            let found = self.advance(outcomes)?;
+    async fn receive(&mut self, max_wait: Duration, wants_marks: bool) -> Result<Polled, ClientError> {
+        let (deadline, mut is_late) = (deadline_after(max_wait), false);
+        loop {
             // The next records arrive while the caller works on these.
-            self.fetch();
-            if !found.is_empty() || Instant::now() >= deadline {
+            self.fetcher.send();
+            self.chunks.extend(std::iter::from_fn(|| self.queue.pop()).map(|chunk| (chunk, None)));
+            if wants_marks {
+                self.look_up_marks().await;
+            }
+            let found = self.decode()?;
+            if !found.is_empty() || is_late {
                 return Ok(found);
             }
+            is_late =
+                timeout_at(deadline, self.fetcher.receive()).await.is_err() || Instant::now() >= deadline;
         }
-        Ok(Vec::new())
     }
 
-    fn fetch(&mut self) {
-        let targets = self.positions().map(|(partition, offset)| {
-            let from = FetchFrom { partition: partition.clone(), offset, max_bytes: self.max_bytes };
-            FetchTarget { from, full: false, tag: () }
-        });
-        self.fetcher.send(targets.collect());
-    }
-
-    /// Moves the positions, and returns the partitions that advanced.
-    fn advance(
-        &mut self,
-        outcomes: Outcomes<(), (Transactions, Fetched)>,
-    ) -> Result<Vec<Polled>, ClientError> {
-        let (mut found, mut fatal) = (Vec::new(), None);
-        for (FetchTarget { from, .. }, outcome) in outcomes {
-            match (self.positions.get_mut(&from.partition).filter(|at| at.offset == from.offset), outcome) {
-                // A seek or a removal has made the response stale.
-                (None, _) => {}
-                (Some(position), Ok((transactions, fetched))) => {
-                    *position = Position { offset: fetched.next, end: Some(fetched.high_watermark) };
-                    if fetched.next > from.offset {
-                        found.push((from, fetched, transactions));
-                    }
-                }
-                (Some(_), Err(error)) => fatal = Some(error),
+    /// No position moves here, so it may be cancelled.
+    async fn look_up_marks(&mut self) {
+        for (chunk, marks) in &mut self.chunks {
+            let (Ok(Some(batches)), None, true) = (&chunk.content, &marks, is_current(chunk)) else {
+                continue;
+            };
+            match Transactions::of(batches).resolve(&self.consumer, &chunk.cursor.partition).await {
+                Ok(found) => *marks = Some(found),
+                Err(error) if error.retriable_read() => chunk.cursor.update(Progress::discard_prefetched),
+                Err(error) => chunk.content = Err(error),
             }
         }
-        // The records of other partitions must not be lost; the error recurs with the next fetch.
-        fatal.filter(|_| found.is_empty()).map_or(Ok(found), Err)
     }
+
+    fn decode(&mut self) -> Result<Polled, ClientError> {
+        let (mut found, mut failure, mut budget) = (Vec::new(), None, POLL_BYTES);
+        while budget > 0
+            && let Some((mut chunk, marks)) = self.chunks.pop_front()
+        {
+            match deliver(&mut chunk, &mut budget) {
+                Ok(None) => {}
+                Ok(Some(fetched)) => {
+                    let has_more = fetched.next < chunk.next.offset;
+                    self.queue.count_records(fetched.records.len());
+                    found.push((chunk.cursor.partition.clone(), fetched, marks.clone().unwrap_or_default()));
+                    if has_more {
+                        self.chunks.push_front((chunk, marks));
+                        break;
+                    }
+                }
+                // The records of other partitions must not be lost, so the error waits for the next poll.
+                Err(error) if !found.is_empty() => {
+                    self.chunks.push_front((Chunk { content: Err(error), ..chunk }, marks));
+                    break;
+                }
+                Err(error) => {
+                    chunk.cursor.update(Progress::discard_prefetched);
+                    (failure, budget) = (Some(error), 0);
+                }
+            }
+            self.queue.release(chunk.bytes);
+        }
+        failure.map_or(Ok(found), Err)
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
+}
+
+fn is_current(chunk: &Chunk) -> bool {
+    let progress = chunk.cursor.progress();
+    progress.generation == chunk.generation && progress.is_active()
+}
+
+/// Decodes as much of a chunk as `budget` allows, and moves its position.
+fn deliver(chunk: &mut Chunk, budget: &mut usize) -> Result<Option<Fetched>, ClientError> {
+    if !is_current(chunk) {
+        return Ok(None);
+    }
+    let Some(batches) = chunk.content.as_mut().map_err(|error| error.clone())? else { return Ok(None) };
+    let records = batches.decode_within(budget)?;
+    let next = match records.last().filter(|_| !batches.batches().is_empty()) {
+        Some(last) => Position { offset: last.offset.next(), epoch: batches.leader_epoch(), ..chunk.next },
+        None => chunk.next,
+    };
+    chunk.cursor.progress().pass_to(next);
+    Ok(Some(Fetched {
+        records,
+        next: next.offset,
+        high_watermark: batches.high_watermark,
+        log_start: batches.log_start,
+    }))
 }

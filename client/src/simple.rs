@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use loggos_boxed::boxed;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{
@@ -11,17 +12,20 @@ use loggos_protocol::ids::{
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
-use loggos_protocol::kafka::messages::{self, FetchRequest};
-use tokio::time::{Instant, sleep, timeout_at};
+use loggos_protocol::kafka::messages::{self, FetchRequest, FetchResponse};
+use tokio::time::{Instant, timeout_at};
 
 use crate::Security;
 use crate::admin::{BrokerAdmin, EARLIEST, LATEST};
 use crate::cluster::{Cluster, Lane};
 use crate::config::{ConsumerConfig, Isolation};
+use crate::connection::Connection;
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
 pub use crate::fetched::FetchedRaw;
 use crate::metadata::{LeaderHint, Metadata};
+use crate::retry::Retry;
 use crate::wire::{by_topic, check, millis};
 
 /// A position in a partition.
@@ -138,12 +142,15 @@ impl SimpleConsumer {
         max_wait: Duration,
     ) -> Result<FetchedBatches, ClientError> {
         let partitions = [FetchFrom { partition: partition.clone(), offset, max_bytes }];
-        self.retrying(&partition.topic, self.deadline() + max_wait, || async {
-            let leader = self.cluster.leader(partition).await?;
-            let mut fetched = self.fetch_batches_from(leader, &partitions, max_wait).await?;
-            fetched.pop().map_or_else(|| Err(missing(partition)), |(_, outcome)| outcome)
-        })
-        .await
+        let timeout = self.cluster.config().request_timeout.saturating_add(max_wait);
+        self.retry("fetching records", partition)
+            .within(timeout)
+            .run(|| async {
+                let leader = self.cluster.leader(partition).await?;
+                let mut fetched = self.fetch_batches_from(leader, &partitions, max_wait).await?;
+                fetched.pop().map_or_else(|| Err(missing(partition)), |(_, outcome)| outcome)
+            })
+            .await
     }
 
     /// One request to one broker for several partitions, each with its own outcome; no retry.
@@ -174,7 +181,7 @@ impl SimpleConsumer {
     }
 
     /// As `fetch_from`, without decoding the batches.
-    pub(crate) async fn fetch_batches_from(
+    async fn fetch_batches_from(
         &self,
         broker: BrokerId,
         partitions: &[FetchFrom],
@@ -182,29 +189,16 @@ impl SimpleConsumer {
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
         let connection = self.cluster.connection(broker, Lane::Fetch).await?;
         let request = self.fetch_request(partitions, max_wait);
-        let timeout = self.cluster.config().request_timeout + max_wait;
-        let pending = connection.begin(&request, timeout).await?;
-        let topics = || {
-            let topics: BTreeSet<&TopicName> = partitions.iter().map(|from| &from.partition.topic).collect();
-            topics.into_iter().cloned().collect()
-        };
-        let leads_some = |metadata: &Metadata| {
-            let leader = |from: &FetchFrom| metadata.leader(&from.partition.topic, from.partition.partition);
-            partitions.iter().any(|from| leader(from) == Some(broker))
-        };
-        let response = self
-            .cluster
-            .response_unless_replaced((&connection, pending), max_wait, topics, leads_some)
-            .await?;
+        let (version, named) = (connection.agreed::<FetchRequest>()?, || {
+            partitions.iter().map(|from| &from.partition).collect()
+        });
+        let response = self.send_fetch((broker, &connection), &request, version, &named).await?;
         check(response.error_code, "fetching")?;
-        self.cluster.apply_hints(response.responses.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|data| LeaderHint {
-                topic: topic.topic.as_str(),
-                partition: data.partition_index,
-                leader: data.current_leader.leader_id.0,
-                epoch: data.current_leader.leader_epoch,
-            })
-        }));
+        self.cluster.apply_hints(
+            response.responses.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|data| leader_hint(topic.topic.as_str(), data))
+            }),
+        );
         let mut by_partition: BTreeMap<(String, i32), PartitionData> = BTreeMap::new();
         for topic in response.responses {
             let name = topic.topic.to_string();
@@ -217,14 +211,32 @@ impl SimpleConsumer {
             let at = (partition.topic.to_string(), partition.partition.raw());
             let outcome = match by_partition.remove(&at) {
                 None => Err(missing(partition)),
-                Some(data) if ErrorCode::new(data.error_code) == ErrorCode::OFFSET_OUT_OF_RANGE => {
-                    Err(self.out_of_range(partition, *offset).await)
-                }
-                Some(data) => self.read(partition, *offset, &data),
+                Some(data) => self.read(partition, *offset, &data).await,
             };
             outcomes.push((partition.clone(), outcome));
         }
         Ok(outcomes)
+    }
+
+    /// Waits for the response, unless the broker stops leading all of `partitions`.
+    pub(crate) async fn send_fetch<'a>(
+        &self,
+        (broker, connection): (BrokerId, &Connection),
+        request: &FetchRequest,
+        version: i16,
+        partitions: &(dyn Fn() -> Vec<&'a TopicPartition> + Sync),
+    ) -> Result<FetchResponse, ClientError> {
+        let max_wait = Duration::from_millis(request.max_wait_ms.unsigned_abs().into());
+        let timeout = self.cluster.config().request_timeout.saturating_add(max_wait);
+        let pending = connection.begin_at(request, version, timeout).await?;
+        let topics = || {
+            let topics: BTreeSet<&TopicName> = partitions().into_iter().map(|at| &at.topic).collect();
+            topics.into_iter().cloned().collect()
+        };
+        let leads_some = |metadata: &Metadata| {
+            partitions().iter().any(|at| metadata.leader(&at.topic, at.partition) == Some(broker))
+        };
+        self.cluster.response_unless_replaced((connection, pending), max_wait, topics, leads_some).await
     }
 
     fn fetch_request(&self, partitions: &[FetchFrom], max_wait: Duration) -> FetchRequest {
@@ -242,25 +254,31 @@ impl SimpleConsumer {
             (partition, entry)
         });
         let topic = |name, partitions| FetchTopic::default().with_topic(name).with_partitions(partitions);
+        self.empty_fetch(max_wait).with_topics(by_topic(entries, topic))
+    }
+
+    /// A request without partitions, and outside a fetch session.
+    pub(crate) fn empty_fetch(&self, max_wait: Duration) -> FetchRequest {
         FetchRequest::default()
             .with_replica_id(messages::BrokerId(-1))
             .with_max_wait_ms(millis(max_wait))
             .with_min_bytes(clamp(self.config.min_bytes))
             .with_max_bytes(clamp(self.config.max_bytes))
             .with_isolation_level(i8::from(self.config.isolation == Isolation::ReadCommitted))
-            // A full fetch without a fetch session (KIP-227).
             .with_session_id(0)
             .with_session_epoch(-1)
-            .with_topics(by_topic(entries, topic))
     }
 
     /// The batches of one partition in the response.
-    fn read(
+    pub(crate) async fn read(
         &self,
         partition: &TopicPartition,
         offset: Offset,
         data: &PartitionData,
     ) -> Result<FetchedBatches, ClientError> {
+        if ErrorCode::new(data.error_code) == ErrorCode::OFFSET_OUT_OF_RANGE {
+            return Err(self.out_of_range(partition, offset).await);
+        }
         check(data.error_code, format_args!("reading {partition} at offset {offset}"))?;
         FetchedBatches::new(&self.config, offset, data)
     }
@@ -282,7 +300,7 @@ impl SimpleConsumer {
     /// The leader's error, after retries.
     #[boxed]
     pub async fn offset(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Offset, ClientError> {
-        self.offset_until(partition, spec, self.deadline()).await
+        self.offset_until(partition, spec, deadline_after(self.cluster.config().request_timeout)).await
     }
 
     async fn offset_until(
@@ -297,19 +315,15 @@ impl SimpleConsumer {
             OffsetSpec::Latest => LATEST,
             OffsetSpec::At(timestamp) => timestamp,
         };
-        let found =
-            self.retrying(&partition.topic, deadline, || self.list_offset(partition, timestamp)).await?;
-        match found {
+        let retry = || self.retry("listing offsets", partition).until(deadline);
+        match retry().run(|| self.list_offset(partition, timestamp)).await? {
             // No record is that new.
-            None => self
-                .retrying(&partition.topic, deadline, || self.list_offset(partition, LATEST))
-                .await?
-                .ok_or_else(|| {
-                    ClientError::refused(
-                        format!("listing the end offset of {partition}"),
-                        ErrorCode::OFFSET_NOT_AVAILABLE,
-                    )
-                }),
+            None => retry().run(|| self.list_offset(partition, LATEST)).await?.ok_or_else(|| {
+                ClientError::refused(
+                    format!("listing the end offset of {partition}"),
+                    ErrorCode::OFFSET_NOT_AVAILABLE,
+                )
+            }),
             Some(offset) => Ok(offset),
         }
     }
@@ -322,11 +336,10 @@ impl SimpleConsumer {
         spec: OffsetSpec,
     ) -> Result<BTreeMap<PartitionId, Offset>, ClientError> {
         let partitions = self.cluster.partitions(topic).await?;
-        let each = partitions.into_iter().map(|number| async move {
-            let partition = TopicPartition { topic: topic.clone(), partition: number };
-            self.offset(&partition, spec).await.map(|offset| (number, offset))
-        });
-        futures::future::try_join_all(each).await.map(BTreeMap::from_iter)
+        let partitions: Vec<_> =
+            partitions.into_iter().map(|index| TopicPartition::new(topic.clone(), index)).collect();
+        let found = self.offsets_of(partitions, spec, self.cluster.config().request_timeout).await;
+        found.into_iter().map(|(at, offset)| Ok((at.partition, offset?))).collect()
     }
 
     /// The offsets that `spec` means in some partitions. Each has its own result, so a lost leader hides no
@@ -337,12 +350,49 @@ impl SimpleConsumer {
         spec: OffsetSpec,
         timeout: Duration,
     ) -> BTreeMap<TopicPartition, Result<Offset, ClientError>> {
-        let deadline = Instant::now() + timeout;
-        let each = partitions.into_iter().map(|partition| async move {
-            let found = self.offset_until(&partition, spec, deadline).await;
-            (partition, found)
-        });
-        futures::future::join_all(each).await.into_iter().collect()
+        let (deadline, metadata) = (deadline_after(timeout), self.cluster.known());
+        let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for at in partitions {
+            by_leader.entry(metadata.leader(&at.topic, at.partition)).or_default().push(at);
+        }
+        let each: Vec<_> =
+            by_leader.into_iter().map(|(leader, led)| self.offsets_at(leader, led, spec, deadline)).collect();
+        join_all(each).await.into_iter().flatten().collect()
+    }
+
+    /// Tries one request for all of a leader's partitions, and then retries each that is left.
+    #[boxed]
+    async fn offsets_at(
+        &self,
+        leader: Option<BrokerId>,
+        partitions: Vec<TopicPartition>,
+        spec: OffsetSpec,
+        deadline: Instant,
+    ) -> Vec<(TopicPartition, Result<Offset, ClientError>)> {
+        let mut listed = BTreeMap::new();
+        if leader.is_some()
+            && partitions.len() > 1
+            && matches!(spec, OffsetSpec::Earliest | OffsetSpec::Latest)
+        {
+            let timestamp = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
+            let all = BrokerAdmin::new(&self.cluster, leader).list_offsets(
+                &partitions,
+                timestamp,
+                self.config.isolation,
+            );
+            listed = timeout_at(deadline, all).await.ok().and_then(Result::ok).unwrap_or_default();
+        }
+        let (mut found, mut retries) = (Vec::new(), Vec::new());
+        for partition in partitions {
+            match listed.remove(&partition) {
+                Some(Ok((offset, _))) if offset.raw() >= 0 => found.push((partition, Ok(offset))),
+                _ => retries.push(async move {
+                    (partition.clone(), self.offset_until(&partition, spec, deadline).await)
+                }),
+            }
+        }
+        found.extend(join_all(retries).await);
+        found
     }
 
     async fn list_offset(
@@ -357,41 +407,18 @@ impl SimpleConsumer {
         Ok((offset.raw() >= 0).then_some(offset))
     }
 
-    pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + self.cluster.config().request_timeout
+    pub(crate) fn retry(&self, operation: &'static str, partition: &TopicPartition) -> Retry {
+        self.cluster.retry(operation).read_only().refreshing(std::slice::from_ref(&partition.topic))
     }
+}
 
-    /// Retries `attempt` until `deadline`, refreshing stale metadata in between.
-    pub(crate) async fn retrying<R, F: Future<Output = Result<R, ClientError>>>(
-        &self,
-        topic: &TopicName,
-        deadline: Instant,
-        attempt: impl Fn() -> F,
-    ) -> Result<R, ClientError> {
-        let began = Instant::now();
-        let mut last = None;
-        let mut failures = 0;
-        loop {
-            let error = match timeout_at(deadline, attempt()).await {
-                Ok(Ok(value)) => return Ok(value),
-                Ok(Err(error)) => error,
-                Err(_) => {
-                    let (what, after) = (format!("a response about topic '{topic}'"), began.elapsed());
-                    return Err(last.unwrap_or(ClientError::Timeout { what, after }));
-                }
-            };
-            failures += 1;
-            let pause = self.cluster.backoff(failures);
-            if !error.retriable_read() || Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            sleep(pause).await;
-            if error.stale_metadata() {
-                // If this fails too, the next attempt says why.
-                let _ = timeout_at(deadline, self.cluster.refresh(std::slice::from_ref(topic))).await;
-            }
-            last = Some(error);
-        }
+pub(crate) const fn leader_hint<'a>(topic: &'a str, data: &PartitionData) -> LeaderHint<'a> {
+    let leader = &data.current_leader;
+    LeaderHint {
+        topic,
+        partition: data.partition_index,
+        leader: leader.leader_id.0,
+        epoch: leader.leader_epoch,
     }
 }
 
@@ -402,6 +429,6 @@ fn missing(partition: &TopicPartition) -> ClientError {
     )
 }
 
-fn clamp(bytes: usize) -> i32 {
+pub(crate) fn clamp(bytes: usize) -> i32 {
     i32::try_from(bytes).unwrap_or(i32::MAX)
 }

@@ -180,29 +180,6 @@ impl SimpleConsumer {
         Ok((Fetched::decode(batches)?, marks))
     }
 
-    /// As [`fetch_marked`](Self::fetch_marked), for a caller that takes an empty result for the partition's
-    /// end. It repeats the empty responses of a broker that throttles, or that downloads from its tier.
-    ///
-    /// # Errors
-    /// As [`fetch`](Self::fetch); `Timeout` if they last for the request timeout.
-    #[boxed]
-    pub async fn fetch_available(
-        &self,
-        partition: &TopicPartition,
-        offset: Offset,
-        max_bytes: usize,
-    ) -> Result<(Fetched, Marks), ClientError> {
-        self.retrying(&partition.topic, self.deadline(), || async {
-            let (fetched, marks) = self.fetch_marked(partition, offset, max_bytes, Duration::ZERO).await?;
-            if fetched.next > offset || offset >= fetched.high_watermark {
-                return Ok((fetched, marks));
-            }
-            let after = self.cluster().config().request_timeout;
-            Err(ClientError::Timeout { what: format!("reading {partition} at offset {offset}"), after })
-        })
-        .await
-    }
-
     /// Fetches batches that are known to exist. A broker that throttles, or has just become the leader,
     /// responds without them.
     async fn fetch_some(
@@ -211,14 +188,15 @@ impl SimpleConsumer {
         offset: Offset,
         max_bytes: usize,
     ) -> Result<FetchedBatches, ClientError> {
-        self.retrying(&partition.topic, self.deadline(), || async {
-            let fetched = self.fetch_batches(partition, offset, max_bytes, Duration::ZERO).await?;
-            if fetched.next > offset {
-                return Ok(fetched);
-            }
-            let what = format!("looking up the transactions of {partition} at offset {offset}");
-            Err(ClientError::refused(what, ErrorCode::OFFSET_NOT_AVAILABLE))
-        })
-        .await
+        self.retry("looking up transactions", partition)
+            .run(|| async {
+                let fetched = self.fetch_batches(partition, offset, max_bytes, Duration::ZERO).await?;
+                if fetched.next > offset {
+                    return Ok(fetched);
+                }
+                let what = format!("looking up the transactions of {partition} at offset {offset}");
+                Err(ClientError::refused(what, ErrorCode::OFFSET_NOT_AVAILABLE))
+            })
+            .await
     }
 }

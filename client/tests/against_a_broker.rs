@@ -249,6 +249,35 @@ async fn fetches_start_at_their_offset_and_report_offsets_out_of_range() {
 }
 
 #[tokio::test]
+async fn a_range_skips_deleted_records_and_ends_with_the_range_or_the_partition() {
+    let stub = members::broker(1, 100, &[]).await;
+    stub.truncate_front(0, 50);
+    for (requested, expected) in [(3..77, 50..77), (61..i64::MAX, 61..100), (0..20, 0..0), (100..101, 0..0)] {
+        let offsets = Offset::new(requested.start)..Offset::new(requested.end);
+        let (mut range, mut found) =
+            (consumer(&stub).range(&members::partition(0), offsets, 200), Vec::new());
+        while let Some(records) = range.read().await.expect("records") {
+            found.extend(records.iter().map(|record| record.offset.raw()));
+        }
+        assert_eq!(found, Vec::from_iter(expected));
+    }
+}
+
+#[tokio::test]
+async fn a_reader_decompresses_a_response_over_several_polls() {
+    let (stub, compression) = (Stub::start(1).await, loggos_client::Compression::Zstd);
+    let producer = producer(&stub, ProducerConfig { compression, ..ProducerConfig::default() });
+    for _ in 0..20 {
+        producer.send_one(TOPIC, Message::of(vec![0; 512 << 10])).await.expect("written");
+    }
+    let mut reader = Reader::new(consumer(&stub), [(members::partition(0), Offset::ZERO)]);
+    for expected in [(16, 16), (4, 20)] {
+        let (_, fetched) = reader.poll(DEADLINE).await.expect("records").remove(0);
+        assert_eq!((fetched.records.len(), fetched.next.raw()), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_stalled_broker_does_not_hide_the_offsets_of_others() {
     let stub = Stub::start(3).await;
     let producer = producer(&stub, ProducerConfig::default());

@@ -1,5 +1,5 @@
 //! Lets a test replace the network and the random numbers of all clients on its thread. It needs a
-//! current-thread runtime. That runtime's clock can be paused only with tokio's feature `test-util`.
+//! current-thread runtime.
 
 use std::cell::RefCell;
 use std::io;

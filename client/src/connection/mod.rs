@@ -37,8 +37,8 @@ const WRITE_QUEUE: usize = 16;
 /// An idle connection is closed a minute before brokers would close it, and before a middlebox drops it
 /// silently.
 const IDLE_LIMIT: Duration = Duration::from_secs(9 * 60);
-/// From version 13, Produce and Fetch address topics by id only. This client doesn't track ids across a
-/// topic's deletion, so names suffice.
+/// From version 13, Produce and Fetch address topics by id only. A caller that has the ids chooses such a
+/// version itself.
 const LAST_VERSION_WITH_NAMES: i16 = 12;
 
 /// A connection; cheap to share behind an `Arc`.
@@ -175,6 +175,13 @@ impl Connection {
         (version >= ours.min && version >= theirs.min).then_some(version)
     }
 
+    /// Whether the broker serves this version of `key`.
+    pub(crate) fn supports(&self, key: ApiKey, version: i16) -> bool {
+        self.versions
+            .get(&api::number(key))
+            .is_some_and(|theirs| (theirs.min..=theirs.max).contains(&version))
+    }
+
     /// Sends a request and waits for its response.
     ///
     /// # Errors
@@ -291,7 +298,7 @@ impl Connection {
         outcome.map_err(|_| self.shared.broken())
     }
 
-    fn agreed<T: KafkaRequest>(&self) -> Result<i16, ClientError> {
+    pub(crate) fn agreed<T: KafkaRequest>(&self) -> Result<i16, ClientError> {
         self.agreed_version(T::KEY, T::VERSIONS.max)
     }
 

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::Instant;
 
 use super::error::ConsumerError;
+use crate::deadline::deadline_after;
 
 /// Commands that may wait for the task.
 const CAPACITY: usize = 16;
-/// The period of a timer that is switched off.
-const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The channel for a command's result. The caller may have stopped waiting.
 pub type Reply<T> = oneshot::Sender<Result<T, ConsumerError>>;
@@ -19,10 +18,20 @@ pub type Reply<T> = oneshot::Sender<Result<T, ConsumerError>>;
 #[derive(Debug)]
 pub struct Mailbox<C>(mpsc::Sender<C>);
 
+impl<C> Clone for Mailbox<C> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
 impl<C> Mailbox<C> {
     pub fn new() -> (Self, mpsc::Receiver<C>) {
         let (sender, receiver) = mpsc::channel(CAPACITY);
         (Self(sender), receiver)
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.0.is_closed()
     }
 
     pub async fn send(&self, command: C) -> Result<(), ConsumerError> {
@@ -37,10 +46,7 @@ impl<C> Mailbox<C> {
     }
 }
 
-/// The timer for automatic commits, which a task waits for beside its commands.
-pub fn commit_timer(auto_commit: Option<Duration>) -> Interval {
-    let period = auto_commit.unwrap_or(NEVER).min(NEVER);
-    let mut timer = interval_at(Instant::now() + period, period);
-    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    timer
+/// When the next automatic commit is due, which a task waits for beside its commands.
+pub fn next_commit(auto_commit: Option<Duration>) -> Instant {
+    deadline_after(auto_commit.unwrap_or(Duration::MAX).max(Duration::from_millis(1)))
 }

@@ -6,23 +6,27 @@
 //! | `group` | members of broker-run groups, on one heartbeat task |
 //! | `share` | members of share groups |
 //! | `streams` | members of member-run groups |
-//! | `prefetch` | positions, and bounded queues of records that were fetched ahead |
-//! | `fetcher` | fetch requests to partition leaders, also for [`Reader`](crate::Reader) |
+//! | `prefetch` | cursors, fetching and delivery, also for [`Reader`](crate::Reader) |
+//! | `planted` | bugs that the simulation must find |
 //! | `mailbox` | commands to a member's task |
-//! | `received`, `error` | the records and errors that consumers return |
+//! | `received`, `error`, `metrics` | the records, errors and counters that consumers return |
 
 mod error;
-pub(crate) mod fetcher;
 mod group;
 mod mailbox;
-mod prefetch;
+mod metrics;
+pub(crate) mod planted;
+pub(crate) mod prefetch;
 mod received;
 mod share;
 #[cfg(feature = "registry")]
 mod streams;
 
 pub use error::ConsumerError;
-pub use group::{GroupConsumer, GroupOffsets, Membership, Revocation, Subscription, TransactionalConsumer};
+pub use group::{
+    GroupConsumer, GroupHandle, GroupOffsets, Membership, Revocation, Subscription, TransactionalConsumer,
+};
+pub use metrics::ConsumerMetrics;
 pub use prefetch::Offsets;
 pub use received::Received;
 pub use share::{AcquireMode, Acquired, Confirmation, ShareConfig, ShareConsumer};

@@ -152,7 +152,12 @@ impl Coordinators {
         }
         let entries = consumed.offsets.iter().map(|(id, offset)| {
             let entry = TxnOffsetCommitRequestPartition::default().with_partition_index(id.partition.raw());
-            (id, entry.with_committed_offset(offset.raw()))
+            (
+                id,
+                entry
+                    .with_committed_offset(offset.raw())
+                    .with_committed_leader_epoch(consumed.leader_epoch(id).raw()),
+            )
         });
         let topics = by_topic(entries, |name, partitions| {
             TxnOffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)

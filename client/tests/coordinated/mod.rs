@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use loggos_client::lock::{LeaseState, LockOptions, LockService, Mode};
-use loggos_client::{ConsumerConnector, MessageStream, Offsets, StreamsConfig};
+use loggos_client::{ConsumerConnector, MessageStream, Offset, OffsetSpec, Offsets, StreamsConfig};
 use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 use loggos_registry::{NewTopic, Registry};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::members::{broker, config, partition};
+use crate::members::{broker, config, eventually, partition};
 use crate::stub::{Stub, TOPIC, topic_id};
 use crate::{DEADLINE, topic};
 
@@ -45,10 +45,13 @@ impl Server {
         Self { address, _running: (coordinator, dir) }
     }
 
-    async fn stream(&self, stub: &Stub) -> (ConsumerConnector, MessageStream) {
+    fn config(&self, stub: &Stub) -> StreamsConfig {
         let defaults = StreamsConfig::new(&stub.address, &self.address, "g");
-        let config = StreamsConfig { group: config(stub, None), session_timeout: DEADLINE, ..defaults };
-        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        StreamsConfig { group: config(stub, None), session_timeout: DEADLINE, ..defaults }
+    }
+
+    async fn stream(&self, stub: &Stub) -> (ConsumerConnector, MessageStream) {
+        let connector = ConsumerConnector::connect(self.config(stub)).await.expect("a member");
         let stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
         (connector, stream)
     }
@@ -100,4 +103,54 @@ async fn the_next_owner_of_a_stream_starts_at_the_chosen_offset() {
     connector.close().await.expect("closed");
     let (_connector, mut stream) = server.stream(&stub).await;
     assert_eq!(next(&mut stream).await.offset(), chosen);
+}
+
+#[tokio::test]
+async fn a_rewind_right_after_subscribing_waits_for_the_partitions() {
+    let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);
+    let (connector, mut stream) = server.stream(&stub).await;
+    let rewound = connector.rewind(TOPIC, OffsetSpec::Exactly(Offset::new(3))).await.expect("rewound");
+    assert_eq!((rewound.len(), next(&mut stream).await.offset().raw()), (2, 3));
+}
+
+#[tokio::test]
+async fn a_partition_of_a_stream_moves_only_after_its_message_is_processed() {
+    let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);
+    let (first, mut stream) = server.stream(&stub).await;
+    while next(&mut stream).await.partition != partition(1) {}
+    let (second, mut successor) = server.stream(&stub).await;
+    eventually("the revocation has begun", || first.assignment().len() == 1).await;
+    first.commit().await.expect("it is still the owner");
+    assert_eq!(second.assignment(), []);
+    stream.next().now_or_never();
+    let message = next(&mut successor).await;
+    assert_eq!((message.offset().raw(), message.partition), (1, partition(1)));
+}
+
+#[tokio::test]
+async fn the_partition_of_a_dropped_stream_goes_to_another() {
+    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+    let mut config = server.config(&stub);
+    config.group.rebalance_timeout = Duration::from_secs(1);
+    let connector = ConsumerConnector::connect(config).await.expect("a member");
+    let mut survivor = connector.create_message_streams(TOPIC, 2).await.expect("streams").remove(1);
+    while next(&mut survivor).await.partition != partition(0) {}
+    assert!(connector.assignment().contains(&(partition(0), 1)));
+}
+
+#[test]
+fn a_stream_whose_session_has_expired_delivers_nothing() {
+    let awake = tokio::runtime::Runtime::new().expect("a runtime");
+    let (server, stub) = (awake.block_on(Server::start()), awake.block_on(broker(2, 100, &[])));
+    let suspended = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let (first, mut stream) = suspended.block_on(async {
+        let config = StreamsConfig { session_timeout: Duration::from_secs(3), ..server.config(&stub) };
+        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        let mut stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
+        next(&mut stream).await;
+        (connector, stream)
+    });
+    awake.block_on(async { next(&mut server.stream(&stub).await.1).await });
+    assert!(first.metrics().prefetched_bytes > 0);
+    assert!((0..3).all(|_| stream.next().now_or_never().is_none()), "two owners");
 }

@@ -51,7 +51,7 @@ pub async fn broker(partitions: i32, records: u64, shares: &[&[i32]]) -> Arc<Stu
     stub
 }
 
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
         assert!(Instant::now() < deadline, "{what}: not in time");
@@ -70,6 +70,14 @@ fn numbers(consumer: &GroupConsumer) -> Vec<i32> {
 async fn next(consumer: &mut GroupConsumer) -> Received {
     let next = timeout(DEADLINE, consumer.next()).await.expect("in time");
     next.expect("it goes on").expect("a record")
+}
+
+/// Polls without taking a record, which lets revoked partitions move.
+async fn finish_processing(consumer: &mut GroupConsumer) {
+    let assigned = consumer.assignment();
+    assigned.iter().for_each(|at| consumer.pause(at).expect("assigned"));
+    assert_eq!(consumer.poll(1, Duration::ZERO).await.expect("no error"), []);
+    assigned.iter().for_each(|at| consumer.resume(at).expect("assigned"));
 }
 
 fn code(error: &ConsumerError) -> Option<ErrorCode> {
@@ -111,6 +119,7 @@ async fn a_revoked_partition_is_stopped_and_committed_before_it_is_released() {
         }
     }
     assert!(done > 0, "both partitions were read");
+    finish_processing(&mut first).await;
     stub.group.lock().assign(&[&[0], &[1]]);
     let mut second = member(&stub, LATER).await;
     eventually("it is shared", || numbers(&first) == [0] && numbers(&second) == [1]).await;
@@ -122,7 +131,7 @@ async fn a_revoked_partition_is_stopped_and_committed_before_it_is_released() {
     };
     assert!(at(Event::Committed(0, 1, *committed)) < at(Event::Released(0, 1)), "{events:?}");
     assert!(at(Event::Released(0, 1)) < at(Event::Assigned(1, 1)), "{events:?}");
-    assert!((done - 1..=done).contains(committed), "only processed records count: {committed} of {done}");
+    assert_eq!(*committed, done, "exactly the processed records count");
     assert_eq!(next(&mut second).await.offset().raw(), *committed, "the next owner continues there");
     while let Ok(Some(Ok(record))) = timeout(Duration::from_millis(100), first.next()).await {
         assert_eq!(record.partition, partition(0), "nothing comes of what was taken away");
@@ -136,6 +145,7 @@ async fn a_partition_is_held_until_its_offset_is_committed_though_that_fails_at_
     for _ in 0..40 {
         next(&mut first).await;
     }
+    finish_processing(&mut first).await;
     {
         let mut group = stub.group.lock();
         group.commit_errors = [ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS].into();
@@ -263,9 +273,8 @@ async fn the_coordinator_is_rediscovered_and_lost_responses_are_harmless() {
     let lookups = || stub.requests.lock().get(&(ApiKey::FindCoordinator as i16)).copied().unwrap_or_default();
     eventually("it is looked up again", || lookups() >= 4).await;
     stub.group.lock().commit_errors.push_back(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-    let rejected = consumer.commit().await.expect_err("not now");
-    assert!(matches!(&rejected, ConsumerError::Client(error) if error.retriable()), "{rejected}");
-    consumer.commit().await.expect("the next one includes it");
+    consumer.commit().await.expect("it is retried");
+    assert!(stub.group.lock().commit_errors.is_empty());
     assert_eq!(stub.group.lock().offsets.get(&0), Some(&1));
     for offset in 1..40 {
         assert_eq!(next(&mut consumer).await.offset().raw(), offset, "without a break");
@@ -284,6 +293,7 @@ async fn a_deleted_topic_blocks_no_other_partition() {
     let rejected = consumer.commit().await.expect_err("it is gone");
     assert_eq!(code(&rejected), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), "{rejected}");
     assert_eq!(stub.group.lock().offsets, [(0, 30)].into(), "the other's offset stands");
+    finish_processing(&mut consumer).await;
     stub.group.lock().assign(&[&[0, 2]]);
     eventually("it goes on with what there is", || numbers(&consumer) == [0, 2]).await;
     for offset in 0..30 {

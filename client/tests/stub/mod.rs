@@ -286,6 +286,7 @@ impl Stub {
             });
             FetchableTopicResponse::default()
                 .with_topic(topic.topic.clone())
+                .with_topic_id(topic.topic_id)
                 .with_partitions(partitions.collect())
         });
         FetchResponse::default().with_responses(topics.collect())

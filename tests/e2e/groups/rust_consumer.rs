@@ -115,7 +115,7 @@ fn share_seek_pause_and_leave(server: &Server) {
             (0..PARTITIONS).map(|number| TopicPartition::new(TOPIC, PartitionId::new(number))).collect();
         let committed = second.committed(all.clone()).await.expect("committed");
         assert!(committed.len() == 4 && committed.values().all(|offset| offset.raw() == 25), "{committed:?}");
-        // The last commit carries the seek, so the next owner continues from there.
+        // Without automatic commits, closing does not commit the seek.
         second.close().await.expect("left");
         let mut next: BTreeSet<(i32, i64)> =
             wait_for_assignment(&mut members).await.iter().map(position).collect();
@@ -126,10 +126,7 @@ fn share_seek_pause_and_leave(server: &Server) {
                 &timeout(DEADLINE, successor.recv()).await.expect("in time").expect("a record"),
             ));
         }
-        let expected = |(partition, offset): &(i32, i64)| {
-            *offset == 25 || (*partition == mine.partition.raw() && *offset >= 20)
-        };
-        assert!(next.iter().all(expected), "{next:?}");
+        assert!(next.iter().all(|(_, offset)| *offset == 25), "{next:?}");
         let stranger = TopicPartition::new(TOPIC, PartitionId::new(9));
         assert!(matches!(successor.pause(&stranger), Err(ConsumerError::NotAssigned { .. })));
         successor.close().await.expect("left");

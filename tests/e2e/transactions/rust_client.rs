@@ -332,7 +332,11 @@ async fn records_of_a_revoked_partition_yield_no_offsets() {
                 .first()
                 .is_none_or(|partition| partition.topic.as_str() != scene.name(topic))
             {
-                sleep(POLL).await;
+                // The partition of a delivered record moves only after the next poll.
+                match topic {
+                    "out" => assert_eq!(consumer.poll(1, POLL).await.unwrap(), []),
+                    _ => sleep(POLL).await,
+                }
             }
             while topic == "in" && consumer.poll(1, POLL).await.unwrap().is_empty() {}
         }

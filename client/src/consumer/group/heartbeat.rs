@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use loggos_protocol::ids::{TopicName, TopicPartition};
+use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::ConsumerGroupHeartbeatRequest;
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_protocol::registry::group::RunBy;
@@ -17,13 +17,19 @@ use super::requests::{
     GroupCoordinator, JOIN_EPOCH, decode_assignment, encode_partitions, is_fenced, is_transient,
 };
 use crate::consumer::error::ConsumerError;
-use crate::consumer::mailbox::{Mailbox, Reply, commit_timer};
+use crate::consumer::mailbox::{Mailbox, Reply, next_commit};
+use crate::consumer::prefetch::Assignment;
+use crate::deadline::{bounded, deadline_after};
 use crate::error::ClientError;
 use crate::wire::{millis, wire_name, wire_text};
 
 /// Heartbeats without a partition before a warning. The first few may wait for other members to release
 /// theirs.
 const IDLE_HEARTBEATS: u32 = 4;
+/// How often a member that has left for lack of polls looks for a new one.
+const STALL_CHECK: Duration = Duration::from_millis(500);
+/// The rebalance timeout also bounds the lease, which must outlast a heartbeat's round trip.
+const REBALANCE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// The topics that a member reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +45,13 @@ impl Subscription {
     pub fn topics<T: Into<TopicName>>(names: impl IntoIterator<Item = T>) -> Self {
         Self::Topics(names.into_iter().map(Into::into).collect())
     }
+
+    pub(super) fn names(&self) -> Option<&[TopicName]> {
+        match self {
+            Self::Topics(names) => Some(names),
+            Self::Pattern(_) => None,
+        }
+    }
 }
 
 /// The part of a member that works on partitions.
@@ -46,18 +59,34 @@ pub trait Assignee: Send + 'static {
     type Request: Send;
 
     /// The partitions that the broker must not give to another member yet.
-    fn owned(&self) -> BTreeSet<TopicPartition>;
-    /// Drops all partitions without a commit: the member was fenced or has left.
+    fn owned(&self, member: &Member) -> Assignment;
+    /// Drops all partitions without a commit: the membership has ended.
     fn clear(&mut self);
+    /// The member has left on request.
+    fn left(&mut self) {
+        self.clear();
+    }
     /// Moves towards the member's target assignment, after each heartbeat.
     fn reconcile(&mut self, member: &mut Member) -> impl Future<Output = Result<(), ClientError>> + Send;
     /// Serves a request of the public handle.
     fn handle(&mut self, member: &mut Member, request: Self::Request) -> impl Future<Output = ()> + Send;
-    /// Runs before the last commit of a member that leaves.
-    fn prepare_to_leave(&mut self, _: &mut Member) -> impl Future<Output = ()> + Send {
-        async {}
+    /// Runs before the broker learns of a subscription.
+    fn subscribe(
+        &mut self,
+        _: &mut Member,
+        _: &Subscription,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        async { Ok(()) }
     }
-    /// Commits offsets, periodically and before leaving.
+    /// Waits until the application lets a reconciliation go on. Cancel-safe.
+    fn progressed(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+    /// Whether the application has not polled for this long.
+    fn is_stalled(&self, _: Duration) -> bool {
+        false
+    }
+    /// Makes one attempt to commit offsets.
     fn commit(&mut self, _: &mut Member) -> impl Future<Output = Result<(), ConsumerError>> + Send {
         async { Ok(()) }
     }
@@ -85,13 +114,23 @@ pub struct Member {
     pub broker: GroupCoordinator,
     pub rebalance_timeout: Duration,
     /// The broker's latest assignment.
-    pub target: BTreeSet<TopicPartition>,
+    pub target: Assignment,
+    /// When the latest heartbeat was sent.
+    pub sent_at: Instant,
+    /// When the first heartbeat after the last successful one was sent.
+    pub unconfirmed_since: Instant,
+    is_confirmed: bool,
+    /// The broker may still know the membership that this member has given up. It would reject a static
+    /// member that joins beside it.
+    must_leave: bool,
+    is_subscription_new: bool,
     pub next_heartbeat: Instant,
     subscription: Option<Subscription>,
     /// The broker may remember a pattern, which only an empty one clears.
     had_pattern: bool,
     failures: u32,
-    idle_heartbeats: u32,
+    /// Heartbeats since the subscription has changed, or the member has gained or lost all its partitions.
+    heartbeats: u32,
 }
 
 impl<R> Heartbeat<R> {
@@ -107,13 +146,18 @@ impl<R> Heartbeat<R> {
     {
         let mut member = Member {
             broker,
-            rebalance_timeout,
-            target: BTreeSet::new(),
+            rebalance_timeout: bounded(rebalance_timeout).max(REBALANCE_TIMEOUT_MIN),
+            target: Assignment::new(),
+            sent_at: Instant::now(),
+            unconfirmed_since: Instant::now(),
+            is_confirmed: true,
+            must_leave: false,
+            is_subscription_new: false,
             next_heartbeat: Instant::now(),
             subscription: None,
             had_pattern: false,
             failures: 0,
-            idle_heartbeats: 0,
+            heartbeats: 0,
         };
         let (mailbox, mut commands) = Mailbox::new();
         let failure = Arc::new(OnceLock::new());
@@ -135,12 +179,17 @@ impl Member {
         commands: &mut mpsc::Receiver<Command<A::Request>>,
         auto_commit: Option<Duration>,
     ) -> Result<(), ConsumerError> {
-        let mut commits = commit_timer(auto_commit);
+        let mut commit_at = next_commit(auto_commit);
         loop {
+            self.check_lease(assignee);
             tokio::select! {
+                biased;
                 command = commands.recv() => match command {
                     Some(Command::Subscribe(new)) if new == self.subscription => {}
-                    Some(Command::Subscribe(new)) => (self.subscription, self.next_heartbeat) = (new, Instant::now()),
+                    Some(Command::Subscribe(new)) => {
+                        (self.subscription, self.is_subscription_new) = (new, true);
+                        self.next_heartbeat = Instant::now();
+                    }
                     Some(Command::Request(request)) => assignee.handle(self, request).await,
                     Some(Command::Leave(reply)) => {
                         drop(reply.send(self.leave(assignee).await));
@@ -148,25 +197,73 @@ impl Member {
                     }
                     None => return Ok(()),
                 },
-                () = sleep_until(self.next_heartbeat), if self.subscription.is_some() => {
-                    match self.heartbeat(assignee).await {
-                        Ok(()) => self.failures = 0,
-                        Err(error) => self.recover(assignee, error)?,
-                    }
+                () = assignee.progressed() => self.next_heartbeat = Instant::now(),
+                () = sleep_until(self.broker.lease.unwrap_or(commit_at)), if self.broker.lease.is_some() => {}
+                () = sleep_until(self.next_heartbeat), if self.subscription.is_some() => {}
+                () = sleep_until(commit_at) => {}
+            }
+            // Each duty gets its turn in every round, so that none starves another.
+            self.check_lease(assignee);
+            if self.subscription.is_some() && self.next_heartbeat <= Instant::now() {
+                match self.heartbeat(assignee).await {
+                    Ok(()) => self.failures = 0,
+                    Err(error) => self.recover(assignee, error)?,
                 }
-                _ = commits.tick() => self.commit_or_warn(assignee).await,
+            }
+            if commit_at <= Instant::now() {
+                // While heartbeats fail, a commit would only use up the lease.
+                if self.is_confirmed {
+                    self.commit_or_warn(assignee).await;
+                }
+                commit_at = next_commit(auto_commit);
             }
         }
     }
 
-    /// Commits when no caller waits for the result.
+    fn check_lease(&mut self, assignee: &mut impl Assignee) {
+        if self.broker.lease.is_some_and(|until| until <= Instant::now()) {
+            tracing::warn!(group = %self.broker.group, "the session or rebalance timeout has passed; dropping the member's partitions and rejoining the group");
+            self.start_over(assignee);
+            self.must_leave = true;
+        }
+    }
+
+    fn start_over(&mut self, assignee: &mut impl Assignee) {
+        assignee.clear();
+        self.target.clear();
+        self.is_subscription_new = true;
+        (self.broker.epoch, self.broker.lease, self.next_heartbeat) = (JOIN_EPOCH, None, Instant::now());
+    }
+
+    /// Commits when no caller waits for the result. The next commit makes up for a failure.
     pub async fn commit_or_warn(&mut self, assignee: &mut impl Assignee) {
-        if let Err(error) = assignee.commit(self).await {
-            tracing::warn!(%error, group = %self.broker.group, "failed to commit offsets; the next commit includes them");
+        // The next heartbeat reports a fencing.
+        if let Err(ConsumerError::Client(error)) = assignee.commit(self).await {
+            self.broker.cluster.warn("committing offsets", &error);
         }
     }
 
     async fn heartbeat(&mut self, assignee: &mut impl Assignee) -> Result<(), ClientError> {
+        if self.must_leave {
+            self.broker.leave().await.or_else(|error| if is_fenced(&error) { Ok(()) } else { Err(error) })?;
+            self.must_leave = false;
+        }
+        if assignee.is_stalled(self.rebalance_timeout) {
+            if self.broker.epoch != JOIN_EPOCH {
+                tracing::warn!(group = %self.broker.group, limit = ?self.rebalance_timeout, "the consumer was not polled within the rebalance timeout; leaving the group until it is");
+                self.commit_or_warn(assignee).await;
+                self.start_over(assignee);
+                self.must_leave = true;
+            } else {
+                self.next_heartbeat = deadline_after(STALL_CHECK);
+            }
+            return Ok(());
+        }
+        if self.is_subscription_new
+            && let Some(subscription) = self.subscription.clone()
+        {
+            assignee.subscribe(self, &subscription).await?;
+        }
         // An omitted field keeps its value, so the other kind of subscription is cleared explicitly.
         let (names, pattern) = match &self.subscription {
             Some(Subscription::Topics(names)) => (names.as_slice(), self.had_pattern.then(StrBytes::default)),
@@ -179,23 +276,56 @@ impl Member {
             .with_rebalance_timeout_ms(millis(self.rebalance_timeout))
             .with_subscribed_topic_names(Some(names.iter().map(wire_name).collect()))
             .with_subscribed_topic_regex(pattern)
-            .with_topic_partitions(Some(encode_partitions(&self.broker.cluster, &assignee.owned())));
+            .with_topic_partitions(Some(encode_partitions(&assignee.owned(self))));
+        self.sent_at = Instant::now();
+        if std::mem::take(&mut self.is_confirmed) {
+            self.unconfirmed_since = self.sent_at;
+        }
+        if std::mem::take(&mut self.is_subscription_new) {
+            self.heartbeats = 0;
+        }
         let response = self.broker.heartbeat(request).await?;
         self.broker.epoch = response.member_epoch;
         let interval_ms = response.heartbeat_interval_ms.max(1).unsigned_abs();
         self.next_heartbeat = Instant::now() + Duration::from_millis(interval_ms.into());
+        let was_idle = self.target.is_empty();
         if let Some(assignment) = response.assignment {
-            self.target = decode_assignment(&self.broker.cluster, &assignment).await?;
+            self.target = decode_assignment(&self.broker, &assignment).await?;
         }
-        self.idle_heartbeats =
-            if self.target.is_empty() { self.idle_heartbeats.saturating_add(1) } else { 0 };
-        if self.idle_heartbeats == IDLE_HEARTBEATS {
+        self.is_confirmed = true;
+        self.heartbeats =
+            if was_idle == self.target.is_empty() { self.heartbeats.saturating_add(1) } else { 1 };
+        assignee.reconcile(self).await?;
+        if self.heartbeats == IDLE_HEARTBEATS {
+            self.explain_idle_topics().await;
+        }
+        Ok(())
+    }
+
+    /// A mistyped topic looks the same as a quiet one.
+    async fn explain_idle_topics(&self) {
+        let (group, names) = (&self.broker.group, self.subscription.as_ref().and_then(Subscription::names));
+        let read: BTreeSet<_> = self.target.keys().map(|partition| &partition.topic).collect();
+        let mut missing: Vec<_> =
+            names.into_iter().flatten().filter(|name| !read.contains(name)).cloned().collect();
+        if !missing.is_empty() {
+            let Ok(metadata) = self.broker.metadata(Some(&missing)).await else { return };
+            missing.retain(|name| {
+                metadata
+                    .topics
+                    .get(name)
+                    .is_none_or(|topic| topic.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+            });
+        }
+        for topic in &missing {
+            tracing::warn!(%group, %topic, "a subscribed topic does not exist; waiting until it is created");
+        }
+        if read.is_empty() && missing.is_empty() {
             tracing::warn!(
-                group = %self.broker.group, member = %self.broker.member,
+                %group, member = %self.broker.member, subscription = ?self.subscription,
                 "this member gets no partition and stays idle: the group has more members than there are partitions"
             );
         }
-        assignee.reconcile(self).await
     }
 
     /// Schedules the next attempt after a failed heartbeat, or returns the error if it is permanent.
@@ -203,11 +333,9 @@ impl Member {
         let group = self.broker.group.clone();
         if is_fenced(&error) {
             tracing::warn!(%error, %group, "the member was fenced; dropping its partitions and rejoining the group");
-            assignee.clear();
-            self.target.clear();
-            (self.broker.epoch, self.next_heartbeat) = (JOIN_EPOCH, Instant::now());
+            self.start_over(assignee);
         } else if is_transient(&error) {
-            tracing::debug!(%error, %group, "a heartbeat failed; retrying");
+            self.broker.cluster.warn("the group heartbeat", &error);
             self.broker.invalidate();
             self.failures += 1;
             self.next_heartbeat = Instant::now() + self.broker.cluster.backoff(self.failures);
@@ -223,10 +351,8 @@ impl Member {
         if self.broker.epoch == JOIN_EPOCH {
             return Ok(());
         }
-        assignee.prepare_to_leave(self).await;
-        let committed = assignee.commit(self).await;
         self.broker.leave().await?;
-        assignee.clear();
-        committed
+        assignee.left();
+        Ok(())
     }
 }

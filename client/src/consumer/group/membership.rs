@@ -12,6 +12,7 @@ use super::heartbeat::{Assignee, Command, Heartbeat, Member, Subscription};
 use super::requests::GroupCoordinator;
 use crate::cluster::Cluster;
 use crate::consumer::error::ConsumerError;
+use crate::consumer::prefetch::Assignment;
 use crate::error::ClientError;
 
 /// How long the group waits for the member to release a revoked partition.
@@ -82,8 +83,9 @@ struct Relay {
 impl Assignee for Relay {
     type Request = BTreeSet<TopicPartition>;
 
-    fn owned(&self) -> BTreeSet<TopicPartition> {
-        self.held.clone()
+    fn owned(&self, member: &Member) -> Assignment {
+        let known = member.broker.cluster.known();
+        self.held.iter().filter_map(|at| Some((at.clone(), known.topics.get(&at.topic)?.id))).collect()
     }
 
     fn clear(&mut self) {
@@ -92,8 +94,8 @@ impl Assignee for Relay {
     }
 
     async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
-        if *self.assigned.borrow() != member.target {
-            self.assigned.send_replace(member.target.clone());
+        if !self.assigned.borrow().iter().eq(member.target.keys()) {
+            self.assigned.send_replace(member.target.keys().cloned().collect());
         }
         Ok(())
     }

@@ -4,17 +4,18 @@
 //! |---|---|
 //! | `heartbeat` | the task of every member |
 //! | `reconciler` | starts, revokes and commits a [`GroupConsumer`]'s partitions |
-//! | `revocation` | the hook that runs before a partition is revoked |
+//! | `hooks`, `handle` | the application's hooks, and what they and other tasks can call |
 //! | `transactional`, `group_offsets` | a consumer whose offsets are committed in transactions |
 //! | `membership` | a member that fetches its own records |
 //! | `requests` | requests to the group coordinator |
 
 mod group_offsets;
+mod handle;
 mod heartbeat;
+mod hooks;
 mod membership;
 mod reconciler;
 mod requests;
-mod revocation;
 mod transactional;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,13 +28,14 @@ use futures::Stream;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicPartition};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use self::heartbeat::{Command, Heartbeat};
+use self::hooks::Callback;
 use self::reconciler::{Reconciler, Request};
 use self::requests::GroupCoordinator;
-use self::revocation::Callback;
 use super::error::ConsumerError;
+use super::metrics::ConsumerMetrics;
 use super::prefetch::{Offsets, Prefetch, Receiver};
 use super::received::Received;
 use crate::Security;
@@ -41,9 +43,10 @@ use crate::config::GroupConfig;
 use crate::simple::OffsetSpec;
 
 pub use self::group_offsets::GroupOffsets;
+pub use self::handle::GroupHandle;
 pub use self::heartbeat::Subscription;
+pub use self::hooks::Revocation;
 pub use self::membership::Membership;
-pub use self::revocation::Revocation;
 pub use self::transactional::TransactionalConsumer;
 
 /// A consumer in a broker-run group. Read it with [`poll`](Self::poll), [`recv`](Self::recv), or as a
@@ -51,6 +54,9 @@ pub use self::transactional::TransactionalConsumer;
 ///
 /// Requesting more marks the earlier records as processed, and the automatic commit commits those. Use manual
 /// commits with adapters that read ahead (`ready_chunks`, `buffered`).
+///
+/// A partition moves to another member only between two polls. A consumer that is not polled for
+/// `rebalance_timeout` leaves the group until its next poll.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), loggos_client::ConsumerError> {
@@ -66,7 +72,7 @@ pub use self::transactional::TransactionalConsumer;
 /// ```
 #[derive(Debug)]
 pub struct GroupConsumer {
-    prefetch: Arc<Prefetch>,
+    handle: GroupHandle,
     receiver: Receiver,
     heartbeat: Heartbeat<Request>,
     assignment: watch::Receiver<BTreeSet<TopicPartition>>,
@@ -107,15 +113,26 @@ impl GroupConsumer {
         security: Security,
         is_transactional: bool,
     ) -> Self {
-        let prefetch = Prefetch::start(&config, security);
+        let prefetch = Prefetch::start(config.clone(), security, false);
         let mut receiver = prefetch.receiver();
-        receiver.is_transactional = is_transactional;
+        receiver.advanced = is_transactional.then(BTreeMap::new);
         let (sender, assignment) = watch::channel(BTreeSet::new());
         let reconciler =
             Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender, is_transactional);
         let broker = GroupCoordinator::new(prefetch.consumer.cluster().clone(), config.group, instance);
         let heartbeat = Heartbeat::start(broker, config.rebalance_timeout, config.auto_commit, reconciler);
-        Self { prefetch, receiver, heartbeat, assignment, ended: false }
+        let handle = GroupHandle { prefetch, mailbox: heartbeat.mailbox.clone() };
+        Self { handle, receiver, heartbeat, assignment, ended: false }
+    }
+
+    /// A handle with which hooks and other tasks can commit, seek and pause.
+    pub fn handle(&self) -> GroupHandle {
+        self.handle.clone()
+    }
+
+    /// The consumer's counters and its lag.
+    pub fn metrics(&self) -> ConsumerMetrics {
+        self.handle.metrics()
     }
 
     /// Joins the group with this subscription, or replaces the current one.
@@ -127,22 +144,37 @@ impl GroupConsumer {
         self.heartbeat.mailbox.send(Command::Subscribe(Some(subscription))).await
     }
 
+    /// Sets a hook that gets newly assigned partitions. They are fetched only once its future is done, so it
+    /// can load their state, and seek with a [`handle`](Self::handle). Set it before subscribing.
+    ///
+    /// # Errors
+    /// `Closed`.
+    pub async fn on_assign<F>(
+        &self,
+        hook: impl FnMut(BTreeSet<TopicPartition>) -> F + Send + Sync + 'static,
+    ) -> Result<(), ConsumerError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.heartbeat.mailbox.send(Command::Request(Request::OnAssign(Callback::new(hook)))).await
+    }
+
     /// Sets a hook that runs before partitions go to another member, and at [`close`](Self::close). Their
-    /// delivery has stopped by then, but they stay this member's until the hook's future is done, for at most
-    /// `rebalance_timeout`. So the application can finish their records and commit. Partitions that are lost
-    /// are reported afterwards. No new partition starts during the hook.
+    /// delivery has stopped by then, and the consumer has been polled after their last record. They stay this
+    /// member's until the hook's future is done, for at most `rebalance_timeout`, so it can commit with a
+    /// [`handle`](Self::handle). Partitions that are lost are reported afterwards. No new partition starts
+    /// during the hook.
     ///
     /// # Errors
     /// `Closed`.
     pub async fn on_revoke<F>(
         &self,
-        mut hook: impl FnMut(Revocation) -> F + Send + Sync + 'static,
+        hook: impl FnMut(Revocation) -> F + Send + Sync + 'static,
     ) -> Result<(), ConsumerError>
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let callback = Callback(Box::new(move |revocation| Box::pin(hook(revocation))));
-        self.heartbeat.mailbox.send(Command::Request(Request::OnRevoke(callback))).await
+        self.heartbeat.mailbox.send(Command::Request(Request::OnRevoke(Callback::new(hook)))).await
     }
 
     /// Waits for the next record.
@@ -150,7 +182,6 @@ impl GroupConsumer {
     /// # Errors
     /// `Client` with the error that has stopped a partition until a seek, or ended the membership; `Closed`.
     pub async fn recv(&mut self) -> Result<Received, ConsumerError> {
-        self.receiver.acknowledge();
         match std::future::poll_fn(|context| self.receiver.poll_next(context)).await {
             Some(record) => record.map_err(ConsumerError::from),
             None => Err(self.heartbeat.failure.get().cloned().unwrap_or(ConsumerError::Closed)),
@@ -162,7 +193,11 @@ impl GroupConsumer {
     /// # Errors
     /// Those of [`recv`](Self::recv), if no record precedes the error.
     pub async fn poll(&mut self, count: usize, max_wait: Duration) -> Result<Vec<Received>, ConsumerError> {
-        let first = match timeout_at(Instant::now() + max_wait, self.recv()).await {
+        // A yield within the timeout could use it up although records are queued.
+        if self.receiver.take_yield(Instant::now()) {
+            tokio::task::yield_now().await;
+        }
+        let first = match timeout(max_wait, self.recv()).await {
             Err(_) => return Ok(Vec::new()),
             Ok(first) => first?,
         };
@@ -198,12 +233,12 @@ impl GroupConsumer {
 
     /// The offset of the next record to deliver.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
-        Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
+        self.handle.prefetch.cursor(partition).ok()?.position()
     }
 
     /// The high watermark or last stable offset, as of the last response. The lag is this minus the position.
     pub fn end(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.prefetch.cursor(partition).ok()?.progress().end
+        self.handle.prefetch.cursor(partition).ok()?.progress().end
     }
 
     /// Stops fetching and delivering a partition until it is resumed.
@@ -211,8 +246,7 @@ impl GroupConsumer {
     /// # Errors
     /// `NotAssigned`.
     pub fn pause(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.prefetch.cursor(partition)?.progress().paused = true;
-        Ok(())
+        self.handle.pause(partition)
     }
 
     /// Resumes a paused partition.
@@ -220,21 +254,16 @@ impl GroupConsumer {
     /// # Errors
     /// `NotAssigned`.
     pub fn resume(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.prefetch.cursor(partition)?.resume();
-        self.prefetch.wake();
-        Ok(())
+        self.handle.resume(partition)
     }
 
-    /// Moves a partition's position to `spec`, and returns the offset. The next commit stores it.
+    /// Moves a partition's position to `spec`, and returns the offset. The next automatic commit or
+    /// [`commit`](Self::commit) stores it.
     ///
     /// # Errors
     /// `NotAssigned`; `Client` if the offset lookup fails.
     pub async fn seek(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Offset, ConsumerError> {
-        let cursor = self.prefetch.cursor(partition)?;
-        let offset = self.prefetch.consumer.offset(partition, spec).await?;
-        cursor.seek(offset);
-        self.prefetch.wake();
-        Ok(offset)
+        self.handle.seek(partition, spec).await
     }
 
     /// Looks up offsets in any partitions, assigned or not.
@@ -247,7 +276,7 @@ impl GroupConsumer {
     ) -> Result<Offsets, ConsumerError> {
         let mut offsets = Offsets::new();
         for (partition, spec) in specs {
-            offsets.insert(partition.clone(), self.prefetch.consumer.offset(partition, *spec).await?);
+            offsets.insert(partition.clone(), self.handle.prefetch.consumer.offset(partition, *spec).await?);
         }
         Ok(offsets)
     }
@@ -257,17 +286,27 @@ impl GroupConsumer {
     /// # Errors
     /// `Client`, `Closed`.
     pub async fn committed(&self, partitions: BTreeSet<TopicPartition>) -> Result<Offsets, ConsumerError> {
-        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Committed(partitions, reply))).await
+        let committed = self.handle.committed(partitions).await?;
+        Ok(committed.into_iter().map(|(partition, position)| (partition, position.offset)).collect())
     }
 
-    /// Commits all delivered records, the latest included, and waits for the broker's response.
+    /// Commits all delivered records, the latest included, and waits for the broker's response. Transient
+    /// failures are retried until the request timeout.
     ///
     /// # Errors
-    /// `Client`, and the next commit includes this one; `Fenced`; `Closed`.
+    /// `Client`, and the next commit includes this one; `Fenced` if the records' partitions were lost;
+    /// `Closed`.
     #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
-        self.prefetch.mark_processed();
-        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(None, reply))).await
+        self.handle.prefetch.store(|progress| progress.delivered);
+        let cursors = self.handle.prefetch.cursors();
+        let has_lost = self.receiver.has_lost_records();
+        self.handle.commit_stored(cursors).await?;
+        if has_lost {
+            Err(ConsumerError::Fenced { group: self.handle.prefetch.config.group.clone() })
+        } else {
+            Ok(())
+        }
     }
 
     /// Commits as [`commit`](Self::commit) does, without waiting. A failure is logged.
@@ -275,7 +314,7 @@ impl GroupConsumer {
     /// # Errors
     /// `Closed`.
     pub async fn commit_soon(&self) -> Result<(), ConsumerError> {
-        self.prefetch.mark_processed();
+        self.handle.prefetch.store(|progress| progress.delivered);
         self.heartbeat.mailbox.send(Command::Request(Request::CommitInBackground)).await
     }
 
@@ -286,7 +325,7 @@ impl GroupConsumer {
     /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of
     /// [`commit`](Self::commit).
     pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
-        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(Some(offsets), reply))).await
+        self.handle.commit_offsets(offsets).await
     }
 
     /// Commits the processed records and leaves the group, which reassigns the partitions at once.
@@ -295,7 +334,11 @@ impl GroupConsumer {
     /// `Client`; the group then waits for the member's session to end.
     #[boxed]
     pub async fn close(self) -> Result<(), ConsumerError> {
-        self.heartbeat.mailbox.call(Command::Leave).await
+        let Self { handle, receiver, heartbeat, .. } = self;
+        drop(receiver);
+        heartbeat.mailbox.call(|reply| Command::Request(Request::Drain(reply))).await?;
+        let committed = handle.commit_stored(handle.prefetch.cursors()).await;
+        heartbeat.mailbox.call(Command::Leave).await.and(committed)
     }
 }
 
@@ -305,7 +348,6 @@ impl Stream for GroupConsumer {
     type Item = Result<Received, ConsumerError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.receiver.acknowledge();
         let polled = self.receiver.poll_next(context).map_err(ConsumerError::from);
         if !matches!(polled, Poll::Ready(None)) || self.ended {
             return polled;

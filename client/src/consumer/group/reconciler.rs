@@ -1,5 +1,5 @@
-//! Applies a group consumer's assignments. A revoked partition stops being read, then the application's hook
-//! runs, then its offset is committed, and only then does a heartbeat release it to the next member.
+//! Applies a group consumer's assignments. A revoked partition stops being delivered. Then the application
+//! polls again, its hook runs, the offset is committed, and only then does a heartbeat release the partition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,30 +11,36 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::group_offsets::GroupOffsets;
-use super::heartbeat::{Assignee, Member};
+use super::heartbeat::{Assignee, Member, Subscription};
+use super::hooks::{Callback, Hooks, Revocation};
 use super::requests::{is_fenced, is_transient};
-use super::revocation::{Callback, RevokeHook};
+use crate::config::OffsetReset;
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::Reply;
-use crate::consumer::prefetch::{Chunks, Cursor, Offsets, Positions, Prefetch};
+use crate::consumer::planted::Bug;
+use crate::consumer::prefetch::{
+    Assignment, Baseline, Chunks, Cursor, Positions, Prefetch, State, uncommitted,
+};
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
 
 /// How long a heartbeat may be delayed by looking up start offsets.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a heartbeat may be delayed by the revoke hook.
-const HOOK_WAIT: Duration = Duration::from_millis(100);
 /// The longest pause before an unfinished reconciliation goes on.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub enum Request {
-    /// Commits the chosen offsets, or else the processed ones.
-    Commit(Option<Offsets>, Reply<()>),
+    /// Makes one attempt to commit the stored positions of these.
+    Commit(Vec<Arc<Cursor>>, Reply<()>),
     CommitInBackground,
-    Committed(BTreeSet<TopicPartition>, Reply<Offsets>),
-    OnRevoke(Callback),
+    Committed(BTreeSet<TopicPartition>, Reply<Positions>),
+    OnAssign(Callback<BTreeSet<TopicPartition>>),
+    OnRevoke(Callback<Revocation>),
     /// Adds the member's id and epoch to offsets.
-    Identify(Offsets, Reply<GroupOffsets>),
+    Identify(Positions, Reply<GroupOffsets>),
+    /// Stops all delivery for good, and runs the hook.
+    Drain(Reply<()>),
 }
 
 /// The group consumer's part of the heartbeat task. Dropping it ends the queue.
@@ -42,10 +48,22 @@ pub struct Reconciler {
     prefetch: Arc<Prefetch>,
     queue: Chunks,
     assignment: watch::Sender<BTreeSet<TopicPartition>>,
-    /// Revoked partitions count as owned until these offsets are committed, or the deadline has passed.
-    revoked: Positions,
-    revoke_deadline: Option<Instant>,
-    hook: RevokeHook,
+    baseline: Baseline,
+    /// The subscription of the baseline.
+    observed: Option<Subscription>,
+    hooks: Hooks,
+    /// Assigned partitions that wait for the hook.
+    starting: Vec<Arc<Cursor>>,
+    /// Partitions that began by `Latest`, until that start is committed. Another lookup would skip records.
+    unanchored: Vec<Arc<Cursor>>,
+    /// Revoked partitions that wait for the application's next poll.
+    stopping: Vec<Arc<Cursor>>,
+    /// Revoked partitions that wait for the hook, and then for their commit.
+    releasing: Vec<Arc<Cursor>>,
+    /// When the broker fences the member unless it has released them.
+    release_by: Option<Instant>,
+    is_closing: bool,
+    drained: Option<Reply<()>>,
     /// Transactions commit the offsets, and a commit from here would overwrite theirs.
     is_transactional: bool,
 }
@@ -53,74 +71,111 @@ pub struct Reconciler {
 impl Assignee for Reconciler {
     type Request = Request;
 
-    fn owned(&self) -> BTreeSet<TopicPartition> {
-        self.prefetch.partitions().into_iter().chain(self.revoked.keys().cloned()).collect()
+    fn owned(&self, _: &Member) -> Assignment {
+        self.prefetch.assignment()
     }
 
     fn clear(&mut self) {
-        let lost = BTreeSet::from_iter(self.prefetch.partitions());
-        self.prefetch.revoke(&lost);
-        self.hook.start(lost, true);
-        (self.revoked, self.revoke_deadline) = (Positions::new(), None);
+        let lost = BTreeSet::from_iter(self.prefetch.assignment().into_keys());
+        self.prefetch.remove(&lost, State::Lost);
+        self.hooks.revoked(lost, true);
+        (self.starting, self.stopping, self.releasing, self.release_by) = Default::default();
         self.assignment.send_replace(BTreeSet::new());
     }
 
-    async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
-        if !self.release_unless_in(&member.target, HOOK_WAIT).await {
-            member.next_heartbeat = member.next_heartbeat.min(Instant::now() + HOOK_WAIT);
+    fn left(&mut self) {
+        self.prefetch.remove(self.prefetch.assignment().keys(), State::Closed);
+        self.clear();
+    }
+
+    async fn subscribe(
+        &mut self,
+        member: &mut Member,
+        subscription: &Subscription,
+    ) -> Result<(), ClientError> {
+        member.broker.learn_session_timeout().await?;
+        if self.prefetch.config.reset != OffsetReset::Latest {
             return Ok(());
         }
-        self.commit_revoked(member).await?;
-        // A partition that is assigned again starts only after its revocation is committed.
-        let missing = &member.target - &self.owned();
-        let committed = member.broker.committed(&missing).await?;
-        let starts = self.prefetch.start_offsets(Vec::from_iter(missing), &committed, START_TIMEOUT).await?;
-        for (partition, start) in starts {
-            let committed = committed.get(&partition).copied();
-            self.prefetch.assign(Cursor::new(partition, Arc::clone(&self.queue), start, committed));
+        // A rejoin must not count the topics that have appeared since as old ones.
+        if self.observed.as_ref() == Some(subscription) {
+            return Ok(());
         }
-        let owned = self.owned();
-        if *self.assignment.borrow() != owned {
-            self.assignment.send_replace(owned);
-            // The broker waits for the acknowledgement.
-            member.next_heartbeat = Instant::now();
-        } else if owned != member.target || !self.revoked.is_empty() {
-            member.next_heartbeat = member.next_heartbeat.min(Instant::now() + RETRY_PAUSE);
+        let names = subscription.names();
+        let metadata = member.broker.metadata(names).await?;
+        self.observed = Some(subscription.clone());
+        self.baseline.is_complete = names.is_none();
+        for (name, topic) in &metadata.topics {
+            if matches!(topic.error, ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+                self.baseline.observe(name, topic.id, topic.partitions.len());
+            }
         }
+        self.baseline.retain(|topic| names.is_none_or(|names| names.contains(topic)));
         Ok(())
+    }
+
+    async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
+        self.stop_unless_in(&member.target);
+        self.renew_lease(member);
+        self.advance();
+        if self.is_waiting() || self.is_closing {
+            return Ok(());
+        }
+        if !self.releasing.is_empty() {
+            for partition in self.write(member, &self.releasing).await? {
+                tracing::warn!(%partition, group = %member.broker.group, "the partition's topic was deleted; discarding its offset");
+            }
+            self.prefetch.remove(&partitions(&std::mem::take(&mut self.releasing)), State::Closed);
+            self.publish(member);
+        }
+        self.start_missing(member).await?;
+        self.write(member, &self.unanchored).await?;
+        self.unanchored
+            .drain(..)
+            .filter(|_| self.is_transactional)
+            .for_each(|cursor| cursor.deliver_position());
+        Ok(())
+    }
+
+    async fn progressed(&mut self) {
+        if !self.is_waiting() {
+            return std::future::pending().await;
+        }
+        while self.is_waiting() {
+            match self.hooks.are_running() {
+                true => self.hooks.finish().await,
+                false => self.prefetch.finished.notified().await,
+            }
+            self.advance();
+        }
+    }
+
+    fn is_stalled(&self, limit: Duration) -> bool {
+        !self.is_closing && self.queue.unattended_for() >= limit
     }
 
     async fn handle(&mut self, member: &mut Member, request: Request) {
         match request {
-            Request::Commit(chosen, reply) => drop(reply.send(self.commit_assigned(member, chosen).await)),
+            Request::Commit(cursors, reply) => drop(reply.send(self.commit_cursors(member, &cursors).await)),
             Request::CommitInBackground => member.commit_or_warn(self).await,
             Request::Committed(partitions, reply) => {
-                let committed =
-                    member.broker.committed(&partitions).await.inspect_err(|_| member.broker.invalidate());
-                drop(reply.send(committed.map_err(ConsumerError::from)));
+                drop(reply.send(member.broker.committed(&partitions).await.map_err(ConsumerError::from)));
             }
-            Request::OnRevoke(callback) => self.hook.callback = Some(callback),
+            Request::OnAssign(callback) => self.hooks.on_assign = Some(callback),
+            Request::OnRevoke(callback) => self.hooks.on_revoke = Some(callback),
             Request::Identify(offsets, reply) => {
                 drop(reply.send(Ok(GroupOffsets::of_member(&member.broker, offsets))))
             }
-        }
-    }
-
-    async fn prepare_to_leave(&mut self, member: &mut Member) {
-        if self.hook.callback.is_some() {
-            // The first round may only finish an earlier revocation.
-            while self.release_unless_in(&BTreeSet::new(), member.rebalance_timeout).await
-                && !self.prefetch.partitions().is_empty()
-            {}
+            Request::Drain(reply) => {
+                (self.is_closing, self.drained) = (true, Some(reply));
+                self.stop_unless_in(&Assignment::new());
+                self.advance();
+            }
         }
     }
 
     async fn commit(&mut self, member: &mut Member) -> Result<(), ConsumerError> {
-        if self.is_transactional {
-            return Ok(());
-        }
-        let assigned = self.commit_assigned(member, None).await;
-        assigned.and(self.commit_revoked(member).await.map_err(ConsumerError::from))
+        self.commit_cursors(member, &self.prefetch.cursors()).await
     }
 }
 
@@ -131,79 +186,154 @@ impl Reconciler {
         assignment: watch::Sender<BTreeSet<TopicPartition>>,
         is_transactional: bool,
     ) -> Self {
-        let (revoked, revoke_deadline, hook) = Default::default();
-        Self { prefetch, queue, assignment, revoked, revoke_deadline, hook, is_transactional }
+        Self {
+            hooks: Hooks::new(prefetch.config.rebalance_timeout),
+            prefetch,
+            queue,
+            assignment,
+            baseline: Baseline::default(),
+            observed: None,
+            starting: Vec::new(),
+            unanchored: Vec::new(),
+            stopping: Vec::new(),
+            releasing: Vec::new(),
+            release_by: None,
+            is_closing: false,
+            drained: None,
+            is_transactional,
+        }
     }
 
-    /// Stops reading the partitions that `target` lacks. Returns `false` if they still wait for the hook
-    /// after `max_wait`.
-    async fn release_unless_in(&mut self, target: &BTreeSet<TopicPartition>, max_wait: Duration) -> bool {
-        if !self.hook.is_running() {
-            let leaving = &BTreeSet::from_iter(self.prefetch.partitions()) - target;
-            for cursor in leaving.iter().filter_map(|partition| self.prefetch.cursor(partition).ok()) {
-                cursor.progress().paused = true;
+    /// The broker removes a member that is silent for the session timeout, or that keeps a revoked partition
+    /// for the rebalance timeout. A response that is lost may have begun such a revocation.
+    fn renew_lease(&mut self, member: &mut Member) {
+        let length = member.broker.session_timeout().min(member.rebalance_timeout);
+        let is_revoking = !self.stopping.is_empty() || !self.releasing.is_empty();
+        let release_by = self.release_by.unwrap_or(member.unconfirmed_since + member.rebalance_timeout);
+        self.release_by = is_revoking.then_some(release_by);
+        // The margin is for clocks that run at different rates.
+        let mut until = self.release_by.into_iter().fold(member.sent_at + length, Instant::min) - length / 20;
+        if Bug::LeaseNeverEnds.is_planted() {
+            until = deadline_after(Duration::MAX);
+        }
+        self.prefetch.renew_lease(until);
+        member.broker.lease = Some(until);
+        member.next_heartbeat = member.next_heartbeat.min(member.sent_at + length / 3);
+    }
+
+    fn stop_unless_in(&mut self, target: &Assignment) {
+        for cursor in self.prefetch.cursors() {
+            let progress = cursor.progress();
+            if progress.state < State::Revoking
+                && target.get(&cursor.partition) != Some(&progress.delivered.topic)
+            {
+                drop(progress);
+                cursor.enter(State::Revoking);
+                self.stopping.push(cursor);
             }
-            self.hook.start(leaving, false);
         }
-        let Some(released) = self.hook.finish(max_wait).await else { return false };
-        let uncommitted = self.prefetch.revoke(&released);
-        if !self.is_transactional {
-            self.revoked.extend(uncommitted);
-        }
-        true
     }
 
-    async fn commit_assigned(
+    /// Whether it is the application's turn.
+    fn is_waiting(&self) -> bool {
+        self.hooks.are_running() || !self.stopping.is_empty() || self.drained.is_some()
+    }
+
+    /// Takes the steps that the application has made possible.
+    fn advance(&mut self) {
+        if self.hooks.are_running() {
+            return;
+        }
+        self.starting.drain(..).for_each(|cursor| cursor.enter(State::Reading));
+        if self.stopping.iter().any(|cursor| cursor.progress().is_processing)
+            && !Bug::RevocationIgnoresProcessing.is_planted()
+        {
+            return;
+        }
+        self.hooks.revoked(partitions(&self.stopping), false);
+        self.releasing.append(&mut self.stopping);
+        if let Some(reply) = self.drained.take_if(|_| !self.hooks.are_running()) {
+            drop(reply.send(Ok(())));
+        }
+    }
+
+    async fn start_missing(&mut self, member: &mut Member) -> Result<(), ClientError> {
+        let missing = member.target.iter().filter(|(partition, _)| self.prefetch.cursor(partition).is_err());
+        let missing: Assignment = missing.map(|(partition, topic)| (partition.clone(), *topic)).collect();
+        let committed = member.broker.committed(&missing.keys().cloned().collect()).await?;
+        let starts =
+            self.prefetch.start_positions(&missing, &committed, &self.baseline, START_TIMEOUT).await?;
+        if starts.len() < missing.len() {
+            member.next_heartbeat = member.next_heartbeat.min(Instant::now() + RETRY_PAUSE);
+        }
+        if starts.is_empty() {
+            return Ok(());
+        }
+        for (partition, start) in starts {
+            let is_committed = committed.contains_key(&partition);
+            let cursor = self.prefetch.assign(partition, &self.queue, start, is_committed);
+            if !is_committed && self.prefetch.config.reset == OffsetReset::Latest {
+                self.unanchored.push(Arc::clone(&cursor));
+            }
+            self.starting.push(cursor);
+        }
+        self.publish(member);
+        self.hooks.assigned(partitions(&self.starting));
+        self.advance();
+        Ok(())
+    }
+
+    fn publish(&self, member: &mut Member) {
+        self.assignment.send_replace(self.prefetch.assignment().into_keys().collect());
+        // The broker waits for the acknowledgement.
+        member.next_heartbeat = Instant::now();
+    }
+
+    async fn commit_cursors(
         &self,
         member: &mut Member,
-        chosen: Option<Offsets>,
+        cursors: &[Arc<Cursor>],
     ) -> Result<(), ConsumerError> {
-        let mut positions = self.prefetch.to_commit(chosen)?;
-        let deleted = member.broker.commit(&positions).await.map_err(|error| {
-            if is_transient(&error) {
-                member.broker.invalidate();
+        let fenced = ConsumerError::Fenced { group: member.broker.group.clone() };
+        if cursors.iter().any(|cursor| cursor.progress().is_lost()) {
+            return Err(fenced);
+        }
+        let deleted = self.write(member, cursors).await.map_err(|error| {
+            if is_fenced(&error) || is_transient(&error) {
+                // A heartbeat finds the coordinator and the member's epoch.
+                member.next_heartbeat = Instant::now();
             }
-            let group = member.broker.group.clone();
-            if is_fenced(&error) { ConsumerError::Fenced { group } } else { error.into() }
+            if is_fenced(&error) { fenced } else { error.into() }
         })?;
-        positions.retain(|partition, _| !deleted.contains(partition));
-        self.prefetch.mark_committed(&positions);
         deleted.first().map_or(Ok(()), |partition| {
             let what = format!("committing the offset of {partition}");
             Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).into())
         })
     }
 
-    /// After a transient failure the offsets are kept for the next call, up to the rebalance timeout.
-    async fn commit_revoked(&mut self, member: &mut Member) -> Result<(), ClientError> {
-        let group = member.broker.group.clone();
-        match member.broker.commit(&self.revoked).await {
-            Ok(deleted) => {
-                for partition in deleted {
-                    tracing::warn!(%partition, %group, "the partition's topic was deleted; discarding its offset");
-                }
-            }
-            Err(error) if is_transient(&error) => {
-                member.broker.invalidate();
-                let now = Instant::now();
-                if now < *self.revoke_deadline.get_or_insert(now + member.rebalance_timeout) {
-                    tracing::debug!(%error, %group, "failed to commit offsets of revoked partitions; retrying");
-                    return Ok(());
-                }
-                tracing::warn!(
-                    %error, %group, partitions = self.revoked.len(),
-                    "failed to commit offsets of revoked partitions; releasing them, so some records will be read again"
-                );
-            }
-            Err(error) => return Err(error),
+    /// Commits the stored positions, and returns the partitions whose topics are deleted.
+    async fn write(
+        &self,
+        member: &mut Member,
+        cursors: &[Arc<Cursor>],
+    ) -> Result<BTreeSet<TopicPartition>, ClientError> {
+        if self.is_transactional {
+            return Ok(BTreeSet::new());
         }
-        (self.revoked, self.revoke_deadline) = (Positions::new(), None);
-        Ok(())
+        let mut positions = uncommitted(cursors);
+        let deleted = member.broker.commit(&positions).await;
+        positions.retain(|partition, _| !deleted.as_ref().is_ok_and(|deleted| deleted.contains(partition)));
+        self.prefetch.record_commit(&positions, deleted.is_ok());
+        deleted
     }
+}
+
+fn partitions(cursors: &[Arc<Cursor>]) -> BTreeSet<TopicPartition> {
+    cursors.iter().map(|cursor| cursor.partition.clone()).collect()
 }
 
 impl Drop for Reconciler {
     fn drop(&mut self) {
-        self.queue.close();
+        self.prefetch.close();
     }
 }

@@ -1,11 +1,12 @@
 //! Requests to the group coordinator: heartbeats, commits and committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
-use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::Assignment;
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -13,14 +14,16 @@ use loggos_protocol::kafka::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use loggos_protocol::kafka::messages::{
-    self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, OffsetCommitRequest,
-    OffsetFetchRequest,
+    self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribeConfigsRequest,
+    OffsetCommitRequest, OffsetFetchRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
-use crate::consumer::prefetch::{Offsets, Positions};
+use crate::consumer::prefetch::{Assignment, Position, Positions};
 use crate::coordinator_link::{CoordinatorLink, Key};
+use crate::deadline::deadline_after;
 use crate::error::ClientError;
 use crate::metadata::Metadata;
 use crate::wire::{by_topic, check, check_with, indexes_by_topic, partition_of, wire_text};
@@ -31,6 +34,13 @@ const OFFSETS_VERSION: i16 = 9;
 /// Heartbeats don't block. A member that waits longer for a stalled broker expires before it reaches the next
 /// one.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Kafka's default, and its lowest value for a group unless the brokers are configured otherwise.
+const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+const SESSION_TIMEOUT_KEY: &str = "consumer.session.timeout.ms";
+const GROUP_RESOURCE: i8 = 32;
+/// For how long commits trust a topic's id.
+const TOPIC_ID_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The member epoch of a request to join.
 pub const JOIN_EPOCH: i32 = 0;
@@ -48,19 +58,103 @@ pub struct GroupCoordinator {
     pub epoch: i32,
     /// The name of a static member.
     pub instance: Option<String>,
+    /// When the member's lease ends, if it has one. No request is waited for beyond that.
+    pub lease: Option<Instant>,
     link: CoordinatorLink,
+    session_timeout: Option<Duration>,
+    /// When the ids of recently committed topics were looked up.
+    verified: BTreeMap<TopicName, Instant>,
 }
 
 impl GroupCoordinator {
     pub fn new(cluster: Cluster, group: GroupId, instance: Option<String>) -> Self {
         let member = uuid::Uuid::new_v4().to_string();
         let link = CoordinatorLink::new(Key::Group(group.clone()));
-        Self { cluster, group, member, epoch: JOIN_EPOCH, instance, link }
+        Self {
+            cluster,
+            group,
+            member,
+            epoch: JOIN_EPOCH,
+            instance,
+            lease: None,
+            link,
+            session_timeout: None,
+            verified: BTreeMap::new(),
+        }
     }
 
     /// Makes the next request look up the coordinator again.
     pub fn invalidate(&mut self) {
         self.link.invalidate();
+    }
+
+    async fn send<T: KafkaRequest>(
+        &mut self,
+        request: &T,
+        max_version: i16,
+        timeout: Duration,
+    ) -> Result<T::Response, ClientError> {
+        let response = within(self.lease, self.link.send(&self.cluster, request, max_version, timeout)).await;
+        response.inspect_err(|_| self.invalidate())
+    }
+
+    /// Fresh metadata of these topics, or of all.
+    pub async fn metadata(&self, topics: Option<&[TopicName]>) -> Result<Arc<Metadata>, ClientError> {
+        match topics {
+            Some(topics) => within(self.lease, self.cluster.refresh_now(topics)).await,
+            None => within(self.lease, self.cluster.refresh_all()).await,
+        }
+    }
+
+    pub fn session_timeout(&self) -> Duration {
+        self.session_timeout.unwrap_or(DEFAULT_SESSION_TIMEOUT)
+    }
+
+    /// Reads the group's config, because no heartbeat tells the session timeout.
+    pub async fn learn_session_timeout(&mut self) -> Result<(), ClientError> {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(GROUP_RESOURCE)
+            .with_resource_name(wire_text(self.group.as_str()))
+            .with_configuration_keys(Some(vec![wire_text(SESSION_TIMEOUT_KEY)]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let results = match self.send(&request, i16::MAX, HEARTBEAT_TIMEOUT).await {
+            Err(ClientError::Unsupported { .. }) => Vec::new(),
+            response => response?.results,
+        };
+        match results.first().map(|result| check(result.error_code, "describing the group's config")) {
+            Some(Err(error)) if error.retriable() => return Err(error),
+            Some(Err(error)) => {
+                tracing::info!(%error, group = %self.group, "assuming the default session timeout")
+            }
+            _ => {}
+        }
+        let config = results
+            .iter()
+            .flat_map(|result| &result.configs)
+            .find(|config| config.name.as_str() == SESSION_TIMEOUT_KEY);
+        let millis = config.and_then(|config| config.value.as_ref()?.parse().ok());
+        self.session_timeout = Some(millis.map_or(DEFAULT_SESSION_TIMEOUT, Duration::from_millis));
+        Ok(())
+    }
+
+    /// The partitions whose topics have been created again. A commit names its topic, so it would give the
+    /// new topic an offset of the old one.
+    async fn recreated(&mut self, positions: &Positions) -> Result<BTreeSet<TopicPartition>, ClientError> {
+        let now = Instant::now();
+        self.verified.retain(|_, at| now - *at < TOPIC_ID_AGE_MAX);
+        let mut topics: Vec<_> = positions.keys().map(|partition| partition.topic.clone()).collect();
+        topics.dedup();
+        topics.retain(|topic| !self.verified.contains_key(topic));
+        let metadata =
+            if topics.is_empty() { self.cluster.known() } else { self.metadata(Some(&topics)).await? };
+        let id_of = |topic: &TopicName| {
+            metadata.topics.get(topic).map(|known| known.id).filter(|id| *id != TopicId::NONE)
+        };
+        self.verified
+            .extend(topics.into_iter().filter(|topic| id_of(topic).is_some()).map(|topic| (topic, now)));
+        let replaced =
+            positions.iter().filter(|(at, position)| id_of(&at.topic).is_some_and(|id| id != position.topic));
+        Ok(replaced.map(|(partition, _)| partition.clone()).collect())
     }
 
     /// Sends a heartbeat, filling in the member's identity.
@@ -72,7 +166,7 @@ impl GroupCoordinator {
         request.member_id = wire_text(&self.member);
         request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
-        let response = self.link.send(&self.cluster, &request, i16::MAX, timeout).await?;
+        let response = self.send(&request, i16::MAX, timeout).await?;
         let error = (response.error_code, response.error_message.clone());
         check_with(error, format_args!("taking part in group '{}'", self.group))?;
         Ok(response)
@@ -89,15 +183,15 @@ impl GroupCoordinator {
     /// Commits offsets, and returns the partitions that were skipped because their topics are deleted. Any
     /// other partition error fails the call.
     pub async fn commit(&mut self, offsets: &Positions) -> Result<BTreeSet<TopicPartition>, ClientError> {
-        let mut deleted = BTreeSet::new();
-        if offsets.is_empty() {
+        let mut deleted = self.recreated(offsets).await?;
+        if deleted.len() == offsets.len() {
             return Ok(deleted);
         }
-        let entries = offsets.iter().map(|(partition, (offset, leader_epoch))| {
+        let entries = offsets.iter().filter(|(at, _)| !deleted.contains(at)).map(|(partition, position)| {
             let entry = OffsetCommitRequestPartition::default()
                 .with_partition_index(partition.partition.raw())
-                .with_committed_offset(offset.raw())
-                .with_committed_leader_epoch(leader_epoch.raw())
+                .with_committed_offset(position.offset.raw())
+                .with_committed_leader_epoch(position.epoch.raw())
                 .with_committed_metadata(Some(StrBytes::default()));
             (partition, entry)
         });
@@ -111,24 +205,28 @@ impl GroupCoordinator {
             .with_group_instance_id(self.instance.as_deref().map(wire_text))
             .with_topics(topics);
         let timeout = self.cluster.config().request_timeout;
-        let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
+        let response = self.send(&request, OFFSETS_VERSION, timeout).await?;
         let group = &self.group;
         for topic in &response.topics {
             for partition in &topic.partitions {
                 if ErrorCode::new(partition.error_code) == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                     deleted.insert(partition_of(&topic.name, partition.partition_index));
                 } else {
-                    check(partition.error_code, format_args!("committing offsets of group '{group}'"))?;
+                    check(partition.error_code, format_args!("committing offsets of group '{group}'"))
+                        .inspect_err(|_| self.link.invalidate())?;
                 }
             }
         }
         Ok(deleted)
     }
 
-    /// The offsets that the group has committed for some partitions.
-    pub async fn committed(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<Offsets, ClientError> {
+    /// The positions that the group has committed for some partitions, without topic ids.
+    pub async fn committed(
+        &mut self,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> Result<Positions, ClientError> {
         if partitions.is_empty() {
-            return Ok(Offsets::new());
+            return Ok(Positions::new());
         }
         let topics = indexes_by_topic(partitions, |name, indexes| {
             OffsetFetchRequestTopics::default().with_name(name).with_partition_indexes(indexes)
@@ -142,9 +240,12 @@ impl GroupCoordinator {
             .with_topics(Some(topics));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let timeout = self.cluster.config().request_timeout;
-        let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
-        let check = |code| check(code, format_args!("fetching the offsets of group '{}'", self.group));
-        let mut offsets = Offsets::new();
+        let response = self.send(&request, OFFSETS_VERSION, timeout).await?;
+        let mut check = |code| {
+            check(code, format_args!("fetching the offsets of group '{}'", self.group))
+                .inspect_err(|_| self.link.invalidate())
+        };
+        let mut offsets = Positions::new();
         for group in response.groups {
             check(group.error_code)?;
             for topic in group.topics {
@@ -152,7 +253,9 @@ impl GroupCoordinator {
                     check(partition.error_code)?;
                     if partition.committed_offset >= 0 {
                         let id = partition_of(&topic.name, partition.partition_index);
-                        offsets.insert(id, Offset::new(partition.committed_offset));
+                        let epoch = LeaderEpoch::new(partition.committed_leader_epoch);
+                        let offset = Offset::new(partition.committed_offset);
+                        offsets.insert(id, Position { topic: TopicId::NONE, epoch, offset });
                     }
                 }
             }
@@ -161,44 +264,52 @@ impl GroupCoordinator {
     }
 }
 
-/// Partitions as a heartbeat carries them; those without a known topic id are left out.
-pub fn encode_partitions(cluster: &Cluster, partitions: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
-    let known = cluster.known();
-    let mut topics: BTreeMap<&TopicName, Vec<i32>> = BTreeMap::new();
-    for partition in partitions {
-        topics.entry(&partition.topic).or_default().push(partition.partition.raw());
+async fn within<T>(
+    lease: Option<Instant>,
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let began = Instant::now();
+    timeout_at(lease.unwrap_or_else(|| deadline_after(Duration::MAX)), request).await.unwrap_or_else(|_| {
+        Err(ClientError::Timeout { what: "a request of a group member".to_owned(), after: began.elapsed() })
+    })
+}
+
+/// Partitions as a heartbeat carries them.
+pub fn encode_partitions(partitions: &Assignment) -> Vec<TopicPartitions> {
+    let mut topics: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+    for (partition, topic) in partitions {
+        topics.entry(*topic).or_default().push(partition.partition.raw());
     }
-    let topic = |(name, partitions): (&TopicName, Vec<i32>)| {
-        let id = known.topics.get(name)?.id;
-        Some(TopicPartitions::default().with_topic_id(id.raw()).with_partitions(partitions))
+    let topic = |(id, indexes): (TopicId, _)| {
+        TopicPartitions::default().with_topic_id(id.raw()).with_partitions(indexes)
     };
-    topics.into_iter().filter_map(topic).collect()
+    topics.into_iter().map(topic).collect()
 }
 
 /// Resolves an assignment's topic ids to names. Fails with `UNKNOWN_TOPIC_ID` until the metadata has them
 /// all.
 pub async fn decode_assignment(
-    cluster: &Cluster,
-    assignment: &Assignment,
-) -> Result<BTreeSet<TopicPartition>, ClientError> {
-    let mut metadata = cluster.known();
+    broker: &GroupCoordinator,
+    assignment: &messages::consumer_group_heartbeat_response::Assignment,
+) -> Result<Assignment, ClientError> {
+    let mut metadata = broker.cluster.known();
     let find = |metadata: &Metadata, id: TopicId| -> Option<TopicName> {
         metadata.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone())
     };
     let ids: Vec<TopicId> =
         assignment.topic_partitions.iter().map(|topic| TopicId::new(topic.topic_id)).collect();
     if ids.iter().any(|id| find(&metadata, *id).is_none()) {
-        metadata = cluster.refresh_all().await?;
+        metadata = broker.metadata(None).await?;
     }
-    let mut named = BTreeSet::new();
+    let mut named = Assignment::new();
     for topic in &assignment.topic_partitions {
         let Some(name) = find(&metadata, TopicId::new(topic.topic_id)) else {
             return Err(ClientError::refused("an assigned topic", ErrorCode::UNKNOWN_TOPIC_ID));
         };
         let partitions = topic.partitions.iter();
-        named.extend(
-            partitions.map(|partition| TopicPartition::new(name.clone(), PartitionId::new(*partition))),
-        );
+        named.extend(partitions.map(|partition| {
+            (TopicPartition::new(name.clone(), PartitionId::new(*partition)), TopicId::new(topic.topic_id))
+        }));
     }
     Ok(named)
 }

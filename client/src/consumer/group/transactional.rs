@@ -1,6 +1,7 @@
 //! A group consumer whose offsets are committed in a producer's transactions (KIP-447).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::TopicPartition;
@@ -10,8 +11,10 @@ use super::heartbeat::{Command, Subscription};
 use super::reconciler::Request;
 use super::{GroupConsumer, Revocation};
 use crate::Security;
-use crate::config::{GroupConfig, Isolation};
+use crate::config::{GroupConfig, Isolation, OffsetReset};
 use crate::consumer::error::ConsumerError;
+use crate::consumer::metrics::ConsumerMetrics;
+use crate::consumer::prefetch::{Cursor, State};
 use crate::consumer::received::Received;
 
 /// A consumer in a broker-run group that reads only committed records and never commits by itself. Its
@@ -59,15 +62,29 @@ impl TransactionalConsumer {
         self.0.assignment()
     }
 
+    /// As [`GroupConsumer::metrics`].
+    pub fn metrics(&self) -> ConsumerMetrics {
+        self.0.metrics()
+    }
+
+    fn take_advanced(&mut self) -> Vec<Arc<Cursor>> {
+        self.0
+            .receiver
+            .advanced
+            .iter_mut()
+            .flat_map(|advanced| std::mem::take(advanced).into_values())
+            .collect()
+    }
+
     /// The offsets after all records that were polled since the last call or [`rewind`](Self::rewind).
     ///
     /// # Errors
     /// `NotAssigned` if one of those partitions was revoked meanwhile; `Closed`. Abort the transaction, and
     /// rewind.
     pub async fn take_offsets(&mut self) -> Result<GroupOffsets, ConsumerError> {
-        let delivered = self.0.receiver.take_delivered();
+        let delivered = self.take_advanced();
         let offsets =
-            delivered.iter().map(|(cursor, _, (offset, _))| (cursor.partition.clone(), *offset)).collect();
+            delivered.iter().map(|cursor| (cursor.partition.clone(), cursor.progress().delivered)).collect();
         let identified = self
             .0
             .heartbeat
@@ -76,8 +93,8 @@ impl TransactionalConsumer {
             .await?;
         // Checked after the epoch is known: the broker would accept a later epoch for a partition that has
         // moved.
-        match delivered.iter().find(|(cursor, generation, _)| cursor.progress().generation != *generation) {
-            Some((cursor, ..)) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
+        match delivered.iter().find(|cursor| cursor.progress().state >= State::Closed) {
+            Some(cursor) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
             None => Ok(identified),
         }
     }
@@ -88,19 +105,23 @@ impl TransactionalConsumer {
     /// # Errors
     /// `Client`, which is mostly retriable; `Closed`.
     pub async fn rewind(&mut self) -> Result<(), ConsumerError> {
-        let prefetch = &self.0.prefetch;
-        let cursors: Vec<_> =
-            prefetch.partitions().iter().filter_map(|partition| prefetch.cursor(partition).ok()).collect();
+        let cursors = self.0.handle.prefetch.cursors();
         let committed =
-            self.0.committed(cursors.iter().map(|cursor| cursor.partition.clone()).collect()).await?;
+            self.0.handle.committed(cursors.iter().map(|cursor| cursor.partition.clone()).collect()).await?;
+        self.take_advanced();
         for cursor in cursors {
-            let start = cursor.progress().processed.map(|(offset, _)| offset);
-            if let Some(offset) = committed.get(&cursor.partition).copied().or(start) {
-                cursor.seek(offset);
+            let start = cursor.progress().stored;
+            let position = committed.get(&cursor.partition).copied().unwrap_or(start);
+            if position.is_set() {
+                cursor.update(|progress| progress.seek_with_epoch(position.offset, position.epoch));
+            }
+            // The aborted transaction may have had the start, which another lookup would not find again.
+            if !committed.contains_key(&cursor.partition)
+                && self.0.handle.prefetch.config.reset == OffsetReset::Latest
+            {
+                cursor.deliver_position();
             }
         }
-        prefetch.wake();
-        self.0.receiver.take_delivered();
         Ok(())
     }
 

@@ -1,29 +1,46 @@
-//! How far one partition is fetched, delivered, processed and committed. The fetch task, the reader and the
-//! member's task share it. A seek or a revocation starts a new generation, which makes all earlier chunks
-//! stale.
+//! One partition's progress, shared by the fetcher, the reader and the member's task, and what the outcome of
+//! a fetch does to it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::mpsc;
 
+use super::progress::{Position, Progress, State};
 use super::queue::Queue;
+use crate::config::OffsetReset;
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
 
-/// An offset, and the leader epoch of the record before it.
-pub type Position = (Offset, LeaderEpoch);
-
-/// The queue of one stream or group consumer.
+/// The queue of one reader.
 pub type Chunks = Arc<Queue<Chunk>>;
+/// Tells the fetcher of changed cursors. Each is in the channel at most once, which bounds it.
+pub type Changes = mpsc::UnboundedSender<Arc<Cursor>>;
 
-/// One partition's part of a fetch response, or the error that stops the partition.
+/// One partition's part of a fetch response.
 #[derive(Debug)]
 pub struct Chunk {
     pub cursor: Arc<Cursor>,
     pub generation: u64,
-    pub content: Result<FetchedBatches, ClientError>,
+    /// `None` if it only moves the position. An error stops the partition.
+    pub content: Result<Option<FetchedBatches>, ClientError>,
+    /// The position after it.
+    pub next: Position,
     pub bytes: usize,
+}
+
+/// A leader's response for one partition.
+#[derive(Debug)]
+pub enum Outcome {
+    Batches(Box<FetchedBatches>),
+    /// The leader's log has `epoch` up to `end`, which the fetch position contradicts.
+    Diverged {
+        epoch: LeaderEpoch,
+        end: Offset,
+        log_start: Offset,
+    },
 }
 
 /// A partition that is read into a queue.
@@ -32,102 +49,123 @@ pub struct Cursor {
     pub partition: TopicPartition,
     pub queue: Chunks,
     progress: Mutex<Progress>,
-}
-
-#[derive(Debug)]
-pub struct Progress {
-    pub generation: u64,
-    /// The next offset to fetch.
-    pub fetch: Offset,
-    /// The next record to deliver.
-    pub position: Position,
-    /// The position to commit; `None` while the partition has no start offset.
-    pub processed: Option<Position>,
-    /// The committed offset, as far as this process knows.
-    pub committed: Option<Offset>,
-    /// The high watermark of the last response.
-    pub end: Option<Offset>,
-    pub paused: bool,
-    /// An error has stopped the partition until the next seek.
-    pub failed: bool,
-    /// The chunks that the reader set aside during a pause.
-    pub parked: Vec<Chunk>,
+    changes: Changes,
+    is_announced: AtomicBool,
 }
 
 impl Cursor {
-    /// Reads `partition` from `start`. Without one, the reader gets `NoOffset`.
-    pub fn new(
-        partition: TopicPartition,
-        queue: Chunks,
-        start: Option<Offset>,
-        committed: Option<Offset>,
-    ) -> Arc<Self> {
-        let position = (start.unwrap_or_default(), LeaderEpoch::NONE);
-        let progress = Progress {
-            generation: 0,
-            fetch: position.0,
-            position,
-            processed: start.map(|_| position),
-            committed,
-            end: None,
-            paused: false,
-            failed: start.is_none(),
-            parked: Vec::new(),
-        };
-        let cursor = Arc::new(Self { partition: partition.clone(), queue, progress: Mutex::new(progress) });
-        if start.is_none() {
-            cursor.push(0, Err(ClientError::NoOffset { partition }));
-        }
-        cursor
+    pub fn new(partition: TopicPartition, queue: Chunks, changes: Changes, progress: Progress) -> Arc<Self> {
+        let (progress, is_announced) = (Mutex::new(progress), AtomicBool::new(false));
+        Arc::new(Self { partition, queue, progress, changes, is_announced })
     }
 
-    /// Locks the progress. Release it before using the queue, whose lock comes first.
     pub fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock()
     }
 
-    pub fn push(self: &Arc<Self>, generation: u64, content: Result<FetchedBatches, ClientError>) {
-        let bytes = content.as_ref().map_or(0, |batches| batches.bytes);
-        self.queue.push(Chunk { cursor: Arc::clone(self), generation, content, bytes }, bytes);
-    }
-
-    pub fn seek(&self, offset: Offset) {
+    /// Makes a change that the fetcher must know of.
+    pub fn update(self: &Arc<Self>, change: impl FnOnce(&mut Progress)) {
         let mut progress = self.progress();
-        (progress.fetch, progress.position, progress.failed) = (offset, (offset, LeaderEpoch::NONE), false);
-        progress.processed = Some(progress.position);
-        self.invalidate(progress);
+        change(&mut progress);
+        if progress.next_fetch().is_some_and(|position| !position.is_set()) {
+            self.push(&mut progress, Err(ClientError::NoOffset { partition: self.partition.clone() }));
+        }
+        if !self.is_announced.swap(true, Ordering::AcqRel) {
+            // The fetcher ends before its cursors do.
+            let _ = self.changes.send(Arc::clone(self));
+        }
     }
 
-    /// Stops delivery for good, and returns the position that is left to commit.
-    pub fn close(&self) -> Option<Position> {
+    /// The fetcher has taken it from its channel.
+    pub fn noticed(&self) {
+        self.is_announced.store(false, Ordering::Release);
+    }
+
+    /// Moves on to `state`, unless the cursor is past it.
+    pub fn enter(self: &Arc<Self>, state: State) {
+        self.update(|progress| progress.state = progress.state.max(state));
+    }
+
+    pub fn seek(self: &Arc<Self>, offset: Offset) {
+        self.update(|progress| progress.seek(offset));
+    }
+
+    /// Lets the reader meet the position without a record, so that its next transaction commits it.
+    pub fn deliver_position(self: &Arc<Self>) {
         let mut progress = self.progress();
-        progress.failed = true;
-        let uncommitted = progress.uncommitted();
-        self.invalidate(progress);
-        uncommitted
+        if progress.fetch.is_some() {
+            self.push(&mut progress, Ok(None));
+        }
     }
 
-    fn invalidate(&self, mut progress: MutexGuard<'_, Progress>) {
-        progress.generation += 1;
-        let parked = std::mem::take(&mut progress.parked);
-        drop(progress);
-        self.queue.release(parked.iter().map(|chunk| chunk.bytes).sum());
-        self.queue
-            .purge(|chunk| (chunk.cursor.progress().generation != chunk.generation).then_some(chunk.bytes));
+    /// The offset of the next record to deliver.
+    pub fn position(&self) -> Option<Offset> {
+        Some(self.progress().delivered).filter(Position::is_set).map(|position| position.offset)
     }
 
-    /// Ends a pause. The parked chunks are delivered first.
-    pub fn resume(&self) {
-        let mut progress = self.progress();
-        progress.paused = false;
-        let parked = std::mem::take(&mut progress.parked);
-        drop(progress);
-        self.queue.push_front(parked);
+    /// Applies what the leader of epoch `leader` responded to a fetch at `from`. Without a `reset` policy,
+    /// only a truncation is repaired. Returns whether the position was reset.
+    pub fn apply(
+        self: &Arc<Self>,
+        (from, leader): (Position, LeaderEpoch),
+        outcome: Result<Outcome, ClientError>,
+        reset: Option<OffsetReset>,
+    ) -> bool {
+        let (progress, partition, offset) = (&mut *self.progress(), &self.partition, from.offset);
+        if progress.fetch != Some(from) || progress.state != State::Reading {
+            return false;
+        }
+        match (outcome, reset) {
+            (Ok(Outcome::Batches(batches)), _) => {
+                let headers = batches.batches().iter().map(|batch| &batch.header);
+                progress.fetched(leader, headers.map(|header| (header.leader_epoch, header.next_offset())));
+                progress.end = Some(batches.high_watermark);
+                if batches.next > offset {
+                    self.push(progress, Ok(Some(*batches)));
+                }
+            }
+            (Ok(Outcome::Diverged { epoch, end, log_start }), _) => {
+                let (point, offset) = (progress.divergence(epoch, end), progress.delivered.offset);
+                let end = point.offset;
+                if end < offset && reset == Some(OffsetReset::Fail) {
+                    progress.discard_prefetched();
+                    let partition = partition.clone();
+                    self.push(
+                        progress,
+                        Err(ClientError::OffsetOutOfRange { partition, offset, log_start, end }),
+                    );
+                    return false;
+                }
+                progress.truncate(point);
+                if end < offset {
+                    tracing::warn!(%partition, %offset, reset_to = %end, "the log was truncated; continuing where it diverges");
+                    return true;
+                }
+            }
+            (Err(ClientError::OffsetOutOfRange { log_start, end, .. }), Some(reset))
+                if reset != OffsetReset::Fail =>
+            {
+                // Records that retention deleted are skipped. The policy only decides about an offset past
+                // the end.
+                let reset_to = if offset < log_start || reset == OffsetReset::Earliest {
+                    log_start
+                } else {
+                    end.min(offset)
+                };
+                tracing::warn!(%partition, %offset, %reset_to, "the fetch offset is out of range; resetting it");
+                progress.jump(Position::at(from.topic, reset_to));
+                self.push(progress, Ok(None));
+                return true;
+            }
+            (Err(error), _) => self.push(progress, Err(error)),
+        }
+        false
     }
-}
 
-impl Progress {
-    pub fn uncommitted(&self) -> Option<Position> {
-        self.processed.filter(|(offset, _)| self.committed != Some(*offset))
+    fn push(self: &Arc<Self>, progress: &mut Progress, content: Result<Option<FetchedBatches>, ClientError>) {
+        progress.fetch.take_if(|_| content.is_err());
+        let bytes = content.iter().flatten().map(|batches| batches.bytes).sum();
+        let (generation, next) = (progress.generation, progress.fetch.unwrap_or(progress.delivered));
+        self.queue.push(Chunk { cursor: Arc::clone(self), generation, content, next, bytes }, bytes);
     }
 }

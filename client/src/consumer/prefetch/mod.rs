@@ -1,119 +1,186 @@
-//! The partitions that a group member reads: where they start, the task that fetches them ahead, and which
-//! offsets are left to commit. Both kinds of groups use it.
+//! Cursors, and the fetcher that fills their queues. [`Prefetch`] holds those of a member of either kind of
+//! group; a [`Reader`](crate::Reader) holds its own.
 //!
 //! | file | job |
 //! |---|---|
-//! | `cursor` | one partition's positions |
-//! | `queue` | the queue between the fetch task and a reader |
-//! | `receiver` | delivers a queue's records |
+//! | `progress`, `cursor` | one partition's positions and state |
+//! | `fetcher`, `session`, `request` | fetch sessions with the partitions' leaders |
+//! | `queue`, `receiver` | fetched batches, and the delivery of their records |
+//! | `lease` | until when a member may deliver |
+//! | `baseline` | which partitions were added under a running member |
 
+mod baseline;
 mod cursor;
+mod fetcher;
+mod lease;
+mod progress;
 mod queue;
 mod receiver;
+mod request;
+mod session;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
-use parking_lot::Mutex;
+use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
+use self::lease::Lease;
 use super::error::ConsumerError;
-use super::fetcher::{FetchTarget, Fetcher};
+use super::metrics::ConsumerMetrics;
+use super::planted::Bug;
 use crate::Security;
 use crate::config::{GroupConfig, OffsetReset};
 use crate::error::ClientError;
-use crate::fetched::FetchedBatches;
-use crate::simple::{FetchFrom, OffsetSpec, SimpleConsumer};
+use crate::simple::{OffsetSpec, SimpleConsumer};
 
-pub use cursor::{Chunks, Cursor};
+pub use baseline::Baseline;
+pub use cursor::{Chunk, Chunks, Cursor};
+pub use fetcher::{Fetcher, Link, Policy};
+pub use progress::{Position, Progress, State};
+pub use queue::Queue;
 pub use receiver::Receiver;
 
 /// Offsets by partition.
 pub type Offsets = BTreeMap<TopicPartition, Offset>;
-/// Offsets to commit, with their leader epochs.
-pub type Positions = BTreeMap<TopicPartition, cursor::Position>;
+pub type Positions = BTreeMap<TopicPartition, Position>;
+/// Partitions with the ids of their topics.
+pub type Assignment = BTreeMap<TopicPartition, TopicId>;
 
-type Cursors = Arc<Mutex<BTreeMap<TopicPartition, Arc<Cursor>>>>;
-
-/// The assigned partitions. Dropping it stops the fetch task.
+/// A member's partitions. Dropping it stops the fetch task.
 #[derive(Debug)]
 pub struct Prefetch {
     pub consumer: SimpleConsumer,
-    config: GroupConfig,
-    cursors: Cursors,
-    wake: Arc<Notify>,
+    pub config: GroupConfig,
+    /// Notified when the application has finished with the records of a revoked partition.
+    pub finished: Arc<Notify>,
+    cursors: Mutex<BTreeMap<TopicPartition, Arc<Cursor>>>,
+    queues: Mutex<Vec<Chunks>>,
+    lease: Arc<Lease>,
+    link: Link,
     _task: JoinSet<()>,
 }
 
 impl Prefetch {
-    pub fn start(config: &GroupConfig, security: Security) -> Arc<Self> {
+    pub fn start(mut config: GroupConfig, security: Security, follows_recreation: bool) -> Arc<Self> {
+        config.fetch.partition_max_bytes = config.fetch.partition_max_bytes.min(config.prefetch_bytes);
         let consumer = SimpleConsumer::with_security(config.fetch.clone(), security);
-        let (cursors, wake, mut task) = (Cursors::default(), Arc::default(), JoinSet::new());
-        task.spawn(fetch_ahead(consumer.clone(), config.clone(), Arc::clone(&cursors), Arc::clone(&wake)));
-        Arc::new(Self { consumer, config: config.clone(), cursors, wake, _task: task })
+        let mut fetcher =
+            Fetcher::new(consumer.clone(), Policy { reset: Some(config.reset), follows_recreation });
+        let (link, lease, mut task) = (fetcher.link.clone(), Arc::new(Lease::expired()), JoinSet::new());
+        task.spawn(async move {
+            loop {
+                fetcher.receive().await;
+                fetcher.send();
+            }
+        });
+        let (finished, cursors, queues) = Default::default();
+        Arc::new(Self { consumer, config, finished, cursors, queues, lease, link, _task: task })
     }
 
     /// Creates a queue, and returns its reading end.
     pub fn receiver(&self) -> Receiver {
-        Receiver::new(&self.config, Arc::clone(&self.wake))
+        let queue = Queue::new(self.config.prefetch_bytes, Arc::clone(&self.link.drained));
+        self.queues.lock().push(Arc::clone(&queue));
+        Receiver::new(queue, Arc::clone(&self.lease), Arc::clone(&self.finished))
     }
 
-    /// Wakes the fetch task, as there may be more to fetch.
-    pub fn wake(&self) {
-        self.wake.notify_one();
+    /// Allows delivery until then.
+    pub fn renew_lease(&self, until: Instant) {
+        if self.lease.renew(until) {
+            self.queues.lock().iter().for_each(|queue| queue.wake());
+        }
     }
 
-    /// Finds where partitions start: at the committed offset, or by the reset policy, which may give `None`.
-    /// A partition whose leader does not respond within `timeout` is omitted, so that the others can start.
-    pub async fn start_offsets(
+    /// Finds where partitions start: at the committed offset, or by the reset policy. A partition whose
+    /// leader does not respond within `timeout` is omitted, so that the others can start.
+    pub async fn start_positions(
         &self,
-        mut partitions: Vec<TopicPartition>,
-        committed: &Offsets,
+        partitions: &Assignment,
+        committed: &Positions,
+        baseline: &Baseline,
         timeout: Duration,
-    ) -> Result<BTreeMap<TopicPartition, Option<Offset>>, ClientError> {
-        let mut starts: BTreeMap<_, _> =
-            partitions.iter().map(|at| (at.clone(), committed.get(at).copied())).collect();
-        let spec = match self.config.reset {
-            OffsetReset::Earliest => OffsetSpec::Earliest,
-            OffsetReset::Latest => OffsetSpec::Latest,
-            OffsetReset::Fail => return Ok(starts),
-        };
-        partitions.retain(|partition| !committed.contains_key(partition));
-        for (partition, outcome) in self.consumer.offsets_of(partitions, spec, timeout).await {
+    ) -> Result<Positions, ClientError> {
+        let (mut starts, mut earliest, mut latest) = (Positions::new(), Vec::new(), Vec::new());
+        for (partition, &topic) in partitions {
+            let is_added =
+                baseline.is_added(partition, topic) && !Bug::AddedPartitionStartsAtItsEnd.is_planted();
+            match (committed.get(partition), self.config.reset) {
+                (Some(position), _) => {
+                    starts.insert(partition.clone(), Position { topic, ..*position });
+                }
+                (None, OffsetReset::Fail) => drop(starts.insert(partition.clone(), Position::unset(topic))),
+                (None, OffsetReset::Latest) if !is_added => latest.push(partition.clone()),
+                (None, _) => earliest.push(partition.clone()),
+            }
+        }
+        let (earliest, latest) = tokio::join!(
+            self.consumer.offsets_of(earliest, OffsetSpec::Earliest, timeout),
+            self.consumer.offsets_of(latest, OffsetSpec::Latest, timeout),
+        );
+        for (partition, outcome) in earliest.into_iter().chain(latest) {
             match outcome {
-                Ok(offset) => starts.insert(partition, Some(offset)),
+                Ok(offset) => {
+                    starts.insert(partition.clone(), Position::at(partitions[&partition], offset));
+                }
                 Err(error)
                     if error.retriable_read() || matches!(error, ClientError::UnknownPartition { .. }) =>
                 {
-                    tracing::debug!(%error, %partition, "failed to find the start offset; retrying");
-                    starts.remove(&partition)
+                    self.consumer.cluster().warn("finding a start offset", &error);
                 }
                 Err(error) => return Err(error),
-            };
+            }
         }
         Ok(starts)
     }
 
-    pub fn assign(&self, cursor: Arc<Cursor>) {
-        self.cursors.lock().insert(cursor.partition.clone(), cursor);
-        self.wake();
+    /// Adds a partition in the state `Starting`.
+    pub fn assign(
+        &self,
+        partition: TopicPartition,
+        queue: &Chunks,
+        start: Position,
+        is_committed: bool,
+    ) -> Arc<Cursor> {
+        let progress = Progress::new(start, is_committed.then_some(start), self.config.auto_commit.is_some());
+        let cursor = Cursor::new(partition.clone(), Arc::clone(queue), self.link.changes.clone(), progress);
+        if let Some(replaced) = self.cursors.lock().insert(partition, Arc::clone(&cursor)) {
+            replaced.enter(State::Closed);
+        }
+        cursor
     }
 
-    /// Stops reading partitions, drops their queued records, and returns the positions that are left to
-    /// commit.
-    pub fn revoke<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Positions {
-        let removed = partitions.into_iter().filter_map(|partition| self.cursors.lock().remove(partition));
-        let uncommitted =
-            removed.filter_map(|cursor| Some((cursor.partition.clone(), cursor.close()?))).collect();
-        self.wake();
-        uncommitted
+    /// Ends the cursors of these partitions as `Closed` or `Lost`.
+    pub fn remove<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>, state: State) {
+        for cursor in partitions.into_iter().filter_map(|at| self.cursors.lock().remove(at)) {
+            cursor.enter(state);
+            match state {
+                State::Lost => self.counters().partitions_lost += 1,
+                _ => self.counters().partitions_revoked += 1,
+            }
+        }
     }
 
-    pub fn partitions(&self) -> Vec<TopicPartition> {
-        self.cursors.lock().keys().cloned().collect()
+    /// Ends all delivery, because the member has ended.
+    pub fn close(&self) {
+        self.remove(self.assignment().keys(), State::Lost);
+        self.queues.lock().iter().for_each(|queue| queue.close());
+    }
+
+    pub fn assignment(&self) -> Assignment {
+        self.cursors
+            .lock()
+            .iter()
+            .map(|(at, cursor)| (at.clone(), cursor.progress().delivered.topic))
+            .collect()
+    }
+
+    pub fn cursors(&self) -> Vec<Arc<Cursor>> {
+        self.cursors.lock().values().cloned().collect()
     }
 
     pub fn cursor(&self, partition: &TopicPartition) -> Result<Arc<Cursor>, ConsumerError> {
@@ -121,93 +188,60 @@ impl Prefetch {
         cursor.ok_or_else(|| ConsumerError::NotAssigned { partition: partition.clone() })
     }
 
-    /// Marks every delivered record as processed.
-    pub fn mark_processed(&self) {
+    /// Declares each partition processed up to a position, which the next commit writes.
+    pub fn store(&self, position: fn(&Progress) -> Position) {
         for cursor in self.cursors.lock().values() {
             let mut progress = cursor.progress();
-            progress.processed = progress.processed.and(Some(progress.position));
+            progress.stored = position(&progress);
+            progress.processed = progress.stored;
         }
     }
 
-    /// The positions for a commit: the `chosen` ones, or else all that are processed and not committed.
-    /// Chosen ones replace the processed ones, so that a later revocation does not undo them.
-    pub fn to_commit(&self, chosen: Option<Offsets>) -> Result<Positions, ConsumerError> {
-        let Some(chosen) = chosen else {
-            let uncommitted = |at: &Arc<Cursor>| Some((at.partition.clone(), at.progress().uncommitted()?));
-            return Ok(self.cursors.lock().values().filter_map(uncommitted).collect());
-        };
+    /// Stores offsets that the application has chosen, so that a revocation commits the same ones.
+    pub fn store_offsets(&self, chosen: &Offsets) -> Result<Vec<Arc<Cursor>>, ConsumerError> {
         if let Some((partition, offset)) = chosen.iter().find(|(_, offset)| offset.raw() < 0) {
             return Err(ConsumerError::Invalid(format!("cannot commit offset {offset} for {partition}")));
         }
         let cursors = chosen.keys().map(|partition| self.cursor(partition)).collect::<Result<Vec<_>, _>>()?;
-        let positions: Positions =
-            chosen.into_iter().map(|(at, offset)| (at, (offset, LeaderEpoch::NONE))).collect();
-        for (cursor, position) in cursors.iter().zip(positions.values()) {
-            cursor.progress().processed = Some(*position);
+        for (cursor, offset) in cursors.iter().zip(chosen.values()) {
+            let mut progress = cursor.progress();
+            (progress.stored, progress.committed) = (progress.position_at(*offset), None);
         }
-        Ok(positions)
+        Ok(cursors)
     }
 
-    pub fn mark_committed(&self, positions: &Positions) {
-        for (partition, (offset, _)) in positions {
+    /// Records the outcome of a commit request. After a failure, the group may have either offset.
+    pub fn record_commit(&self, positions: &Positions, has_succeeded: bool) {
+        for (partition, position) in positions {
             if let Ok(cursor) = self.cursor(partition) {
-                cursor.progress().committed = Some(*offset);
+                cursor.progress().committed = has_succeeded.then_some(*position);
             }
         }
+        match has_succeeded {
+            true => self.counters().commits += u64::from(!positions.is_empty()),
+            false => self.counters().commit_errors += 1,
+        }
+    }
+
+    pub fn counters(&self) -> MutexGuard<'_, ConsumerMetrics> {
+        self.link.counters.lock()
+    }
+
+    pub fn metrics(&self) -> ConsumerMetrics {
+        let queues = self.queues.lock().clone();
+        self.link.metrics(&queues, self.cursors().iter())
     }
 }
 
-async fn fetch_ahead(consumer: SimpleConsumer, config: GroupConfig, cursors: Cursors, wake: Arc<Notify>) {
-    let mut fetcher = Fetcher::new(consumer, Ok);
-    let max_bytes = config.fetch.partition_max_bytes.min(config.prefetch_bytes);
-    let target_of = |cursor: &Arc<Cursor>| {
-        let full = cursor.queue.bytes() >= config.prefetch_bytes;
-        let progress = cursor.progress();
-        let from = FetchFrom { partition: cursor.partition.clone(), offset: progress.fetch, max_bytes };
-        let tag = (Arc::clone(cursor), progress.generation);
-        (!progress.paused && !progress.failed).then_some(FetchTarget { from, full, tag })
-    };
-    loop {
-        let targets = cursors.lock().values().filter_map(target_of).collect();
-        fetcher.send(targets);
-        tokio::select! {
-            outcomes = fetcher.receive() => for (target, outcome) in outcomes {
-                enqueue(target, outcome, config.reset);
-            },
-            () = wake.notified() => {}
-        }
-    }
+/// The stored positions that are not committed yet, of the partitions that the member still owns.
+pub fn uncommitted(cursors: &[Arc<Cursor>]) -> Positions {
+    let owned = cursors.iter().filter(|cursor| cursor.progress().state < State::Closed);
+    owned.filter_map(|cursor| Some((cursor.partition.clone(), cursor.progress().uncommitted()?))).collect()
 }
 
-fn enqueue(
-    target: FetchTarget<(Arc<Cursor>, u64)>,
-    outcome: Result<FetchedBatches, ClientError>,
-    reset: OffsetReset,
-) {
-    let (cursor, generation) = target.tag;
-    let mut progress = cursor.progress();
-    if progress.generation != generation || progress.fetch != target.from.offset {
-        return;
-    }
-    match &outcome {
-        Ok(batches) => {
-            (progress.fetch, progress.end) = (batches.next, Some(batches.high_watermark));
-            if batches.next == target.from.offset {
-                return;
-            }
-        }
-        Err(ClientError::OffsetOutOfRange { partition, offset, log_start, end })
-            if reset != OffsetReset::Fail =>
-        {
-            drop(progress);
-            // Records that retention deleted are skipped. The policy only decides about an offset past the
-            // end.
-            let reset_to = if offset < log_start || reset == OffsetReset::Earliest { log_start } else { end };
-            tracing::warn!(%partition, %offset, %reset_to, "the fetch offset is out of range; resetting it");
-            return cursor.seek(*reset_to);
-        }
-        Err(_) => progress.failed = true,
-    }
-    drop(progress);
-    cursor.push(generation, outcome);
+/// Fails if a partition was released before a commit could write its chosen offset.
+pub fn check_committed(cursors: &[Arc<Cursor>]) -> Result<(), ConsumerError> {
+    let mut closed = cursors.iter().filter(|cursor| cursor.progress().state >= State::Closed);
+    let missed = closed.find(|cursor| cursor.progress().uncommitted().is_some());
+    missed.map_or(Ok(()), |cursor| Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }))
 }

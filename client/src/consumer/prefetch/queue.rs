@@ -1,29 +1,48 @@
-//! A queue with one reader, which may be a thread or a task. It counts bytes, so that its writer can bound
-//! it.
+//! The queue between the fetcher and one reader. It counts bytes, so that the fetcher can bound it, and
+//! polls, so that the member notices a reader that hangs.
 
 use std::collections::VecDeque;
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 #[derive(Debug)]
 pub struct Queue<T> {
     state: Mutex<State<T>>,
-    filled: Condvar,
+    limit: usize,
+    /// Wakes the fetcher at half the limit.
+    drained: Arc<Notify>,
+    was_polled: AtomicBool,
+    records: AtomicU64,
 }
 
 #[derive(Debug)]
 struct State<T> {
     items: VecDeque<T>,
     bytes: usize,
-    closed: bool,
+    is_closed: bool,
+    /// Present while the reader has nothing to do.
     waker: Option<Waker>,
+    /// When the reader was last found alive.
+    alive_at: Instant,
 }
 
 impl<T> Queue<T> {
-    pub const fn new() -> Self {
-        let state = State { items: VecDeque::new(), bytes: 0, closed: false, waker: None };
-        Self { state: Mutex::new(state), filled: Condvar::new() }
+    pub fn new(limit: usize, drained: Arc<Notify>) -> Arc<Self> {
+        let state = State {
+            items: VecDeque::new(),
+            bytes: 0,
+            is_closed: false,
+            waker: None,
+            alive_at: Instant::now(),
+        };
+        let (was_polled, records) = (AtomicBool::new(true), AtomicU64::new(0));
+        Arc::new(Self { state: Mutex::new(state), limit: limit.max(1), drained, was_polled, records })
     }
 
     /// The bytes that were pushed and not yet released.
@@ -31,55 +50,81 @@ impl<T> Queue<T> {
         self.state.lock().bytes
     }
 
+    pub fn is_full(&self) -> bool {
+        let state = self.state.lock();
+        state.is_closed || state.bytes >= self.limit
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
     pub fn push(&self, item: T, bytes: usize) {
         self.update(|state| {
-            state.bytes += bytes;
-            state.items.push_back(item);
+            if !state.is_closed {
+                state.bytes += bytes;
+                state.items.push_back(item);
+            }
         });
     }
 
-    /// Puts back items that were popped and not released.
-    pub fn push_front(&self, items: Vec<T>) {
-        self.update(|state| items.into_iter().rev().for_each(|item| state.items.push_front(item)));
-    }
-
-    /// Ends the queue. Its items can still be read.
-    pub fn close(&self) {
-        self.update(|state| state.closed = true);
-    }
-
-    /// Drops and releases the items for which `stale` returns a size.
-    pub fn purge(&self, stale: impl Fn(&T) -> Option<usize>) {
-        let State { items, bytes, .. } = &mut *self.state.lock();
-        items.retain(|item| stale(item).inspect(|size| *bytes -= size).is_none());
-    }
-
-    /// Stops counting the bytes of a popped item, and returns how many are left.
-    pub fn release(&self, bytes: usize) -> usize {
-        let mut state = self.state.lock();
-        state.bytes -= bytes;
-        state.bytes
-    }
-
-    pub fn try_pop(&self) -> Option<T> {
+    pub fn pop(&self) -> Option<T> {
         self.state.lock().items.pop_front()
     }
 
-    /// Blocks until there is an item; `None` once the queue is closed and empty.
-    pub fn pop_blocking(&self) -> Option<T> {
+    /// Stops counting the bytes of a popped item.
+    pub fn release(&self, bytes: usize) {
         let mut state = self.state.lock();
-        self.filled.wait_while(&mut state, |state| state.items.is_empty() && !state.closed);
-        state.items.pop_front()
+        let was_high = state.bytes > self.limit / 2;
+        state.bytes = state.bytes.saturating_sub(bytes);
+        if was_high && state.bytes <= self.limit / 2 {
+            self.drained.notify_one();
+        }
     }
 
-    /// The same for a task.
-    pub fn poll_pop(&self, context: &Context<'_>) -> Poll<Option<T>> {
+    /// Ends the queue, and drops its items.
+    pub fn close(&self) {
+        self.update(|state| (state.is_closed, state.bytes, state.items) = (true, 0, VecDeque::new()));
+    }
+
+    /// Registers the reader's waker. Returns `false` instead if the queue is closed, or if the reader
+    /// `may_take` something, given whether items are queued.
+    pub fn park(&self, waker: &Waker, may_take: impl FnOnce(bool) -> bool) -> bool {
         let mut state = self.state.lock();
-        if state.items.is_empty() && !state.closed {
-            state.waker = Some(context.waker().clone());
-            return Poll::Pending;
+        let must_wait = !state.is_closed && !may_take(!state.items.is_empty());
+        state.waker = must_wait.then(|| waker.clone());
+        must_wait
+    }
+
+    pub fn wake(&self) {
+        self.update(|_| {});
+    }
+
+    pub fn note_poll(&self) {
+        self.was_polled.store(true, Ordering::Relaxed);
+    }
+
+    /// For how long the reader has neither polled nor waited. It is as exact as the calls are frequent,
+    /// which spares the reader the bookkeeping.
+    pub fn unattended_for(&self) -> Duration {
+        let mut state = self.state.lock();
+        if self.was_polled.swap(false, Ordering::Relaxed) || state.waker.is_some() {
+            state.alive_at = Instant::now();
         }
-        Poll::Ready(state.items.pop_front())
+        let unattended = state.alive_at.elapsed();
+        drop(state);
+        // A cancelled poll leaves its waker behind. A reader that still waits registers it again.
+        self.wake();
+        unattended
+    }
+
+    /// Only the reader calls it, so it needs no atomic addition.
+    pub fn count_records(&self, count: usize) {
+        self.records.store(self.records() + count as u64, Ordering::Relaxed);
+    }
+
+    pub fn records(&self) -> u64 {
+        self.records.load(Ordering::Relaxed)
     }
 
     /// Changes the state, and wakes the reader outside the lock.
@@ -88,7 +133,6 @@ impl<T> Queue<T> {
         change(&mut state);
         let waker = state.waker.take();
         drop(state);
-        self.filled.notify_all();
         if let Some(waker) = waker {
             waker.wake();
         }

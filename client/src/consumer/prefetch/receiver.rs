@@ -1,70 +1,100 @@
-//! Delivers the records of a queue one at a time. With automatic commits, a reader that requests more has
-//! processed the earlier records. Only then may their offsets be committed, which makes delivery
-//! at-least-once.
+//! Delivers the records of a queue one at a time, while the member's lease holds. A reader that polls has
+//! processed the earlier records. Only then may their offsets be committed automatically, and their
+//! partitions move.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use super::cursor::{Chunk, Chunks, Cursor, Position};
-use super::queue::Queue;
-use crate::config::GroupConfig;
+use super::cursor::{Chunk, Chunks, Cursor};
+use super::lease::Lease;
+use super::progress::{Progress, State};
+use crate::consumer::planted::Bug;
 use crate::consumer::received::Received;
 use crate::error::ClientError;
+
+/// How long a reader with a backlog keeps its thread. Tokio's budget counts calls, of which each may be
+/// followed by seconds of computing.
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// The reading end of a queue. An error that it returns has stopped one partition; the others go on.
 #[derive(Debug)]
 pub struct Receiver {
     pub queue: Chunks,
-    /// Wakes the fetch task when the queue has drained to `low_bytes`.
-    drained: Arc<Notify>,
-    low_bytes: usize,
-    auto_commit: bool,
-    /// Whether only [`Receiver::take_delivered`] acknowledges records.
-    pub is_transactional: bool,
+    lease: Arc<Lease>,
+    /// Tells the member that the records of a revoked partition are processed.
+    finished: Arc<Notify>,
     current: Option<Box<Chunk>>,
-    /// How far each partition was delivered since the last acknowledgement, and in which generation.
-    delivered: Vec<(Arc<Cursor>, u64, Position)>,
+    /// The partitions that have delivered records since the last poll.
+    processing: Vec<Arc<Cursor>>,
+    /// For transactions, the cursors that have advanced since they were last taken, by address.
+    pub advanced: Option<BTreeMap<usize, Arc<Cursor>>>,
     /// An error to return from the next call.
     pub deferred: Option<ClientError>,
+    /// The end of the time slice.
+    pub yield_at: Option<Instant>,
 }
 
 impl Receiver {
-    pub(super) fn new(config: &GroupConfig, drained: Arc<Notify>) -> Self {
-        let (low_bytes, auto_commit) = (config.prefetch_bytes / 2, config.auto_commit.is_some());
-        let queue = Arc::new(Queue::new());
-        Self {
-            queue,
-            drained,
-            low_bytes,
-            auto_commit,
-            is_transactional: false,
-            current: None,
-            delivered: Vec::new(),
-            deferred: None,
-        }
+    pub(super) fn new(queue: Chunks, lease: Arc<Lease>, finished: Arc<Notify>) -> Self {
+        let (current, processing, advanced, deferred, yield_at) = Default::default();
+        Self { queue, lease, finished, current, processing, advanced, deferred, yield_at }
     }
 
-    /// Marks the delivered records as processed, because the reader requests more.
-    pub fn acknowledge(&mut self) {
-        if self.is_transactional {
-            return;
-        }
-        for (cursor, generation, position) in self.delivered.drain(..) {
+    fn finish(&mut self, mark: impl Fn(&mut Progress)) {
+        for cursor in self.processing.drain(..) {
             let mut progress = cursor.progress();
-            if progress.generation == generation {
-                progress.processed = Some(position);
+            mark(&mut progress);
+            if progress.state == State::Revoking {
+                self.finished.notify_one();
             }
         }
     }
 
-    /// How far each partition was delivered since the last call, and in which generation.
-    pub fn take_delivered(&mut self) -> Vec<(Arc<Cursor>, u64, Position)> {
-        std::mem::take(&mut self.delivered)
+    /// Whether the application has records of a partition that the member has lost.
+    pub fn has_lost_records(&self) -> bool {
+        self.processing.iter().any(|cursor| cursor.progress().state == State::Lost)
     }
 
-    /// The next record, if one is queued.
+    /// Whether the reader has had its time slice. It must yield then.
+    pub fn take_yield(&mut self, now: Instant) -> bool {
+        self.yield_at.take_if(|at| *at <= now).is_some()
+    }
+
+    /// Marks the delivered records as processed, and returns the next one; `None` once the queue has ended.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Received, ClientError>>> {
+        self.queue.note_poll();
+        self.finish(Progress::acknowledge);
+        loop {
+            let now = Instant::now();
+            // Unlike a plain wake, this lets the runtime poll its sockets and timers first.
+            if self.take_yield(now) && pin!(tokio::task::yield_now()).poll(context).is_pending() {
+                return Poll::Pending;
+            }
+            if self.lease.holds(now)
+                && let Some(next) = self.try_next()
+            {
+                self.yield_at.get_or_insert_with(|| now + TIME_SLICE);
+                return Poll::Ready(Some(next));
+            }
+            let has_rest = self.current.is_some() || self.deferred.is_some();
+            if self.queue.park(context.waker(), |has_items| (has_items || has_rest) && self.lease.holds(now))
+            {
+                self.yield_at = None;
+                return Poll::Pending;
+            }
+            if self.queue.is_closed() {
+                return Poll::Ready(None);
+            }
+        }
+    }
+
+    /// Another record for the same poll, if one is queued.
     pub fn try_next(&mut self) -> Option<Result<Received, ClientError>> {
         if let Some(error) = self.deferred.take() {
             return Some(Err(error));
@@ -73,78 +103,65 @@ impl Receiver {
             if let Some(next) = self.next_of_chunk() {
                 return Some(next);
             }
-            self.current = Some(Box::new(self.queue.try_pop()?));
-        }
-    }
-
-    /// The next record, or `None` once the queue has ended.
-    pub fn poll_next(&mut self, context: &Context<'_>) -> Poll<Option<Result<Received, ClientError>>> {
-        loop {
-            if let Some(next) = self.try_next() {
-                return Poll::Ready(Some(next));
+            if let Some(chunk) = self.current.take() {
+                self.queue.release(chunk.bytes);
             }
-            let Some(chunk) = ready!(self.queue.poll_pop(context)) else { return Poll::Ready(None) };
-            self.current = Some(Box::new(chunk));
+            self.current = Some(Box::new(self.queue.pop()?));
         }
     }
 
-    /// The same for a thread.
-    pub fn next_blocking(&mut self) -> Option<Result<Received, ClientError>> {
-        loop {
-            if let Some(next) = self.try_next() {
-                return Some(next);
-            }
-            self.current = Some(Box::new(self.queue.pop_blocking()?));
-        }
-    }
-
-    /// The next record of the current chunk. After `None` there is no current chunk.
     fn next_of_chunk(&mut self) -> Option<Result<Received, ClientError>> {
-        let chunk = self.current.as_mut()?;
-        let (cursor, generation) = (Arc::clone(&chunk.cursor), chunk.generation);
+        let Chunk { cursor, generation, content, next, bytes } = &mut **self.current.as_mut()?;
         let mut progress = cursor.progress();
-        if progress.generation != generation {
-            drop(progress);
-            self.release_chunk();
+        if progress.generation != *generation {
             return None;
         }
-        if progress.paused {
-            progress.parked.push(*self.current.take()?);
+        if !progress.is_active() {
+            if Bug::PausedRecordsFillTheQueue.is_planted() && progress.is_paused {
+                *bytes = 0;
+            }
+            // Whatever makes the cursor active again tells the fetcher.
+            progress.discard_prefetched();
             return None;
         }
-        let next = chunk.content.as_mut().map_err(|error| error.clone()).and_then(|batches| {
-            let record = batches.next().transpose()?;
-            match &record {
-                Some(record) => progress.position = (record.offset.next(), batches.leader_epoch()),
-                // A gap or transaction markers may follow the last record.
-                None => progress.position.0 = progress.position.0.max(batches.next),
-            }
-            Ok(record)
-        });
-        progress.failed |= next.is_err();
-        let position = progress.position;
-        drop(progress);
-        if (self.auto_commit || self.is_transactional) && next.is_ok() {
-            match self.delivered.iter_mut().find(|(known, ..)| Arc::ptr_eq(known, &cursor)) {
-                Some(entry) => (entry.1, entry.2) = (generation, position),
-                None => self.delivered.push((Arc::clone(&cursor), generation, position)),
-            }
+        let record = match content {
+            Ok(Some(batches)) => batches.next().map(|record| Ok((record?, batches.leader_epoch()))),
+            Ok(None) => None,
+            Err(error) => Some(Err(error.clone())),
+        };
+        if let Some(advanced) = &mut self.advanced
+            && !matches!(record, Some(Err(_)))
+        {
+            advanced.entry(Arc::as_ptr(cursor).addr()).or_insert_with(|| Arc::clone(cursor));
         }
-        if !matches!(next, Ok(Some(_))) {
-            self.release_chunk();
-        }
-        Some(next.transpose()?.map(|record| Received { partition: cursor.partition.clone(), record }))
-    }
-
-    fn release_chunk(&mut self) {
-        if self.current.take().is_some_and(|chunk| self.queue.release(chunk.bytes) <= self.low_bytes) {
-            self.drained.notify_one();
+        match record {
+            Some(Ok((record, epoch))) => {
+                (progress.delivered.offset, progress.delivered.epoch) = (record.offset.next(), epoch);
+                if !std::mem::replace(&mut progress.is_processing, true) {
+                    self.processing.push(Arc::clone(cursor));
+                }
+                self.queue.count_records(1);
+                Some(Ok(Received { partition: cursor.partition.clone(), record }))
+            }
+            Some(Err(_)) if Bug::DeliveryContinuesAfterCorruption.is_planted() => None,
+            Some(Err(error)) => {
+                tracing::warn!(%error, partition = %cursor.partition, "the partition is stopped until a seek");
+                progress.state = State::Failed;
+                Some(Err(error))
+            }
+            // A gap or transaction markers may follow the last record.
+            None => {
+                progress.pass_to(*next);
+                None
+            }
         }
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        self.release_chunk();
+        // The partitions may move now, but the last records may not have been processed.
+        self.finish(|progress| progress.is_processing = false);
+        self.queue.close();
     }
 }

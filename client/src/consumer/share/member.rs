@@ -64,7 +64,7 @@ impl Member<'_> {
                 _ if error.retriable() => self.link.invalidate(),
                 _ => return error,
             }
-            tracing::debug!(%error, group = %self.shared.config.group, "a heartbeat failed; retrying");
+            self.shared.cluster.warn("the share group heartbeat", &error);
             failures += 1;
             sleep(self.shared.cluster.backoff(failures)).await;
         }

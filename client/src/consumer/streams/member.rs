@@ -1,7 +1,7 @@
 //! The task of a member of a member-run group: it performs the actions that `rebalance` decides.
 //!
 //! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current
-//! step.
+//! step. Only a revocation that waits for the application's next poll lets commands pass.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{LeaderEpoch, MemberId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{MemberId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::path;
 use loggos_registry::clock::now;
@@ -19,13 +19,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::assignment::{Registries, Subscription, ThreadId};
+use super::readers::Readers;
 use super::rebalance::{Action, Claims, Event, Rebalance};
 use super::stream::MessageStream;
 use super::watches::Watches;
 use crate::config::StreamsConfig;
 use crate::consumer::error::ConsumerError;
-use crate::consumer::mailbox::{Reply, commit_timer};
-use crate::consumer::prefetch::{Chunks, Cursor, Offsets, Positions, Prefetch};
+use crate::consumer::mailbox::{Reply, next_commit};
+use crate::consumer::prefetch::{
+    Baseline, Chunks, Cursor, Offsets, Position, Positions, Prefetch, State, uncommitted,
+};
+use crate::deadline::{bounded, deadline_after};
 use crate::simple::OffsetSpec;
 
 /// The delay that coalesces a burst of changes.
@@ -36,14 +40,16 @@ const OFFSETS_DEADLINE: Duration = Duration::from_secs(5);
 const READS: usize = 64;
 /// How long an owner's node is waited for before the claim is tried again.
 const OWNER_DEADLINE: Duration = Duration::from_secs(60);
+/// How often the streams are checked for readers that hang.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A command from the connector.
 #[derive(Debug)]
 pub enum Command {
     /// Read a topic with this many streams.
     Subscribe(TopicName, usize, Reply<Vec<MessageStream>>),
-    /// Commit the chosen offsets, or else the processed ones.
-    Commit(Option<Offsets>, Reply<()>),
+    /// Commit the stored positions of these.
+    Commit(Vec<Arc<Cursor>>, Reply<()>),
     /// Seek in these partitions.
     Rewind(Vec<TopicPartition>, OffsetSpec, Reply<Offsets>),
     /// Leave the group.
@@ -57,6 +63,8 @@ pub struct Status {
     pub partitions: BTreeMap<TopicPartition, usize>,
     /// Whether the assignment is stable, as far as this member knows.
     pub is_stable: bool,
+    /// Whether a rebalance may bring partitions without waiting for this member's application.
+    pub is_acquiring: bool,
 }
 
 /// The task's state.
@@ -67,13 +75,20 @@ pub struct Member {
     machine: Rebalance,
     member: Membership,
     actions: VecDeque<Action>,
-    subscription: Subscription,
-    queues: BTreeMap<(TopicName, usize), Chunks>,
+    readers: Readers,
+    /// Topics whose streams have got other numbers. All their partitions are revoked and claimed anew.
+    renumbered: BTreeSet<TopicName>,
+    baseline: Baseline,
+    /// The task that renews the lease of the current session.
+    lease: JoinSet<()>,
+    is_closing: bool,
+    /// Failed steps since the group was last balanced.
+    failures: u32,
     /// Cached subscriptions. An entry is dropped when its node changes.
     known: BTreeMap<MemberId, Subscription>,
     topics: BTreeMap<TopicName, TopicId>,
-    /// Uncommitted offsets of revoked partitions.
-    revoked: Positions,
+    /// The cursors of revoked partitions, until their offsets are committed.
+    revoked: Vec<Arc<Cursor>>,
     watches: Watches,
     /// The member ids of earlier sessions. A racing call may have registered one in the newer session.
     former: Vec<MemberId>,
@@ -92,9 +107,9 @@ impl Member {
     ) -> Self {
         let member = Membership { group: config.group.group.clone(), consumer: fresh_id(&config) };
         let timing = super::rebalance::Timing {
-            backoff: config.rebalance_backoff,
+            backoff: bounded(config.rebalance_backoff),
             attempts: config.rebalance_attempts,
-            recheck: config.session_timeout.saturating_mul(5),
+            recheck: bounded(config.session_timeout) * 5,
         };
         Self {
             machine: Rebalance::new(member.consumer.clone(), timing),
@@ -103,11 +118,15 @@ impl Member {
             prefetch,
             member,
             actions: VecDeque::new(),
-            subscription: Subscription::new(),
-            queues: BTreeMap::new(),
+            readers: Readers::default(),
+            renumbered: BTreeSet::new(),
+            baseline: Baseline::default(),
+            lease: JoinSet::new(),
+            is_closing: false,
+            failures: 0,
             known: BTreeMap::new(),
             topics: BTreeMap::new(),
-            revoked: BTreeMap::new(),
+            revoked: Vec::new(),
             watches: Watches::new(),
             former: Vec::new(),
             waiting: JoinSet::new(),
@@ -120,9 +139,9 @@ impl Member {
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut sessions = self.registry.generation();
         sessions.mark_unchanged();
-        let mut commits = commit_timer(self.config.group.auto_commit);
+        let (mut commit_at, mut review_at) = (next_commit(self.config.group.auto_commit), Instant::now());
         loop {
-            while !sessions.has_changed().unwrap_or(true) {
+            while !sessions.has_changed().unwrap_or(true) && !self.awaits_application() {
                 let Some(action) = self.actions.pop_front() else { break };
                 if let Some(event) = self.perform(action).await {
                     self.step(event);
@@ -143,8 +162,15 @@ impl Member {
                     None => break,
                 },
                 () = self.watches.changed() => self.apply_changes().await,
-                _ = commits.tick() => {
-                    if let Err(error) = self.commit(None).await {
+                () = self.prefetch.finished.notified() => {}
+                () = sleep_until(review_at), if !self.readers.is_empty() => {
+                    review_at = deadline_after(REVIEW_INTERVAL);
+                    self.review_readers();
+                }
+                () = sleep_until(commit_at) => {
+                    let committed = self.commit(&self.prefetch.cursors()).await;
+                    commit_at = next_commit(self.config.group.auto_commit);
+                    if let Err(error) = committed {
                         tracing::warn!(%error, group = %self.member.group, "failed to commit offsets; the next commit includes them");
                     }
                 }
@@ -153,17 +179,52 @@ impl Member {
                 }
             }
         }
-        for queue in self.queues.values() {
-            queue.close();
+        self.prefetch.close();
+    }
+
+    /// Whether the next action would release a partition whose records are being processed.
+    fn awaits_application(&self) -> bool {
+        let is_busy = |cursor: &Arc<Cursor>| {
+            cursor.progress().is_processing
+                && cursor.queue.unattended_for() < self.config.group.rebalance_timeout
+        };
+        matches!(self.actions.front(), Some(Action::Revoke(_)))
+            && !self.is_closing
+            && self.revoked.iter().any(is_busy)
+    }
+
+    fn review_readers(&mut self) {
+        let (hung, session) =
+            (self.config.group.rebalance_timeout.max(REVIEW_INTERVAL), self.config.session_timeout);
+        // A program may drop its streams before its last commit.
+        let dropped = if self.config.group.auto_commit.is_some() { hung.min(session) } else { hung };
+        let changed = self.readers.review(|queue: &Chunks| if queue.is_closed() { dropped } else { hung });
+        if !changed.is_empty() {
+            self.renumbered.extend(changed);
+            self.step(Event::Resubscribed);
         }
     }
 
     fn step(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.machine.step(std::time::Instant::now(), event, &mut actions);
+        for action in &actions {
+            if let Action::Revoke(partitions) = action {
+                let cursors = partitions.iter().filter_map(|partition| self.prefetch.cursor(partition).ok());
+                self.revoked.extend(cursors.filter(|cursor| cursor.progress().state < State::Revoking));
+                self.revoked.iter().for_each(|cursor| cursor.enter(State::Revoking));
+            }
+        }
         self.actions.extend(actions);
-        let status =
-            Status { partitions: self.machine.reading().clone(), is_stable: self.machine.is_stable() };
+        let reading = self.machine.reading().iter();
+        let partitions =
+            reading.filter_map(|(at, number)| Some((at.clone(), self.readers.get(&at.topic, *number)?.0)));
+        let is_stable = self.machine.is_stable() && self.renumbered.is_empty();
+        let is_acquiring = !is_stable && !self.revoked.iter().any(|cursor| cursor.progress().is_processing);
+        let status = Status { partitions: partitions.collect(), is_stable, is_acquiring };
+        if is_stable {
+            self.failures = 0;
+        }
         self.status.send_if_modified(|known| {
             let modified = *known != status;
             *known = status;
@@ -177,9 +238,11 @@ impl Member {
         let former = std::mem::replace(&mut self.member.consumer, fresh_id(&self.config));
         self.former.push(former);
         self.watches.clear();
+        self.lease = JoinSet::new();
+        self.abandon(&self.revoked.iter().map(|cursor| cursor.partition.clone()).collect());
         self.waiting.abort_all();
         self.known.clear();
-        if !self.subscription.is_empty() {
+        if !self.readers.is_empty() {
             self.step(Event::Session(self.member.consumer.clone()));
         }
     }
@@ -202,19 +265,20 @@ impl Member {
                 }
             }
         }
-        // Leaders may have moved.
-        self.prefetch.wake();
         self.step(Event::Changed);
     }
 
     async fn handle(&mut self, command: Command) {
         match command {
             Command::Subscribe(topic, count, reply) => drop(reply.send(self.subscribe(topic, count))),
-            Command::Commit(chosen, reply) => drop(reply.send(self.commit(chosen).await)),
+            Command::Commit(cursors, reply) => drop(reply.send(self.commit(&cursors).await)),
             Command::Rewind(partitions, spec, reply) => {
                 drop(reply.send(self.rewind(partitions, spec).await));
             }
-            Command::Close => self.step(Event::Leave),
+            Command::Close => {
+                self.is_closing = true;
+                self.step(Event::Leave);
+            }
         }
     }
 
@@ -222,17 +286,13 @@ impl Member {
         if count == 0 {
             return Err(ConsumerError::Invalid("at least one stream is needed".to_owned()));
         }
-        if self.subscription.contains_key(&topic) {
+        if self.readers.topics().any(|known| *known == topic) {
             return Err(ConsumerError::Invalid(format!("topic '{topic}' has its streams already")));
         }
-        let first = self.subscription.is_empty();
-        self.subscription.insert(topic.clone(), count);
-        let streams = (0..count).map(|number| {
-            let receiver = self.prefetch.receiver();
-            self.queues.insert((topic.clone(), number), Arc::clone(&receiver.queue));
-            MessageStream::new(receiver)
-        });
-        let streams = streams.collect();
+        let first = self.readers.is_empty();
+        let receivers: Vec<_> = (0..count).map(|_| self.prefetch.receiver()).collect();
+        self.readers.add(topic, receivers.iter().map(|receiver| Arc::clone(&receiver.queue)).collect());
+        let streams = receivers.into_iter().map(MessageStream::new).collect();
         let me = self.member.consumer.clone();
         self.step(if first { Event::Session(me) } else { Event::Resubscribed });
         Ok(streams)
@@ -245,8 +305,7 @@ impl Member {
             Action::Read => self.read().await.map(Event::Read),
             Action::Revoke(partitions) => self.revoke(&partitions).await.map(|()| Event::Revoked),
             Action::Abandon(partitions) => {
-                self.revoked.retain(|partition, _| !partitions.contains(partition));
-                self.prefetch.revoke(&partitions);
+                self.abandon(&partitions);
                 return None;
             }
             Action::Claim(claims) => self.claim(claims).await.map(Event::Claimed),
@@ -272,9 +331,19 @@ impl Member {
             }
         };
         Some(done.unwrap_or_else(|error| {
-            tracing::debug!(%error, group = %self.member.group, "a step of the rebalance failed");
+            self.failures = self.failures.saturating_add(1);
+            if self.failures == self.config.rebalance_attempts.max(1) {
+                tracing::warn!(%error, group = %self.member.group, "the rebalance keeps failing; retrying");
+            } else {
+                tracing::debug!(%error, group = %self.member.group, "a step of the rebalance failed");
+            }
             Event::Failed
         }))
+    }
+
+    fn abandon(&mut self, partitions: &BTreeSet<TopicPartition>) {
+        self.revoked.retain(|cursor| !partitions.contains(&cursor.partition));
+        self.prefetch.remove(partitions, State::Lost);
     }
 
     async fn register(&mut self) -> Result<(), ConsumerError> {
@@ -285,15 +354,20 @@ impl Member {
             self.former.pop();
         }
         let session = self.registry.session();
+        if self.lease.is_empty() {
+            // The partitions of the previous session are abandoned by now, so the lease can't cover them.
+            self.lease.spawn(super::lease::renew(session.clone(), session.id(), Arc::clone(&self.prefetch)));
+        }
         self.watches.watch(session, &path::members(group), false).await?;
         self.watches.watch(session, path::BROKER_IDS, false).await?;
-        for topic in self.subscription.keys() {
+        for topic in self.readers.topics() {
             self.watches.watch(session, &path::topic(topic), true).await?;
         }
-        let topics = self.subscription.iter();
+        let topics = self.readers.subscription().into_iter();
         let topics =
-            topics.map(|(topic, count)| (topic.to_string(), i32::try_from(*count).unwrap_or(i32::MAX)));
+            topics.map(|(topic, count)| (topic.to_string(), i32::try_from(count).unwrap_or(i32::MAX)));
         let record = ConsumerRecord::new(topics.collect(), "static", now().raw());
+        self.known.remove(&self.member.consumer);
         Ok(self.registry.register_consumer(&self.member, &record).await?)
     }
 
@@ -317,21 +391,36 @@ impl Member {
             self.known.insert(id, topics.collect());
         }
         let mut topics = BTreeMap::new();
-        self.topics.clear();
-        for topic in self.subscription.keys() {
-            let Some((id, partitions)) = self.registry.topic_partitions(topic).await? else { continue };
-            self.topics.insert(topic.clone(), id);
-            topics.insert(topic.clone(), partitions);
+        let (mut ids, owned) = (BTreeMap::new(), self.prefetch.assignment());
+        self.renumbered.retain(|topic| owned.keys().any(|partition| partition.topic == *topic));
+        for topic in self.readers.topics() {
+            let found = self.registry.topic_partitions(topic).await?;
+            let (id, count) = found.as_ref().map_or((TopicId::NONE, 0), |(id, all)| (*id, all.len()));
+            let is_first = self.baseline.observe(topic, id, count);
+            let Some((id, partitions)) = found else {
+                if is_first {
+                    tracing::warn!(group = %self.member.group, %topic, "a subscribed topic does not exist; waiting until it is created");
+                }
+                continue;
+            };
+            ids.insert(topic.clone(), id);
+            if !self.renumbered.contains(topic) {
+                topics.insert(topic.clone(), partitions);
+            }
         }
+        self.topics = ids;
         Ok(Registries { consumers: self.known.clone(), topics })
     }
 
-    /// Stops reading at once, then commits the offsets, then releases the partitions.
+    /// Commits the offsets, and then releases the partitions.
     async fn revoke(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
-        self.revoked.extend(self.prefetch.revoke(partitions));
-        self.write_offsets(&self.revoked).await?;
+        self.commit(&self.revoked).await?;
         // Never commit these again: after the release, the next owner may have advanced.
-        self.revoked.clear();
+        self.prefetch
+            .remove(std::mem::take(&mut self.revoked).iter().map(|cursor| &cursor.partition), State::Closed);
+        if !self.renumbered.is_empty() {
+            self.step(Event::Changed);
+        }
         Ok(self.registry.release(&self.member, partitions).await?)
     }
 
@@ -359,16 +448,25 @@ impl Member {
         let mut records = self.registry.committed_of(&self.member.group, claims.keys()).await?;
         records
             .retain(|partition, record| self.topics.get(&partition.topic).is_none_or(|id| record.is_of(*id)));
-        let committed: Offsets = records.into_iter().map(|(at, record)| (at, record.offset)).collect();
-        let partitions = claims.keys().cloned().collect();
-        let starts = self.prefetch.start_offsets(partitions, &committed, OFFSETS_DEADLINE).await?;
+        let position = |record: OffsetRecord| Position {
+            topic: TopicId::NONE,
+            epoch: record.leader_epoch,
+            offset: record.offset,
+        };
+        let committed: Positions = records.into_iter().map(|(at, record)| (at, position(record))).collect();
+        let partitions =
+            claims.keys().filter_map(|at| Some((at.clone(), *self.topics.get(&at.topic)?))).collect();
+        let starts =
+            self.prefetch.start_positions(&partitions, &committed, &self.baseline, OFFSETS_DEADLINE).await?;
         // A new start offset is committed at once: if this member dies, the next owner skips nothing.
-        let new = starts.iter().filter(|(partition, _)| !committed.contains_key(partition));
-        let new = new.filter_map(|(at, start)| Some((at.clone(), ((*start)?, LeaderEpoch::NONE)))).collect();
+        let mut new = starts.clone();
+        new.retain(|partition, start| start.is_set() && !committed.contains_key(partition));
         self.write_offsets(&new).await?;
+        // A revocation whose commit failed may have been called off.
+        self.revoked.retain(|cursor| !starts.contains_key(&cursor.partition));
         for (partition, start) in &starts {
-            if let Some(queue) = self.queues.get(&(partition.topic.clone(), claims[partition])) {
-                self.prefetch.assign(Cursor::new(partition.clone(), Arc::clone(queue), *start, *start));
+            if let Some((_, queue)) = self.readers.get(&partition.topic, claims[partition]) {
+                self.prefetch.assign(partition.clone(), queue, *start, true).enter(State::Reading);
             }
         }
         Ok(claims.into_iter().filter(|(partition, _)| starts.contains_key(partition)).collect())
@@ -386,24 +484,27 @@ impl Member {
             offsets.insert(partition, offset?);
         }
         cursors.iter().for_each(|cursor| cursor.seek(offsets[&cursor.partition]));
-        self.prefetch.wake();
         // The next rebalance would undo a rewind that is not committed.
-        self.commit(None).await?;
+        self.commit(&self.prefetch.store_offsets(&offsets)?).await?;
         Ok(offsets)
     }
 
-    async fn commit(&self, chosen: Option<Offsets>) -> Result<(), ConsumerError> {
-        let positions = self.prefetch.to_commit(chosen)?;
-        self.write_offsets(&positions).await?;
-        self.prefetch.mark_committed(&positions);
-        Ok(())
+    async fn commit(&self, cursors: &[Arc<Cursor>]) -> Result<(), ConsumerError> {
+        if cursors.iter().any(|cursor| cursor.progress().is_lost()) {
+            return Err(ConsumerError::Fenced { group: self.member.group.clone() });
+        }
+        let positions = uncommitted(cursors);
+        let written = self.write_offsets(&positions).await;
+        self.prefetch.record_commit(&positions, written.is_ok());
+        written
     }
 
     /// Writes offsets to the registry, except those of deleted topics.
     async fn write_offsets(&self, positions: &Positions) -> Result<(), ConsumerError> {
         let records = positions.iter().filter_map(|(partition, at)| {
-            let topic = *self.topics.get(&partition.topic)?;
-            Some((partition.clone(), OffsetRecord::new(topic, *at, String::new(), now())))
+            let topic =
+                *self.topics.get(&partition.topic).filter(|id| [at.topic, TopicId::NONE].contains(id))?;
+            Some((partition.clone(), OffsetRecord::new(topic, (at.offset, at.epoch), String::new(), now())))
         });
         let records = records.collect();
         Ok(self.registry.commit_as(&self.member, &records).await?)

@@ -5,10 +5,13 @@
 //! | `assignment`, `rebalance` | the paper's Algorithm 1: the range assignment, and the steps of a rebalance (pure) |
 //! | `member` | the task that performs those steps |
 //! | `watches` | the registry changes that wake it |
-//! | `stream` | a stream, for threads and for tasks |
+//! | `lease` | the probes without which delivery stops |
+//! | `stream`, `readers` | a stream, for threads and for tasks; which streams are being read |
 
 mod assignment;
+mod lease;
 mod member;
+mod readers;
 mod rebalance;
 mod stream;
 mod watches;
@@ -29,8 +32,10 @@ use tokio::time::timeout;
 use self::member::{Command, Member, Status};
 use super::error::ConsumerError;
 use super::mailbox::Mailbox;
-use super::prefetch::{Offsets, Prefetch};
+use super::metrics::ConsumerMetrics;
+use super::prefetch::{Cursor, Offsets, Prefetch, check_committed};
 use crate::config::StreamsConfig;
+use crate::error::ClientError;
 use crate::simple::OffsetSpec;
 
 pub use self::stream::{MessageStream, Messages};
@@ -91,7 +96,7 @@ impl ConsumerConnector {
         if run_by != RunBy::Members {
             return Err(ConsumerError::OtherKind { group, run_by });
         }
-        let prefetch = Prefetch::start(&config.group, security);
+        let prefetch = Prefetch::start(config.group.clone(), security, true);
         let (sender, commands) = Mailbox::new();
         let (publisher, status) = watch::channel(Status::default());
         let member = Member::new(config, registry, Arc::clone(&prefetch), publisher);
@@ -145,19 +150,24 @@ impl ConsumerConnector {
 
     /// The offset of the next message to deliver.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
-        Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
+        self.prefetch.cursor(partition).ok()?.position()
+    }
+
+    /// The counters and the lag of all streams together.
+    pub fn metrics(&self) -> ConsumerMetrics {
+        self.prefetch.metrics()
     }
 
     /// Commits all delivered messages, the latest included: call it after processing them. The automatic
     /// commit leaves out the latest.
     ///
     /// # Errors
-    /// `Registry`, and the next commit includes this one; `Closed`.
+    /// `Registry` after retries, and the next commit includes this one; `Fenced`; `Closed`.
     #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         // Marked before the command is queued, so that a rebalance in progress commits them too.
-        self.prefetch.mark_processed();
-        self.commands.call(|reply| Command::Commit(None, reply)).await
+        self.prefetch.store(|progress| progress.delivered);
+        self.commit_stored(self.prefetch.cursors()).await
     }
 
     /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`.
@@ -167,25 +177,53 @@ impl ConsumerConnector {
     /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of
     /// [`commit`](Self::commit).
     pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
-        self.commands.call(|reply| Command::Commit(Some(offsets), reply)).await
+        let cursors = self.prefetch.store_offsets(&offsets)?;
+        self.commit_stored(cursors.clone()).await?;
+        check_committed(&cursors)
+    }
+
+    async fn commit_stored(&self, cursors: Vec<Arc<Cursor>>) -> Result<(), ConsumerError> {
+        let mut retry = self.prefetch.consumer.cluster().retry("committing offsets");
+        loop {
+            match self.commands.call(|reply| Command::Commit(cursors.clone(), reply)).await {
+                Err(ConsumerError::Registry(error)) if error.retriable() => {
+                    let cause = ClientError::Disconnected {
+                        address: "the coordinator".to_owned(),
+                        reason: error.to_string(),
+                    };
+                    retry.failed(cause).await.map_err(|_| ConsumerError::Registry(error))?;
+                }
+                other => return other,
+            }
+        }
     }
 
     /// Seeks to `spec` in all partitions of `topic` that this member reads. Prefetched messages are
     /// discarded. The new offsets are committed, so that a rebalance doesn't undo it. Other members rewind
-    /// their own partitions.
+    /// their own partitions. It first waits for the partitions that this member is about to get.
     ///
     /// # Errors
-    /// `Client` if the offset lookup fails, and nothing has changed; `Registry` if the offsets are not
-    /// committed yet; `Closed`.
+    /// `Client` if that wait or the offset lookup fails, and nothing has changed; `Registry` if the offsets
+    /// are not committed yet; `Closed`.
     pub async fn rewind(
         &self,
         topic: impl Into<TopicName>,
         spec: OffsetSpec,
     ) -> Result<Offsets, ConsumerError> {
         let topic = topic.into();
+        self.assigned(|_| false).await?;
         let mine = self.status.borrow().partitions.clone().into_keys();
         let mine = mine.filter(|partition| partition.topic == topic).collect();
         self.commands.call(|reply| Command::Rewind(mine, spec, reply)).await
+    }
+
+    /// Waits until no partition is on its way to this member, or the status `suffices`.
+    async fn assigned(&self, suffices: impl Fn(&Status) -> bool) -> Result<(), ConsumerError> {
+        let (mut status, after) =
+            (self.status.clone(), self.prefetch.consumer.cluster().config().request_timeout);
+        let waited = timeout(after, status.wait_for(|status| !status.is_acquiring || suffices(status))).await;
+        let late = |_| ClientError::Timeout { what: "the group's rebalance".to_owned(), after };
+        waited.map_err(late)?.map(drop).map_err(|_| ConsumerError::Closed)
     }
 
     /// The same for one partition.
@@ -193,6 +231,7 @@ impl ConsumerConnector {
     /// # Errors
     /// `NotAssigned`; those of [`rewind`](Self::rewind).
     pub async fn seek(&self, partition: TopicPartition, spec: OffsetSpec) -> Result<Offset, ConsumerError> {
+        self.assigned(|status| status.partitions.contains_key(&partition)).await?;
         let offsets =
             self.commands.call(|reply| Command::Rewind(vec![partition.clone()], spec, reply)).await?;
         offsets.get(&partition).copied().ok_or(ConsumerError::NotAssigned { partition })

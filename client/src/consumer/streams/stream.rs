@@ -12,7 +12,8 @@
 //! committed. Use manual commits with adapters that read ahead (`ready_chunks`, `buffered`).
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
 
 use futures::Stream;
 
@@ -23,7 +24,8 @@ use crate::consumer::received::Received;
 /// The messages of this stream's current partitions of one topic, each partition in order.
 ///
 /// It ends only when its connector is closed or dropped. An error stops one partition until it is rewound;
-/// the others continue.
+/// the others continue. A stream that is dropped, or not polled for `rebalance_timeout`, gives up its
+/// partitions.
 #[derive(Debug)]
 pub struct MessageStream {
     receiver: Receiver,
@@ -36,8 +38,25 @@ impl MessageStream {
 
     /// Waits for the next message; blocks the thread. `None` when the connector is closed.
     fn next_blocking(&mut self) -> Option<Result<Received, ConsumerError>> {
-        self.receiver.acknowledge();
-        Some(self.receiver.next_blocking()?.map_err(ConsumerError::from))
+        thread_local! {
+            static UNPARK: Waker = Arc::new(Unpark(std::thread::current())).into();
+        }
+        loop {
+            // A blocked thread has nothing to yield to.
+            self.receiver.yield_at = None;
+            match UNPARK.with(|waker| self.receiver.poll_next(&mut Context::from_waker(waker))) {
+                Poll::Ready(next) => return Some(next?.map_err(ConsumerError::from)),
+                Poll::Pending => std::thread::park(),
+            }
+        }
+    }
+}
+
+struct Unpark(std::thread::Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 
@@ -45,7 +64,6 @@ impl Stream for MessageStream {
     type Item = Result<Received, ConsumerError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.receiver.acknowledge();
         self.receiver.poll_next(context).map_err(ConsumerError::from)
     }
 }
