@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_broker::security::audit::{TOPIC, Verifier};
@@ -18,7 +17,6 @@ use super::json::{self, Shown};
 use super::{Failure, table};
 
 const FETCH_BYTES: usize = 1 << 20;
-const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// Problems that are listed; the rest is counted.
 const LISTED_MAX: usize = 100;
 
@@ -120,16 +118,15 @@ async fn read_topic(bootstrap: &Bootstrap) -> Result<Findings, Failure> {
     // Fails at once if there is no such topic.
     Admin::new(cluster.clone()).describe_topic(&partition.topic).await?;
     let consumer = SimpleConsumer::with_cluster(cluster, ConsumerConfig::default());
-    let mut offset = consumer.offset(&partition, OffsetSpec::Earliest).await?;
+    let start = consumer.offset(&partition, OffsetSpec::Earliest).await?;
     let end = consumer.offset(&partition, OffsetSpec::Latest).await?;
     let mut findings = Findings::default();
-    while offset < end {
-        let fetched = consumer.fetch(&partition, offset, FETCH_BYTES, FETCH_WAIT).await?;
-        for record in &fetched.records {
+    let mut range = consumer.range(&partition, start..end, FETCH_BYTES);
+    while let Some(records) = range.read().await? {
+        for record in &records {
             findings
                 .check(format_args!("offset {}", record.offset), record.value.as_deref().unwrap_or_default());
         }
-        offset = fetched.next;
     }
     Ok(findings)
 }

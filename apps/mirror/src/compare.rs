@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::time::Duration;
 
 use loggos_boxed::boxed;
-use loggos_client::{ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_client::{Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_runtime::client_config::Target;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
 
 use crate::error::Trouble;
 use crate::recreated::TopicIds;
@@ -22,7 +20,6 @@ use crate::shape::is_filler;
 const WINDOW: i64 = 16;
 const WINDOW_BYTES: usize = 64 * 1024;
 const SCAN_BYTES: usize = 4 << 20;
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A partition and its copy.
 #[derive(Clone, Debug)]
@@ -129,41 +126,15 @@ fn reader(cluster: &Cluster, isolation: Isolation) -> SimpleConsumer {
 async fn read(
     consumer: &SimpleConsumer,
     partition: &TopicPartition,
-    mut offsets: Range<Offset>,
+    offsets: Range<Offset>,
     max_bytes: usize,
     mut visit: impl FnMut(Record),
 ) -> Result<(), Trouble> {
-    let (timeout, mut advanced) = (consumer.cluster().config().request_timeout, Instant::now());
-    while !offsets.is_empty() {
-        let error = match consumer.fetch(partition, offsets.start, max_bytes, Duration::ZERO).await {
-            Ok(fetched) if fetched.next > offsets.start || fetched.next >= fetched.high_watermark => {
-                for record in fetched.records {
-                    if record.offset < offsets.end {
-                        visit(record);
-                    }
-                }
-                offsets.start =
-                    if fetched.next >= fetched.high_watermark { offsets.end } else { fetched.next };
-                advanced = Instant::now();
-                continue;
-            }
-            // A quota makes responses empty.
-            Ok(_) if advanced.elapsed() < timeout => {
-                sleep(RETRY_BACKOFF).await;
-                continue;
-            }
-            Ok(_) => {
-                ClientError::Timeout { what: format!("reading offset {}", offsets.start), after: timeout }
-            }
-            Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > offsets.start => {
-                offsets.start = log_start;
-                continue;
-            }
-            Err(error) => error,
-        };
-        // The partition may be newer than the cached metadata.
-        let _ = consumer.cluster().refresh_now(std::slice::from_ref(&partition.topic)).await;
-        return Err(Trouble::Partition(partition.clone(), error));
+    let mut range = consumer.range(partition, offsets, max_bytes);
+    while let Some(records) =
+        range.read().await.map_err(|error| Trouble::Partition(partition.clone(), error))?
+    {
+        records.into_iter().for_each(&mut visit);
     }
     Ok(())
 }

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::time::Duration;
 
 use clap::Args;
 use loggos_client::admin::Admin;
@@ -22,7 +21,6 @@ const HEADER_PREFIX: &str = "__dlq.errors.";
 /// The letters of one request. A partition takes only so many waiting records, and all of a request or none.
 const LETTERS_MAX: usize = 500;
 const FETCH_BYTES: usize = 256 * 1024;
-const FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// How letters are returned.
 #[derive(Args)]
@@ -129,18 +127,15 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
 impl Redrive<'_> {
     /// Returns the letters up to the present end, so that a record that fails again doesn't go in circles.
     async fn partition(&mut self, id: &TopicPartition, done: Option<Offset>) -> Result<(), Failure> {
-        let first = self.consumer.offset(id, OffsetSpec::Earliest).await?;
         let end = self.consumer.offset(id, OffsetSpec::Latest).await?;
-        let mut next = done.map_or(first, |done| done.max(first));
-        while next < end {
-            let fetched = self.consumer.fetch(id, next, FETCH_BYTES, FETCH_WAIT).await?;
-            let records = fetched.records.into_iter().take_while(|record| record.offset < end);
-            let letters = Vec::from_iter(records.filter_map(|record| Letter::parse(record, self.group)));
+        let mut range = self.consumer.range(id, done.unwrap_or(Offset::ZERO)..end, FETCH_BYTES);
+        while let Some(records) = range.read().await? {
+            let letters =
+                Vec::from_iter(records.into_iter().filter_map(|record| Letter::parse(record, self.group)));
             for run in letters.chunk_by(|a, b| a.source == b.source).flat_map(|run| run.chunks(LETTERS_MAX)) {
                 self.return_letters(id, run).await?;
             }
-            next = fetched.next.min(end);
-            self.save(id, next).await?;
+            self.save(id, range.position()).await?;
         }
         Ok(())
     }
@@ -208,9 +203,9 @@ impl Redrive<'_> {
         };
         if self.fetched.as_ref().and_then(find).is_none() {
             self.fetched =
-                match self.consumer.fetch(&letter.source, letter.offset, FETCH_BYTES, FETCH_WAIT).await {
+                match self.consumer.fetch_available(&letter.source, letter.offset, FETCH_BYTES).await {
                     Err(ClientError::OffsetOutOfRange { .. }) => None,
-                    fetched => Some((letter.source.clone(), fetched?.records)),
+                    fetched => Some((letter.source.clone(), fetched?.0.records)),
                 };
         }
         let is_same = |found: &Message| {

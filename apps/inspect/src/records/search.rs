@@ -192,29 +192,12 @@ async fn read(
     id: &TopicPartition,
     offset: Offset,
 ) -> Result<(Vec<Record>, Marks, Offset), ClientError> {
-    /// The pause after an empty response, and how many are retried. Brokers send them to throttle a client.
-    const EMPTY_PAUSE: Duration = Duration::from_millis(100);
-    const EMPTY_MAX: u32 = 100;
-    for _ in 0..EMPTY_MAX {
-        match consumer.fetch_marked(id, offset, FETCH_BYTES, Duration::ZERO).await {
-            Ok((fetched, marks)) if fetched.next > offset => {
-                return Ok((fetched.records, marks, fetched.next));
-            }
-            Ok(_) if consumer.offset(id, loggos_client::OffsetSpec::Latest).await? <= offset => {
-                // A search of committed records ends at an open transaction.
-                return Ok((Vec::new(), Marks::default(), Offset::new(i64::MAX)));
-            }
-            Ok(_) => tokio::time::sleep(EMPTY_PAUSE).await,
-            // Retention has overtaken the search.
-            Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > offset => {
-                return Ok((Vec::new(), Marks::default(), log_start));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Err(ClientError::Timeout {
-        what: format!("reading {id} at offset {offset}"),
-        after: EMPTY_PAUSE * EMPTY_MAX,
+    let end = Offset::new(i64::MAX);
+    let mut range = consumer.range(id, offset..end, FETCH_BYTES);
+    Ok(match range.read_marked().await? {
+        Some((records, marks)) => (records, marks, range.position()),
+        // A search of committed records ends at an open transaction.
+        None => (Vec::new(), Marks::default(), end),
     })
 }
 

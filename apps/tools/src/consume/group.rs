@@ -23,7 +23,6 @@ use loggos_runtime::signals;
 use loggos_runtime::telemetry::complain;
 use tokio::time::{Instant, timeout};
 
-use super::last::fetch_existing;
 use super::topics::Topics;
 use crate::output::Output;
 use crate::{Failure, ends, registry_access};
@@ -133,7 +132,8 @@ struct Marker {
 impl Marker {
     async fn of(&mut self, id: &TopicPartition, offset: Offset) -> Result<Option<Uncommitted>, ClientError> {
         if !self.known.get(id).is_some_and(|(offsets, _)| offsets.contains(&offset)) {
-            let (fetched, marks) = fetch_existing(&self.consumer, id, offset).await?;
+            let (fetched, marks) =
+                self.consumer.fetch_available(id, offset, self.consumer.config().partition_max_bytes).await?;
             self.known.insert(id.clone(), (offset..fetched.next, marks));
         }
         Ok(self.known[id].1.of(offset))
@@ -233,7 +233,8 @@ async fn print(
 ) -> Result<(), Failure> {
     let mut committed = Instant::now();
     while !output.is_full() {
-        let ready = source.next().now_or_never();
+        // The first call may only have yielded to the runtime.
+        let ready = source.next().now_or_never().or_else(|| source.next().now_or_never());
         let next = match ready {
             Some(next) => next,
             None => {

@@ -2,41 +2,20 @@
 //! leave offsets without a record.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
-use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use loggos_client::{ClientError, Fetched, Marks, OffsetSpec, SimpleConsumer};
+use loggos_client::{ClientError, Marks, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
-use tokio::time::Instant;
 
 use crate::Failure;
 use crate::output::Output;
 
 /// Partitions that are searched at a time.
 const PARALLEL: usize = 16;
-const FETCH_WAIT: Duration = Duration::from_millis(200);
 
 /// The last records of each partition, oldest first.
 pub type Tails = BTreeMap<TopicPartition, Vec<(Offset, Timestamp)>>;
-
-/// Fetches offsets that are known to exist. A broker that throttles, or has just become the leader, responds
-/// without them.
-pub async fn fetch_existing(
-    consumer: &SimpleConsumer,
-    partition: &TopicPartition,
-    offset: Offset,
-) -> Result<(Fetched, Marks), ClientError> {
-    let (began, after) = (Instant::now(), consumer.cluster().config().request_timeout);
-    while began.elapsed() < after {
-        let max_bytes = consumer.config().partition_max_bytes;
-        let (fetched, marks) = consumer.fetch_marked(partition, offset, max_bytes, FETCH_WAIT).await?;
-        if fetched.next > offset {
-            return Ok((fetched, marks));
-        }
-    }
-    Err(ClientError::Timeout { what: format!("reading {partition} at offset {offset}"), after })
-}
 
 /// The last `count` records before each of `ends`.
 pub async fn tails(
@@ -59,25 +38,16 @@ async fn tail(
     mut end: Offset,
     count: u64,
 ) -> Result<Vec<(Offset, Timestamp)>, ClientError> {
-    let mut first = consumer.offset(partition, OffsetSpec::Earliest).await?;
+    let first = consumer.offset(partition, OffsetSpec::Earliest).await?;
     let (mut span, count) =
         (i64::try_from(count).unwrap_or(i64::MAX), usize::try_from(count).unwrap_or(usize::MAX));
     let mut found = Vec::new();
     while found.len() < count && end > first {
         let start = Offset::new(end.raw().saturating_sub(span)).max(first);
-        let (mut next, mut window) = (start, Vec::new());
-        while next < end {
-            match fetch_existing(consumer, partition, next).await {
-                Ok((fetched, _)) => {
-                    let records = fetched.records.iter().take_while(|record| record.offset < end);
-                    window.extend(records.map(|record| (record.offset, record.timestamp)));
-                    next = fetched.next;
-                }
-                Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > next => {
-                    (first, next) = (log_start, log_start);
-                }
-                Err(error) => return Err(error),
-            }
+        let mut range = consumer.range(partition, start..end, consumer.config().partition_max_bytes);
+        let mut window = Vec::new();
+        while let Some(records) = range.read().await? {
+            window.extend(records.iter().map(|record| (record.offset, record.timestamp)));
         }
         window.append(&mut found);
         (found, end, span) = (window, start, span.saturating_mul(2));
@@ -115,7 +85,7 @@ pub async fn print(
         }
         let (records, marks) = fetched.entry(id).or_default();
         if records.is_empty() {
-            let more = fetch_existing(consumer, id, offset).await?;
+            let more = consumer.fetch_available(id, offset, consumer.config().partition_max_bytes).await?;
             (*records, *marks) = (more.0.records.into(), more.1);
         }
         // Compaction may have removed it since it was counted.
