@@ -130,3 +130,8 @@ pub mod registry {
     #[doc(no_inline)]
     pub use loggos_registry::*;
 }
+
+#[cfg(test)]
+extern crate loggos_virtual_time as tokio;
+#[cfg(test)]
+mod simulation;
