@@ -45,7 +45,7 @@ impl Layout {
         }
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
         for subtopology in &topology.subtopologies {
-            copartition(subtopology, &mut counts)?;
+            copartition(subtopology, &mut counts, &existing)?;
         }
         let sizes: Vec<i32> = topology
             .subtopologies
@@ -82,14 +82,22 @@ impl Layout {
     }
 }
 
-/// Gives the topics of each copartition group one count: that of those which can't change, else the largest.
-fn copartition<'a>(subtopology: &'a Subtopology, counts: &mut Counts<'a>) -> Result<(), NotReady> {
+/// Lets an existing repartition topic keep its count, and gives the topics of each copartition group one
+/// count: that of those which can't change, else the largest.
+fn copartition<'a>(
+    subtopology: &'a Subtopology,
+    counts: &mut Counts<'a>,
+    existing: &dyn Fn(&str) -> Option<i32>,
+) -> Result<(), NotReady> {
+    for topic in subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
+        counts.extend(existing(topic.name.as_str()).map(|found| (topic.name.as_str(), found)));
+    }
     for group in &subtopology.copartition_groups {
         let sources =
             group.source_topics.iter().map(|at| (subtopology.source_topics[*at as usize].as_str(), true));
         let repartitions = group.repartition_source_topics.iter().map(|at| {
             let topic = &subtopology.repartition_source_topics[*at as usize];
-            (topic.name.as_str(), topic.partitions > 0)
+            (topic.name.as_str(), topic.partitions > 0 || existing(topic.name.as_str()).is_some())
         });
         let topics: Vec<(bool, i32, &str)> =
             sources.chain(repartitions).map(|(name, is_fixed)| (is_fixed, counts[name], name)).collect();

@@ -1,6 +1,7 @@
 //! An application's topology: validated once, and stored as the version and bytes of Kafka's struct.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use loggos_protocol::ids::TopicName;
@@ -88,27 +89,40 @@ pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
     others.chain(internal_topics(subtopology).map(|topic| &topic.name)).map(|name| name.as_str())
 }
 
-/// Sizes the source and repartition topics. One without a count follows the largest input of its writers.
+/// Sizes the source and repartition topics. As in Kafka, one without a count keeps the first that a
+/// writer can give it: the largest of that writer's inputs that are sized by then.
 pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
-    let mut fixed = Counts::new();
+    let mut counts = Counts::new();
     for subtopology in &topology.subtopologies {
         let sized = subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions > 0);
-        fixed.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
-        fixed.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
+        counts.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
+        counts.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
     }
-    let (mut counts, mut has_grown) = (fixed.clone(), true);
+    let (writers, mut has_grown) = (in_kafkas_order(&topology.subtopologies), true);
     while std::mem::take(&mut has_grown) {
-        for writer in &topology.subtopologies {
+        for writer in &writers {
             let Some(size) = largest_input(writer, &counts) else { continue };
             for sink in writer.repartition_sink_topics.iter().map(|name| name.as_str()) {
-                if !fixed.contains_key(sink) && counts.get(sink).is_none_or(|count| *count < size) {
-                    counts.insert(sink, size);
+                if let Entry::Vacant(entry) = counts.entry(sink) {
+                    entry.insert(size);
                     has_grown = true;
                 }
             }
         }
     }
     counts
+}
+
+/// The sizes depend on the order of the subtopologies, which in Kafka is that of their ids in a Java HashMap.
+fn in_kafkas_order(subtopologies: &[Subtopology]) -> Vec<&Subtopology> {
+    let buckets = (subtopologies.len() * 4).div_ceil(3).next_power_of_two().max(16);
+    let mut ordered = Vec::from_iter(subtopologies);
+    ordered.sort_by_cached_key(|one| {
+        let units = one.subtopology_id.encode_utf16();
+        let hash = units.fold(0u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+        (hash ^ (hash >> 16)) as usize % buckets
+    });
+    ordered
 }
 
 pub(super) fn largest_input(subtopology: &Subtopology, counts: &Counts<'_>) -> Option<i32> {

@@ -31,17 +31,49 @@ fn copartitioned(subtopology: Subtopology, sources: &[i16], repartitions: &[i16]
 }
 
 #[test]
-fn internal_topics_follow_the_largest_input_of_their_writers() {
+fn internal_topics_keep_the_first_count_that_a_writer_gives_them() {
     let chain = [
         subtopology("0", "<second +log"),
         subtopology("1", "<first small >second"),
-        subtopology("2", "small >first"),
-        subtopology("3", "large >first"),
+        subtopology("2", "small large >first"),
+        subtopology("3", "small >first"),
     ];
-    assert_eq!(sized(&[("small", 2), ("large", 7)], &chain), (vec![3], "first:7 log:7 second:7".to_owned()));
+    assert_eq!(sized(&[("small", 2), ("large", 7)], &chain), (vec![3], "first:7 log:2 second:2".to_owned()));
     assert_eq!(sized(&[("small", 2)], &chain), (vec![1], String::new()));
-    assert_eq!(sized(&[("small", 2), ("large", 7), ("log", 2)], &chain).0, [2]);
+    assert_eq!(sized(&[("small", 2), ("large", 7), ("log", 7)], &chain).0, [2]);
     assert_eq!(sized(&[("small", 2), ("large", 10_000)], &chain).0, [2], "too many tasks");
+}
+
+#[test]
+fn an_existing_repartition_topic_keeps_its_count_where_copartitioning_allows_it() {
+    let (topics, writer) = ([("a", 2), ("b", 7), ("r", 3)], subtopology("0", "b >r >s"));
+    let joined =
+        |sources| [writer.clone(), copartitioned(subtopology("1", "a <r <s +log"), sources, &[0, 1])];
+    assert_eq!(sized(&topics, &joined(&[])).1, "log:3 s:3");
+    assert_eq!(sized(&topics, &joined(&[0])).0, [2]);
+}
+
+/// tests/conformance/TopicSizes.java writes the file, and has its format.
+#[test]
+fn random_topologies_get_the_sizes_that_kafka_gives_them() {
+    let lines = Vec::from_iter(include_str!("kafka_sizes.txt").lines());
+    assert_eq!(lines.len(), 500);
+    for line in lines {
+        let (topology, expected) = line.split_once(" = ").expect("a result");
+        let parse = |(id, words): (usize, &str)| {
+            let mut made = subtopology(&id.to_string(), words.trim_start_matches('&'));
+            for topic in &mut made.repartition_source_topics {
+                topic.partitions = if topic.name.starts_with('f') { 4 } else { 0 };
+            }
+            let [sources, others] = [made.source_topics.len(), made.repartition_source_topics.len()]
+                .map(|len| Vec::from_iter(0..len as i16));
+            if words.starts_with('&') { copartitioned(made, &sources, &others) } else { made }
+        };
+        let topology = Vec::from_iter(topology.split('|').enumerate().map(parse));
+        let (statuses, sizes) =
+            sized(&[("1", 1), ("2", 2), ("3", 3), ("4", 4), ("5", 5), ("6", 6)], &topology);
+        assert_eq!(format!("{statuses:?} {sizes}").trim_end(), expected, "{line}");
+    }
 }
 
 #[test]
