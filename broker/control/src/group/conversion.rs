@@ -76,7 +76,7 @@ impl ConsumerState {
         let sync_deadline = Some(now + member.profile.rebalance_timeout);
         member.classic = Some(ClassicSide { protocols: join.info.protocols.clone(), sync_deadline });
         member.touch(now);
-        self.dirty.insert(id.clone());
+        self.members.dirty.insert(id.clone());
         if is_resubscribed {
             self.bump_epoch();
         }
@@ -215,7 +215,7 @@ impl ConsumerState {
         if !first.info.protocols.iter().any(|offered| shared(&offered.name)) {
             return None;
         }
-        state.dirty.extend(self.dirty.iter().cloned());
+        state.dirty.extend(self.members.dirty.iter().cloned());
         state.begin_rebalance(now, &mut Vec::new());
         Some(state)
     }
@@ -246,11 +246,11 @@ impl ConsumerState {
             let protocols = member.info.protocols.clone();
             current.classic = Some(ClassicSide { protocols, sync_deadline: None });
             let target = current.assigned.clone();
-            group.dirty.insert(current.id.clone());
+            group.members.dirty.insert(current.id.clone());
             group.insert_member(current, target);
         }
-        group.dirty.extend(state.dirty.iter().cloned());
-        group.is_dirty = true;
+        group.members.dirty.extend(state.dirty.iter().cloned());
+        group.members.is_head_dirty = true;
         // The classic assignments may be incomplete, and a static member that only changes its protocol
         // begins no epoch.
         group.refresh_target();

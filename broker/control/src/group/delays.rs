@@ -9,6 +9,7 @@ use super::classic::member::Member;
 use super::classic::state::{Phase, State};
 use super::consumer::member::{ConsumerMember, Progress};
 use super::machine::Machine;
+use super::roster::Expiring;
 
 /// The step that a member has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -73,7 +73,7 @@ impl Machine {
                     let mut classic = classic;
                     actions.push(Action::Persist(classic.change()));
                     *self = Self::Classic(classic);
-                } else if state.is_dirty || !state.dirty.is_empty() {
+                } else if state.members.has_changes() {
                     actions.push(Action::Persist(consumer::record::change(state)));
                 }
                 // Replies follow the write to the registry.
@@ -94,13 +94,13 @@ impl Machine {
             (Self::Consumer(group), Event::Join(..)) if group.members.is_empty() => {
                 let mut state = State::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
-                state.dirty.extend(group.dirty.iter().cloned());
+                state.dirty.extend(group.members.dirty.iter().cloned());
                 *self = Self::Classic(state);
             }
             (Self::Classic(state), Event::StreamsHeartbeat(beat, _)) if state.phase() == Phase::Empty => {
                 let Some(topology) = &beat.topology else { return };
                 let mut group = StreamsState::new(config, state.generation.raw(), Arc::clone(topology));
-                group.dirty.append(&mut state.dirty);
+                group.members.dirty.append(&mut state.dirty);
                 *self = Self::Streams(group);
             }
             (Self::Streams(group), Event::Join(..)) if group.members.is_empty() => {

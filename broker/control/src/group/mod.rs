@@ -10,6 +10,7 @@
 //! | `streams` | the machine of streams groups (KIP-1071) |
 //! | `conversion` | online migration between classic and consumer groups |
 //! | `share` | the membership of share groups (KIP-932) |
+//! | `roster` | the members of consumer, share and streams groups |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
@@ -32,6 +33,7 @@ mod offsets;
 pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
+pub mod roster;
 pub mod share;
 pub mod streams;
 

@@ -40,7 +40,7 @@ impl ConsumerState {
     /// Delays a new member's response.
     fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
         // It is persisted only together with its response.
-        self.dirty.remove(&id);
+        self.members.dirty.remove(&id);
         if let Some(earlier) = self.new_members.add(now, id, request) {
             let error =
                 (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has sent another request.".to_owned());
@@ -51,8 +51,8 @@ impl ConsumerState {
     /// Responds to the new members, if that is due.
     pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<Action>) {
         let Some(new_members) = self.new_members.take_due(now) else { return };
-        let present = new_members.keys().filter(|id| self.members.contains_key(*id));
-        self.dirty.extend(present.cloned());
+        let present = Vec::from_iter(new_members.keys().filter(|id| self.members.contains_key(*id)).cloned());
+        self.members.dirty.extend(present);
         // Each join counts as an epoch, as in Kafka, though only the last gets an assignment.
         self.epoch = (1..new_members.len()).fold(self.epoch, |epoch, _| next_epoch(epoch));
         self.bump_epoch();
@@ -153,7 +153,7 @@ impl ConsumerState {
             }
             let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
             self.insert_member(member, PartitionSet::new());
-            self.dirty.insert(beat.member.clone());
+            self.members.dirty.insert(beat.member.clone());
             return Ok(beat.member.clone());
         };
         if joins {
@@ -163,7 +163,7 @@ impl ConsumerState {
                 (member.assigned, member.revoking) = (PartitionSet::new(), PartitionSet::new());
                 (member.epoch, member.progress) = (JOINING, Progress::Stable);
                 member.revoke_deadline = None;
-                self.dirty.insert(beat.member.clone());
+                self.members.dirty.insert(beat.member.clone());
                 for topic_partition in owned {
                     self.owners.remove(&topic_partition);
                 }
@@ -204,7 +204,7 @@ impl ConsumerState {
         member.stop_revoking();
         member.touch(now);
         self.insert_member(member, target);
-        self.dirty.insert(new.clone());
+        self.members.dirty.insert(new.clone());
     }
 
     /// Applies a heartbeat's fields. Returns whether the subscription changed.
@@ -237,13 +237,14 @@ impl ConsumerState {
         if *profile == before && !was_classic {
             return false;
         }
-        self.dirty.insert(id.clone());
         let matched = |profile: &Profile| {
             self.patterns.get(profile.regex.as_ref()?).filter(|topics| !topics.is_empty())
         };
-        profile.names != before.names
+        let affects_target = profile.names != before.names
             || matched(profile) != matched(&before)
-            || profile.assignor != before.assignor
+            || profile.assignor != before.assignor;
+        self.members.dirty.insert(id.clone());
+        affects_target
     }
 
     /// Records which topics of its pattern a member may describe. Returns whether the subscription changed.
@@ -276,7 +277,7 @@ impl ConsumerState {
                 self.owners.remove(&topic_partition);
             }
             member.touch(now);
-            self.dirty.insert(id.clone());
+            self.members.dirty.insert(id.clone());
         } else {
             self.remove_member(&id);
             self.bump_epoch();

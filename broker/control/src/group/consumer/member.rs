@@ -8,6 +8,7 @@ use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
 
 use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{JOINING, MemberInfo, Protocol};
+use crate::group::roster::Expiring;
 
 /// A member's reconciliation state, as Kafka's `MemberState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,6 +106,13 @@ pub struct ConsumerMember {
     pub(super) authorized: Option<BTreeSet<TopicId>>,
 }
 
+impl Expiring for ConsumerMember {
+    fn first_deadline(&self) -> Instant {
+        let sync = self.classic.as_ref().and_then(|classic| classic.sync_deadline);
+        [self.revoke_deadline, sync].into_iter().flatten().fold(self.deadline, Instant::min)
+    }
+}
+
 impl ConsumerMember {
     pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
         let deadline = now + profile.session_timeout;
@@ -149,12 +157,6 @@ impl ConsumerMember {
     /// Whether any of its deadlines has passed.
     pub fn is_expired(&self, now: Instant) -> bool {
         self.first_deadline() <= now
-    }
-
-    /// The earliest of its deadlines.
-    pub fn first_deadline(&self) -> Instant {
-        let sync = self.classic.as_ref().and_then(|classic| classic.sync_deadline);
-        [Some(self.deadline), self.revoke_deadline, sync].into_iter().flatten().min().unwrap_or(self.deadline)
     }
 
     /// Takes the next step towards `target`, the assignment of `epoch`, and returns whether anything changed.

@@ -25,18 +25,12 @@ pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
 
 /// Takes the changes that must be persisted.
 pub fn change(state: &mut ConsumerState) -> Change {
-    state.is_dirty = false;
-    let dirty = std::mem::take(&mut state.dirty);
-    let members = dirty.into_iter().map(|id| {
-        let record = state.members.get(&id).map(|member| record(state, member));
-        (id, record)
-    });
-    let members = members.collect();
-    Change { head: head(state), members }
+    let head = head(state);
+    state.members.take_change(head, |id, member| record(member, state.target.get(id)))
 }
 
 /// The stored form of a member.
-pub fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
+fn record(member: &ConsumerMember, target: Option<&PartitionSet>) -> MemberRecord {
     let profile = &member.profile;
     let pattern = if profile.regex.is_some() { "white_list" } else { "static" };
     let classic = member.classic.as_ref();
@@ -51,7 +45,7 @@ pub fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
             assignor: profile.assignor.map(|assignor| assignor.name().to_owned()),
             assigned: to_stored(&member.assigned),
             revoking: to_stored(&member.revoking),
-            target: state.target.get(&member.id).map(to_stored).unwrap_or_default(),
+            target: target.map(to_stored).unwrap_or_default(),
         }),
         ..profile.info(protocols).into_record(member.id.clone(), &profile.names, pattern)
     }

@@ -17,6 +17,7 @@ use super::new_members::NewMembers;
 use crate::group::assignor::{Assignor, PartitionSet, Subscriber, TopicIdPartition, Topics};
 use crate::group::config::ConsumerLimits;
 use crate::group::event::{Caller, INITIAL_EPOCH, next_epoch};
+use crate::group::roster::Roster;
 
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
@@ -25,7 +26,7 @@ const REGEX_BYTES: usize = 1 << 20;
 pub struct ConsumerState {
     pub limits: ConsumerLimits,
     pub epoch: i32,
-    pub members: BTreeMap<MemberId, ConsumerMember>,
+    pub members: Roster<ConsumerMember>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// The target assignment of this epoch.
@@ -36,10 +37,6 @@ pub struct ConsumerState {
     /// Patterns, and the topics that they match now.
     pub patterns: BTreeMap<String, BTreeSet<TopicId>>,
     pub(crate) new_members: NewMembers,
-    /// Members with changes that aren't in the registry yet.
-    pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the group's own record has such changes.
-    pub(crate) is_dirty: bool,
 }
 
 impl ConsumerState {
@@ -47,15 +44,13 @@ impl ConsumerState {
         Self {
             limits,
             epoch: epoch.max(INITIAL_EPOCH),
-            members: BTreeMap::new(),
+            members: Roster::default(),
             static_members: BTreeMap::new(),
             target: BTreeMap::new(),
             owners: BTreeMap::new(),
             topics,
             patterns: BTreeMap::new(),
             new_members: NewMembers::default(),
-            dirty: BTreeSet::new(),
-            is_dirty: false,
         }
     }
 
@@ -115,7 +110,7 @@ impl ConsumerState {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.members.values().map(ConsumerMember::first_deadline).chain(self.new_members.due()).min()
+        self.members.next_deadline().into_iter().chain(self.new_members.due()).min()
     }
 
     /// Removes a member and releases its partitions.
@@ -132,18 +127,17 @@ impl ConsumerState {
             }
         }
         self.target.remove(id);
-        self.dirty.insert(id.clone());
         true
     }
 
     /// Bumps the group epoch and computes a new target assignment.
     pub(crate) fn bump_epoch(&mut self) {
         self.epoch = next_epoch(self.epoch);
-        self.is_dirty = true;
+        self.members.is_head_dirty = true;
         let target = self.compute_target();
         for (id, assignment) in &target {
             if self.target.get(id) != Some(assignment) {
-                self.dirty.insert(id.clone());
+                self.members.dirty.insert(id.clone());
             }
         }
         self.target = target;
@@ -222,17 +216,12 @@ impl ConsumerState {
                 "{topic_partition:?} was taken from its owner"
             );
         }
-        self.dirty.insert(id.clone());
+        self.members.dirty.insert(id.clone());
     }
 
     /// Removes the members whose session or revocation has timed out.
     pub(crate) fn tick(&mut self, now: Instant) {
-        let expired: Vec<MemberId> = self
-            .members
-            .values()
-            .filter(|member| member.is_expired(now))
-            .map(|member| member.id.clone())
-            .collect();
+        let expired = self.members.expired(now);
         for id in &expired {
             self.remove_member(id);
         }

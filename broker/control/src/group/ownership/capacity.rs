@@ -40,7 +40,7 @@ impl Group {
 }
 
 impl Groups {
-    /// The offsets and share partitions of this broker's groups, and its share of the limit.
+    /// The offsets of this broker's groups, and its share of the limit.
     pub fn offset_usage(&self) -> (usize, usize) {
         let limit = (self.configs)().loggos_group_offsets_max / self.metadata.view().brokers.len().max(1);
         let inventory = self.inventory.lock();

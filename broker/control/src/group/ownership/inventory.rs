@@ -63,9 +63,14 @@ pub(super) struct Inventory {
     /// The number of summaries with each topic.
     topics: BTreeMap<TopicName, usize>,
     offsets: usize,
+    pub share_partitions: usize,
 }
 
 impl Inventory {
+    fn count_of(&mut self, kind: Kind) -> &mut usize {
+        if kind == Kind::Share { &mut self.share_partitions } else { &mut self.offsets }
+    }
+
     pub fn get(&self, id: &GroupId) -> Option<&Summary> {
         self.unloaded.get(id).map(AsRef::as_ref)
     }
@@ -75,7 +80,7 @@ impl Inventory {
         self.unloaded.keys()
     }
 
-    /// Their offsets and share partitions.
+    /// Their offsets.
     pub const fn offsets(&self) -> usize {
         self.offsets
     }
@@ -87,7 +92,7 @@ impl Inventory {
             topic.clone_from(entry.key());
             *entry.or_default() += 1;
         }
-        self.offsets += summary.offsets;
+        *self.count_of(summary.kind) += summary.offsets;
         self.by_retention.extend(summary.retained_since().map(|since| (since, id.clone())));
         assert!(
             self.unloaded.insert(id.clone(), Box::new(summary)).is_none(),
@@ -105,7 +110,7 @@ impl Inventory {
                 self.topics.remove(topic);
             }
         }
-        self.offsets -= summary.offsets;
+        *self.count_of(summary.kind) -= summary.offsets;
         if let Some(since) = summary.retained_since() {
             self.by_retention.remove(&(since, id.clone()));
         }

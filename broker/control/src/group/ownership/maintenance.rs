@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, Timestamp, TopicName};
+use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::clock;
@@ -15,6 +15,7 @@ use loggos_registry::clock;
 use super::table::{Group, Groups, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
+use crate::group::assignor::Topics;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
 use crate::group::offsets::requests::{expired, is_current, stale_topics};
@@ -46,7 +47,7 @@ impl Groups {
             }
             let topics = self.topics();
             let is_current = Arc::ptr_eq(&topics, &last_topics)
-                || self.refresh(self.affected(&topics.created_or_deleted_since(&last_topics))).await;
+                || self.refresh(self.affected(&topics, &last_topics)).await;
             if is_current {
                 last_topics = topics;
             }
@@ -81,7 +82,8 @@ impl Groups {
 
     /// The groups that a change of topics affects: the loaded ones whose partitions the broker assigns, and
     /// all with offsets in a deleted or created topic. A purge skips a recreated topic until the view has it.
-    fn affected(&self, topics: &BTreeSet<TopicName>) -> Vec<GroupId> {
+    fn affected(&self, now: &Topics, before: &Topics) -> Vec<GroupId> {
+        let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
             group.machine.kind() == Kind::Classic
                 && (topics.is_empty() || group.committed.is_idle())
@@ -92,7 +94,11 @@ impl Groups {
         let loaded = slots
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_spared)));
-        loaded.map(|(id, _)| id.clone()).chain(self.inventory.lock().readers(topics)).collect()
+        let inventory = self.inventory.lock();
+        // A share group also follows a topic that has grown.
+        let mut queues = inventory.readers(&(&now.changed_since(before) - topics));
+        queues.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
+        loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(queues).collect()
     }
 
     /// Loads groups and brings them in line with the topics. Returns false if it must be retried.
@@ -141,7 +147,7 @@ impl Groups {
     }
 
     /// The time since which an offset must be unused to expire; `None` while the clock is in doubt.
-    fn retention_start(&self) -> Option<Timestamp> {
+    pub fn retention_start(&self) -> Option<Timestamp> {
         let retention = (self.configs)().offsets_retention_minutes.saturating_mul(60_000);
         Some(Timestamp::new(clock::confirmed()?.raw().saturating_sub(retention)))
     }
@@ -160,7 +166,7 @@ impl Groups {
 
     async fn expire_group(&self, id: &GroupId, oldest: Timestamp) {
         let Ok(group) = self.lock_group(id).await else { return };
-        // As in Kafka, share groups never expire.
+        // Whether a share group expires depends on its lag, which the broker measures.
         if group.machine.kind() == Kind::Share {
             return;
         }

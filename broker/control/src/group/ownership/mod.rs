@@ -7,6 +7,7 @@
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
 //! | `maintenance` | takeovers, changes of topics, expiry |
+//! | `share_groups` | counts and selects share groups |
 //! | `timer` | sessions and rebalance timeouts; unloads groups without members |
 //! | `inventory` | summaries of the unloaded groups, and the order in which empty ones are evicted |
 //! | `capacity` | the limit of offsets, and eviction |
@@ -19,5 +20,6 @@ pub mod listing;
 mod liveness;
 mod maintenance;
 pub mod routing;
+mod share_groups;
 pub mod table;
 mod timer;

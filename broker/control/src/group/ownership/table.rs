@@ -170,8 +170,9 @@ pub struct Groups {
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
-    /// The number of stored offsets and share partitions of the loaded groups.
+    /// The number of stored offsets of the loaded groups, and of their share partitions.
     pub(crate) offset_count: Arc<AtomicUsize>,
+    pub(crate) share_count: Arc<AtomicUsize>,
     next: AtomicU64,
 }
 
@@ -208,6 +209,7 @@ impl Groups {
             listed: Mutex::new((Instant::now(), Vec::new())),
             timers: Timers::default(),
             offset_count: Arc::default(),
+            share_count: Arc::default(),
             next: AtomicU64::new(0),
         }
     }

@@ -19,7 +19,9 @@ use crate::group::record::Kind;
 
 loggos_metrics::declare! {
     GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",
-        "Committed offsets and share partitions of the groups that this broker coordinates";
+        "Committed offsets of the groups that this broker coordinates";
+    SHARE_PARTITIONS: Gauge(Count) = "loggos_share_partitions",
+        "Share partitions of the groups that this broker coordinates";
     GROUP_OFFSETS_MAX: Gauge(Count) = "loggos_group_offsets_max", "This broker's share of loggos.group.offsets.max";
     GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker coordinates";
     GROUPS_LOADED: Gauge(Count) = "loggos_groups_loaded", "Consumer groups that this broker holds whole in memory";
@@ -67,6 +69,7 @@ impl Groups {
     pub(super) fn set_gauges(&self) {
         let ((offsets, limit), loaded) = (self.offset_usage(), self.slots.lock().len());
         GROUP_OFFSETS.set(offsets as f64);
+        SHARE_PARTITIONS.set(self.share_partition_count() as f64);
         GROUP_OFFSETS_MAX.set(limit as f64);
         GROUPS.set((loaded + self.inventory.lock().ids().len()) as f64);
         GROUPS_LOADED.set(loaded as f64);

@@ -11,6 +11,9 @@ use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics}
 pub const ASSIGNOR: &str = "simple";
 const SHARERS_MIN: usize = 2;
 
+/// The records that have been waiting for a member, in the partitions that have any.
+pub type Backlogs = BTreeMap<TopicIdPartition, i64>;
+
 /// The members' assignments, in their order. Topics with the same subscribers are balanced together.
 pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSet> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
@@ -32,6 +35,35 @@ pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSe
         indexes.iter().zip(held).for_each(|(index, held)| assignments[*index].extend(held));
     }
     assignments
+}
+
+/// Lends a partition with a backlog to each member whose own have none: the one that it has `borrowed`
+/// already, or else the one with the most records for each of its members.
+pub(super) fn lend(
+    members: &[Subscriber],
+    assignments: &[PartitionSet],
+    backlogs: &Backlogs,
+    borrowed: &mut [Option<TopicIdPartition>],
+) {
+    let mut sharers: BTreeMap<TopicIdPartition, i64> = BTreeMap::new();
+    for partition in assignments.iter().flatten().filter(|partition| backlogs.contains_key(partition)) {
+        *sharers.entry(*partition).or_default() += 1;
+    }
+    sharers.retain(|partition, count| backlogs[partition] > *count);
+    for ((member, own), borrowed) in members.iter().zip(assignments).zip(borrowed) {
+        if own.iter().any(|partition| sharers.contains_key(partition)) {
+            *borrowed = None;
+            continue;
+        }
+        let candidates = sharers
+            .iter_mut()
+            .filter(|(one, count)| member.topics.contains(&one.0) && backlogs[one] > **count);
+        let best = candidates.max_by_key(|(one, count)| (Some(**one) == *borrowed, backlogs[one] / **count));
+        *borrowed = best.map(|(partition, count)| {
+            *count += 1;
+            *partition
+        });
+    }
 }
 
 /// Gives each partition exactly `sharers` members: the most loaded leave it, or the least loaded join it.
@@ -138,6 +170,16 @@ mod tests {
             let subscribed: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.clone()).collect();
             let partitions: i32 = subscribed.iter().map(|topic| topics.partitions(*topic)).sum();
             prop_assert_eq!(sharers(&assignments).len(), partitions as usize);
+        }
+    }
+
+    #[test]
+    fn a_backlog_gets_as_many_idle_members_as_it_has_records_and_returns_them() {
+        let members = vec![member([0], None); 12];
+        let (assignments, mut borrowed) = (assign(&members, &topics(&[6])), [None; 12]);
+        for (records, expected) in [(300, 10), (5, 3), (2, 0)] {
+            lend(&members, &assignments, &[((id(0), PartitionId::new(4)), records)].into(), &mut borrowed);
+            assert_eq!(borrowed.iter().flatten().count(), expected);
         }
     }
 

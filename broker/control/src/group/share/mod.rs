@@ -12,4 +12,4 @@ pub(crate) mod nodes;
 mod requests;
 pub mod state;
 
-pub use assignor::ASSIGNOR;
+pub use assignor::{ASSIGNOR, Backlogs};

@@ -29,6 +29,20 @@ impl Record for ShareTopicRecord {
     const WHAT: &'static str = "a share group's topic";
 }
 
+/// The value of the parent of a group's topics. Versions whose groups never expire leave it empty.
+#[derive(Debug, Serialize, Deserialize)]
+struct SharesRecord {
+    version: i32,
+    /// The group's topics that were deleted, oldest first. One that is created again starts at offset 0.
+    deleted: Vec<TopicName>,
+}
+
+impl Record for SharesRecord {
+    const WHAT: &'static str = "a share group's deleted topics";
+}
+
+const DELETED_MAX: usize = 256;
+
 struct ShareTopic {
     /// The name of its node.
     node: String,
@@ -39,8 +53,11 @@ struct ShareTopic {
 pub(crate) struct ShareNodes {
     group: GroupId,
     topics: BTreeMap<TopicId, ShareTopic>,
-    /// Counts the offsets and share partitions of all loaded groups of this broker.
-    offset_count: Arc<AtomicUsize>,
+    /// Whether the parent of its topics is empty.
+    pub(super) lacks_record: bool,
+    deleted: Vec<TopicName>,
+    /// Counts the share partitions of all loaded groups of this broker.
+    share_count: Arc<AtomicUsize>,
     /// The cluster's topics that the nodes and the assignments were last brought in line with.
     pub(super) synced_with: Option<Arc<Topics>>,
     /// Whether new partitions wait because of `loggos.group.offsets.max`.
@@ -51,12 +68,17 @@ impl ShareNodes {
     pub(super) async fn load(
         store: &GroupStore,
         group: &GroupId,
-        offset_count: Arc<AtomicUsize>,
+        share_count: Arc<AtomicUsize>,
     ) -> Result<Self, RegistryError> {
+        let parent = store.session().get(&path::shares(group)).await?;
+        let lacks_record = parent.as_ref().is_some_and(|node| node.data.is_empty());
+        let record = parent.and_then(|node| SharesRecord::from_bytes(&node.data).ok());
         let mut nodes = Self {
+            lacks_record,
+            deleted: record.map(|record| record.deleted).unwrap_or_default(),
             group: group.clone(),
             topics: BTreeMap::new(),
-            offset_count,
+            share_count,
             synced_with: None,
             is_blocked: false,
         };
@@ -68,15 +90,16 @@ impl ShareNodes {
             let record = ShareTopicRecord::from_bytes(&stored.ok_or(RegistryError::Absent)?.data)?;
             let partitions: BTreeSet<PartitionId> =
                 names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new).collect();
-            nodes.offset_count.fetch_add(partitions.len(), Ordering::Relaxed);
+            nodes.share_count.fetch_add(partitions.len(), Ordering::Relaxed);
             nodes.topics.insert(id, ShareTopic { node, record, partitions });
         }
         Ok(nodes)
     }
 
-    /// The number of nodes in each topic.
+    /// The number of nodes in each topic that the group follows.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (&TopicName, usize)> {
-        self.topics.values().map(|known| (&known.record.topic, known.partitions.len()))
+        let existing = self.topics.values().map(|known| (&known.record.topic, known.partitions.len()));
+        existing.chain(self.deleted.iter().map(|name| (name, 0)))
     }
 
     /// The path of a partition's node, if it has one.
@@ -129,6 +152,31 @@ impl ShareNodes {
         missing
     }
 
+    /// The nodes for the partitions that the group's topics have gained, also by being created again.
+    pub(super) fn gained(&self, topics: &Topics, at_zero: &[u8]) -> NewNodes {
+        let mut gained =
+            self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
+        gained.retain(|_, value| !value.is_empty());
+        gained
+    }
+
+    /// Stores the deleted topics: with `added`, and without those that have nodes again.
+    pub(super) async fn update_deleted(
+        &mut self,
+        (store, claimed): (&GroupStore, &GroupNodes),
+        added: Option<TopicName>,
+    ) -> Result<(), RegistryError> {
+        let is_absent = |name: &&TopicName| self.topics.values().all(|known| known.record.topic != **name);
+        let mut deleted = Vec::from_iter(self.deleted.iter().filter(is_absent).cloned().chain(added));
+        deleted.drain(..deleted.len().saturating_sub(DELETED_MAX));
+        if !std::mem::take(&mut self.lacks_record) && deleted == self.deleted {
+            return Ok(());
+        }
+        self.deleted.clone_from(&deleted);
+        let data = SharesRecord { version: 1, deleted }.to_bytes();
+        store.write_fenced(claimed, &[Op::Set { path: path::shares(&self.group), data, version: None }]).await
+    }
+
     /// Creates nodes, with their parents. After an error this cache is of no use.
     pub(super) async fn create(
         &mut self,
@@ -142,7 +190,10 @@ impl ShareNodes {
         }
         let mut ops = Vec::new();
         if self.topics.is_empty() && store.session().get(&path::shares(&self.group)).await?.is_none() {
-            ops.push(Op::create(path::shares(&self.group), Vec::new()));
+            ops.push(Op::create(
+                path::shares(&self.group),
+                SharesRecord { version: 1, deleted: Vec::new() }.to_bytes(),
+            ));
         }
         for ((id, partition), value) in new {
             let Some(topic) = topics.name(id) else { continue };
@@ -154,7 +205,7 @@ impl ShareNodes {
                 ShareTopic { node, record, partitions: BTreeSet::new() }
             });
             known.partitions.insert(partition);
-            self.offset_count.fetch_add(1, Ordering::Relaxed);
+            self.share_count.fetch_add(1, Ordering::Relaxed);
             ops.push(Op::create(path::share_partition(&self.group, &known.node, partition), value));
         }
         store.write_fenced(claimed, &ops).await
@@ -167,7 +218,7 @@ impl ShareNodes {
         topic: TopicId,
     ) -> Result<bool, RegistryError> {
         let Some(known) = self.topics.remove(&topic) else { return Ok(false) };
-        self.offset_count.fetch_sub(known.partitions.len(), Ordering::Relaxed);
+        self.share_count.fetch_sub(known.partitions.len(), Ordering::Relaxed);
         store.delete_subtree(claimed, &path::share_topic(&self.group, &known.node)).await?;
         Ok(true)
     }
@@ -185,6 +236,7 @@ impl ShareNodes {
             let node = store.session().get(&path::topic(&name)).await?;
             let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());
             if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
+                self.update_deleted((store, claimed), Some(name.clone())).await?;
                 self.delete((store, claimed), id).await?;
                 tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
             }
@@ -196,6 +248,6 @@ impl ShareNodes {
 impl Drop for ShareNodes {
     fn drop(&mut self) {
         let count = self.topics.values().map(|known| known.partitions.len()).sum();
-        self.offset_count.fetch_sub(count, Ordering::Relaxed);
+        self.share_count.fetch_sub(count, Ordering::Relaxed);
     }
 }

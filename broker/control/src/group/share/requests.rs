@@ -9,12 +9,13 @@ use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, Offset, TopicId};
+use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::{GroupNodes, Op, RegistryError};
 use loggos_share::Stored;
 
+use super::Backlogs;
 use super::nodes::{NewNodes, ShareNodes};
 use super::state::{ShareHeartbeat, ShareState};
 use crate::group::assignor::{TopicIdPartition, Topics};
@@ -51,7 +52,7 @@ impl Groups {
             _ => Ok(()),
         };
         if admitted.is_ok() {
-            admitted = self.reserve_shares(id, &group, &missing).await;
+            admitted = self.reserve_shares(&missing);
         }
         if let Err(rejection) = admitted {
             group.shares = Some(nodes);
@@ -88,6 +89,22 @@ impl Groups {
         Ok(group.shares.insert(nodes).paths())
     }
 
+    /// Lends the partitions with a backlog to the members that have none.
+    #[boxed]
+    pub async fn set_backlogs(&self, id: &GroupId, backlogs: Backlogs) -> Result<(), Rejection> {
+        let mut group = self.lock_share_group(id, false).await?;
+        state_of(&mut group).set_backlogs(backlogs);
+        self.persist_share_group(&mut group).await
+    }
+
+    /// Deletes a share group if it has been empty since `oldest`, and returns whether it did.
+    #[boxed]
+    pub async fn expire_share_group(&self, id: &GroupId, oldest: Timestamp) -> bool {
+        let Ok(group) = self.lock_share_group(id, false).await.and_then(require_empty) else { return false };
+        group.head.empty_since.is_some_and(|since| since <= oldest)
+            && self.delete_locked(id, group).await.is_ok()
+    }
+
     /// Sets start offsets of an empty share group, which is created if necessary. With `None`, the next fetch
     /// applies `share.auto.offset.reset`.
     #[boxed]
@@ -106,11 +123,12 @@ impl Groups {
                 None => drop(missing.insert(partition, value)),
             }
         }
-        if let Err(rejection) = self.reserve_shares(id, &group, &missing).await {
+        if let Err(rejection) = self.reserve_shares(&missing) {
             group.shares = Some(nodes);
             return Err(rejection);
         }
         self.create_nodes(&mut group, &mut nodes, missing, &self.config(id).topics).await?;
+        self.postpone_expiry(&mut group).await?;
         let claimed = &group.nodes;
         let resets = futures::stream::iter(existing).map(|(path, value)| self.reset(claimed, path, value));
         resets.buffer_unordered(RESETS).try_collect::<()>().await.map_err(|error| failed(&group, &error))?;
@@ -162,22 +180,29 @@ impl Groups {
         let topics = self.config(id).topics;
         let mut nodes = match group.shares.take() {
             Some(nodes) => nodes,
-            None => ShareNodes::load(&self.store, id, Arc::clone(&self.offset_count))
+            None => ShareNodes::load(&self.store, id, Arc::clone(&self.share_count))
                 .await
                 .map_err(|error| failed(group, &error))?,
         };
         if group.machine.kind() != Kind::Share || nodes.synced_with.as_ref() == Some(&topics) {
             return Ok(nodes);
         }
+        if nodes.lacks_record {
+            // The time before an upgrade doesn't count.
+            self.postpone_expiry(group).await?;
+        }
         nodes.purge((&self.store, &group.nodes), &topics).await.map_err(|error| failed(group, &error))?;
         // A subscription is stored after its nodes, so a partition without one is younger.
-        let missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
-        let capacity = self.reserve_shares(id, group, &missing).await;
+        let mut missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
+        missing.append(&mut nodes.gained(&topics, &at_zero()));
+        let capacity = self.reserve_shares(&missing);
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
                 let created = nodes.create((&self.store, &group.nodes), missing, &topics, true).await;
                 created.map_err(|error| failed(group, &error))?;
+                let updated = nodes.update_deleted((&self.store, &group.nodes), None).await;
+                updated.map_err(|error| failed(group, &error))?;
             }
             Err(_) if was_blocked => {}
             Err((_, reason)) => {
@@ -211,15 +236,20 @@ impl Groups {
         Ok(())
     }
 
+    async fn postpone_expiry(&self, group: &mut Group) -> Result<(), Rejection> {
+        group.head.empty_since = group.head.empty_since.map(|_| Self::now());
+        state_of(group).members.is_head_dirty = true;
+        self.persist_share_group(group).await
+    }
+
     async fn persist_share_group(&self, group: &mut Group) -> Result<(), Rejection> {
         let Some(change) = state_of(group).take_change() else { return Ok(()) };
         self.persist(group, change).await.map_err(|error| failed(group, &error))
     }
 
-    async fn reserve_shares(&self, id: &GroupId, group: &Group, missing: &NewNodes) -> Result<(), Rejection> {
-        let reserved = self.reserve_offsets(id, group, missing.len()).await;
-        if reserved != Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
-            return reserved.map_err(|code| (code, "Unused groups are being evicted.".to_owned()));
+    fn reserve_shares(&self, missing: &NewNodes) -> Result<(), Rejection> {
+        if missing.is_empty() || self.share_partition_count() + missing.len() <= self.offset_usage().1 {
+            return Ok(());
         }
         let message = format!(
             "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::assignor::{ASSIGNOR, assign};
-use crate::group::assignor::{PartitionSet, Subscriber, Topics};
+use super::assignor::{ASSIGNOR, Backlogs, assign, lend};
+use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics};
 use crate::group::config::ConsumerLimits;
 use crate::group::consumer::member::Profile;
 use crate::group::consumer::record::{from_stored, to_stored};
@@ -17,6 +17,7 @@ use crate::group::event::{
     Action, Event, HeartbeatReply, JOINING, LEAVING, MemberInfo, Rejection, fenced, next_epoch, unknown,
 };
 use crate::group::record::{Change, ConsumerPart, HeadRecord, Kind, MemberRecord};
+use crate::group::roster::{Expiring, Roster};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";
@@ -47,6 +48,8 @@ pub struct ShareMember {
     pub assigned: PartitionSet,
     /// The assignment of the group's epoch.
     pub target: PartitionSet,
+    /// The partition of `target` that it has only because of a backlog.
+    borrowed: Option<TopicIdPartition>,
     /// When its session expires.
     pub(crate) deadline: Instant,
 }
@@ -54,11 +57,10 @@ pub struct ShareMember {
 #[derive(Clone, Debug, Default)]
 pub struct ShareState {
     pub epoch: i32,
-    pub members: BTreeMap<MemberId, ShareMember>,
+    pub members: Roster<ShareMember>,
     /// The partitions that may be assigned; unknown just after a takeover.
     topics: Option<Arc<Topics>>,
-    /// Members with changes that aren't in the registry yet.
-    dirty: BTreeSet<MemberId>,
+    backlogs: Backlogs,
 }
 
 impl ShareState {
@@ -80,6 +82,7 @@ impl ShareState {
                 previous_epoch: part.previous_epoch,
                 assigned: from_stored(&part.assigned),
                 target: from_stored(&part.target),
+                borrowed: None,
                 deadline: now + info.session_timeout,
             };
             state.members.insert(id, member);
@@ -95,14 +98,7 @@ impl ShareState {
 
     /// Takes the changes that must be durable before a member hears of them.
     pub fn take_change(&mut self) -> Option<Change> {
-        let members: BTreeMap<_, _> = std::mem::take(&mut self.dirty)
-            .into_iter()
-            .map(|id| {
-                let record = self.members.get(&id).map(ShareMember::record);
-                (id, record)
-            })
-            .collect();
-        (!members.is_empty()).then(|| Change { head: self.head(), members })
+        self.members.has_changes().then(|| self.members.take_change(self.head(), |_, member| member.record()))
     }
 
     /// The state's name as Kafka's tools show it.
@@ -111,7 +107,7 @@ impl ShareState {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.members.values().map(|member| member.deadline).min()
+        self.members.next_deadline()
     }
 
     pub fn subscribed_topics(&self) -> BTreeSet<TopicName> {
@@ -124,10 +120,10 @@ impl ShareState {
         if !matches!(event, Event::Tick) {
             return actions.extend(event.rejected(SHARE));
         }
-        let expired = self.members.extract_if(.., |_, member| member.deadline <= now);
-        let expired: Vec<MemberId> = expired.map(|(id, _)| id).collect();
-        if !expired.is_empty() {
-            self.dirty.extend(expired);
+        for id in self.members.expired(now) {
+            self.members.remove(&id);
+        }
+        if self.members.has_departures() {
             self.bump_epoch();
         }
         actions.extend(self.take_change().map(Action::Persist));
@@ -138,6 +134,18 @@ impl ShareState {
         let is_same = self.topics.as_ref() == Some(topics);
         self.topics = Some(Arc::clone(topics));
         if !is_same && self.reassign() {
+            self.bump_epoch();
+        }
+    }
+
+    /// Whether some member lacks a partition that another has, unless it borrows it.
+    pub fn can_lend(&self) -> bool {
+        let first = self.members.values().next().map(|member| &member.target);
+        self.members.values().any(|member| member.borrowed.is_some() || Some(&member.target) != first)
+    }
+
+    pub fn set_backlogs(&mut self, backlogs: Backlogs) {
+        if std::mem::replace(&mut self.backlogs, backlogs) != self.backlogs && self.reassign() {
             self.bump_epoch();
         }
     }
@@ -171,7 +179,6 @@ impl ShareState {
         let id = beat.member.clone();
         if beat.epoch == LEAVING {
             self.members.remove(&id);
-            self.dirty.insert(id.clone());
             self.bump_epoch();
             return Ok(HeartbeatReply {
                 member: id,
@@ -181,13 +188,13 @@ impl ShareState {
             });
         }
         let is_full = beat.epoch == JOINING || beat.names.is_some();
-        let member = self.members.entry(id.clone()).or_insert_with(|| ShareMember::new(&beat, now));
-        let profile = &mut member.profile;
+        if !self.members.contains_key(&id) {
+            self.members.insert(id.clone(), ShareMember::new(&beat, now));
+        }
+        let profile = &mut self.members.get_mut(&id).expect("it is a member by now").profile;
         let names = beat.names.filter(|names| *names != profile.names);
         let rack = beat.rack.filter(|rack| profile.rack.as_ref() != Some(rack));
-        if names.is_some() || rack.is_some() || profile.session_timeout != limits.session {
-            self.dirty.insert(id.clone());
-        }
+        let mut has_changed = names.is_some() || rack.is_some() || profile.session_timeout != limits.session;
         (profile.rack, profile.session_timeout) = (rack.or(profile.rack.take()), limits.session);
         if let Some(names) = names {
             profile.names = names;
@@ -199,10 +206,11 @@ impl ShareState {
         if member.epoch != self.epoch || member.assigned != member.target {
             (member.previous_epoch, member.epoch) = (beat.epoch, self.epoch);
             member.assigned.clone_from(&member.target);
-            self.dirty.insert(id.clone());
+            has_changed = true;
         }
         let assignment = sends_assignment.then(|| member.assigned.clone());
-        Ok(HeartbeatReply { member: id, epoch: member.epoch, interval: limits.interval, assignment })
+        self.members.dirty.extend(has_changed.then(|| id.clone()));
+        Ok(HeartbeatReply { member: id, epoch: self.epoch, interval: limits.interval, assignment })
     }
 
     fn bump_epoch(&mut self) {
@@ -217,17 +225,27 @@ impl ShareState {
             id: member.id.clone(),
             instance: None,
             topics: member.profile.names.iter().filter_map(|name| topics.id(name)).collect(),
-            previous: member.target.clone(),
+            previous: member.target.iter().copied().filter(|one| Some(*one) != member.borrowed).collect(),
         });
-        let targets = assign(&subscribers.collect::<Vec<_>>(), topics);
-        let mut has_changed = false;
-        for (member, target) in self.members.values_mut().zip(targets) {
-            if member.target != target {
-                (member.target, has_changed) = (target, true);
-                self.dirty.insert(member.id.clone());
-            }
+        let subscribers = Vec::from_iter(subscribers);
+        let targets = assign(&subscribers, topics);
+        let mut borrowed = Vec::from_iter(self.members.values().map(|member| member.borrowed));
+        lend(&subscribers, &targets, &self.backlogs, &mut borrowed);
+        let mut changed = Vec::new();
+        for ((member, mut target), borrowed) in self.members.values_mut().zip(targets).zip(borrowed) {
+            target.extend(borrowed);
+            changed.extend((member.target != target).then(|| member.id.clone()));
+            (member.target, member.borrowed) = (target, borrowed);
         }
+        let has_changed = !changed.is_empty();
+        self.members.dirty.extend(changed);
         has_changed
+    }
+}
+
+impl Expiring for ShareMember {
+    fn first_deadline(&self) -> Instant {
+        self.deadline
     }
 }
 
@@ -250,6 +268,7 @@ impl ShareMember {
             previous_epoch: JOINING,
             assigned: PartitionSet::new(),
             target: PartitionSet::new(),
+            borrowed: None,
             deadline: now,
         }
     }

@@ -127,9 +127,10 @@ impl StreamsState {
 
         let member = &self.members[id];
         if member.info != before.0 || member.stored != before.1 {
-            self.dirty.insert(id.clone());
             self.endpoints.take_if(|_| member.stored.endpoint.is_some());
+            self.members.dirty.insert(id.clone());
         }
+        let member = &self.members[id];
         let assigned = member.assigned();
         // A member that reports other tasks may have missed a response.
         if beat.topology.is_some()

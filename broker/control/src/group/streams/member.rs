@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assignor::{Role, TaskId, Tasks};
 use crate::group::event::MemberInfo;
+use crate::group::roster::Expiring;
 
 /// A task that a member may be running.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +48,12 @@ pub(crate) struct StreamsMember {
     pub revoke_deadline: Option<Instant>,
 }
 
+impl Expiring for StreamsMember {
+    fn first_deadline(&self) -> Instant {
+        self.revoke_deadline.map_or(self.deadline, |deadline| deadline.min(self.deadline))
+    }
+}
+
 impl StreamsMember {
     pub(super) fn new(info: MemberInfo, stored: StreamsPart, now: Instant) -> Self {
         let deadline = now + info.session_timeout;
@@ -68,10 +75,6 @@ impl StreamsMember {
     /// Whether it holds exactly its target assignment.
     pub(super) fn is_reconciled(&self) -> bool {
         !self.is_revoking() && self.stored.held.iter().map(|(task, held)| (task, &held.role)).eq(&self.target)
-    }
-
-    pub(crate) fn first_deadline(&self) -> Instant {
-        self.revoke_deadline.map_or(self.deadline, |deadline| deadline.min(self.deadline))
     }
 
     /// Begins to revoke what isn't in its target, and returns the revoked tasks that `owned` no longer has. A

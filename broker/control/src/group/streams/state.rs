@@ -19,7 +19,8 @@ use crate::group::TopicNamePartition;
 use crate::group::assignor::Topics;
 use crate::group::config::GroupConfig;
 use crate::group::event::{Action, Caller, Event, MemberInfo, Reply, next_epoch};
-use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::group::record::{HeadRecord, Kind, MemberRecord};
+use crate::group::roster::Roster;
 
 #[derive(Clone, Debug)]
 pub struct StreamsState {
@@ -29,7 +30,7 @@ pub struct StreamsState {
     /// The topics and the number of standbys that the layout and the target assignment are for.
     topics: Arc<Topics>,
     standbys: usize,
-    pub(crate) members: BTreeMap<MemberId, StreamsMember>,
+    pub(crate) members: Roster<StreamsMember>,
     /// The members that hold each task, in any role.
     holders: BTreeMap<TaskId, BTreeSet<MemberId>>,
     /// When the first assignment is due, while the group waits for more members.
@@ -38,10 +39,6 @@ pub struct StreamsState {
     pub(super) shutdown_by: Option<MemberId>,
     /// A cache of [`StreamsState::endpoints`].
     pub(super) endpoints: Option<(i32, Vec<EndpointToPartitions>)>,
-    /// Members with changes that aren't in the registry yet.
-    pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the group's own record has such changes.
-    is_dirty: bool,
     is_topology_dirty: bool,
 }
 
@@ -54,13 +51,12 @@ impl StreamsState {
             topology,
             topics: Arc::clone(&config.topics),
             standbys: config.streams.standbys,
-            members: BTreeMap::new(),
+            members: Roster::default(),
             holders: BTreeMap::new(),
             delayed_until: None,
             shutdown_by: None,
             endpoints: None,
-            dirty: BTreeSet::new(),
-            is_dirty: false,
+
             is_topology_dirty: true,
         }
     }
@@ -125,26 +121,21 @@ impl StreamsState {
                 Some(Action::Reply(request, Reply::Left(results.collect())))
             }
             Event::Tick => {
-                let expired = self.members.iter().filter(|(_, member)| member.first_deadline() <= now);
-                for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+                for id in self.members.expired(now) {
                     self.remove_member(&id);
                 }
                 None
             }
             event => event.rejected(STREAMS),
         };
-        if self.dirty.iter().any(|id| !self.members.contains_key(id)) {
+        if self.members.has_departures() {
             self.bump_epoch();
         }
-        if std::mem::take(&mut self.is_dirty) || !self.dirty.is_empty() {
-            let members = std::mem::take(&mut self.dirty).into_iter().map(|id| {
-                let record = self.members.get(&id).map(|member| MemberRecord {
-                    streams: Some(member.stored.clone()),
-                    ..member.info.clone().into_record(id.clone(), std::iter::empty(), "static")
-                });
-                (id, record)
-            });
-            actions.push(Action::Persist(Change { head: self.head(), members: members.collect() }));
+        if self.members.has_changes() {
+            actions.push(Action::Persist(self.members.take_change(self.head(), |id, member| MemberRecord {
+                streams: Some(member.stored.clone()),
+                ..member.info.clone().into_record(id.clone(), std::iter::empty(), "static")
+            })));
         }
         actions.extend(reply);
     }
@@ -167,7 +158,7 @@ impl StreamsState {
     /// Bumps the group epoch and computes a new target assignment.
     pub(super) fn bump_epoch(&mut self) {
         self.epoch = next_epoch(self.epoch);
-        self.is_dirty = true;
+        self.members.is_head_dirty = true;
         self.assign();
     }
 
@@ -192,7 +183,6 @@ impl StreamsState {
     pub(super) fn remove_member(&mut self, id: &MemberId) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         self.release(id, member.stored.held.into_keys());
-        self.dirty.insert(id.clone());
         self.endpoints = None;
         if self.members.is_empty() {
             (self.shutdown_by, self.delayed_until) = (None, None);
@@ -233,7 +223,7 @@ impl StreamsState {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.members.values().map(StreamsMember::first_deadline).chain(self.delayed_until).min()
+        self.members.next_deadline().into_iter().chain(self.delayed_until).min()
     }
 
     /// The state's name as Kafka's tools show it.

@@ -1,0 +1,44 @@
+//! Counts and selects this broker's share groups, from memory.
+
+use std::sync::atomic::Ordering;
+
+use loggos_protocol::ids::{GroupId, Timestamp};
+
+use super::table::{Group, Groups};
+use crate::group::machine::Machine;
+use crate::group::record::Kind;
+
+impl Groups {
+    /// They have a budget of their own, so that they can't keep consumer groups from committing.
+    pub fn share_partition_count(&self) -> usize {
+        let inventory = self.inventory.lock();
+        inventory.share_partitions + self.share_count.load(Ordering::Relaxed)
+    }
+
+    /// The share groups whose assignments depend on their backlogs.
+    pub fn lending_share_groups(&self) -> Vec<GroupId> {
+        if self.share_count.load(Ordering::Relaxed) == 0 {
+            return Vec::new();
+        }
+        self.select_loaded(&|group| matches!(&group.machine, Machine::Share(state) if state.can_lend()))
+    }
+
+    pub fn share_groups_empty_since(&self, oldest: Timestamp) -> Vec<GroupId> {
+        let is_old = |kind, since| kind == Kind::Share && since <= oldest;
+        let mut ids = self
+            .select_loaded(&|Group { head, .. }| head.empty_since.is_some_and(|at| is_old(head.kind, at)));
+        let inventory = self.inventory.lock();
+        let is_due = |id: &&GroupId| inventory.get(id).is_some_and(|one| is_old(one.kind, one.empty_since));
+        ids.extend(inventory.ids().filter(is_due).cloned());
+        ids
+    }
+
+    /// Leaves out the groups that are locked.
+    fn select_loaded(&self, is_selected: &dyn Fn(&Group) -> bool) -> Vec<GroupId> {
+        let slots = self.slots.lock();
+        let selected = slots
+            .iter()
+            .filter(|(_, slot)| slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_selected)));
+        selected.map(|(id, _)| id.clone()).collect()
+    }
+}

@@ -1,0 +1,90 @@
+//! The members of a consumer, share or streams group: who expires when, and whose record must be written.
+//! Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use loggos_protocol::ids::MemberId;
+
+use super::record::{Change, HeadRecord, MemberRecord};
+
+pub trait Expiring {
+    /// The earliest of a member's deadlines.
+    fn first_deadline(&self) -> Instant;
+}
+
+/// It reads like a map. Members leave only through it, so that no removal goes unwritten.
+#[derive(Clone, Debug)]
+pub struct Roster<M> {
+    members: BTreeMap<MemberId, M>,
+    /// Members with changes that aren't in the registry yet.
+    pub(crate) dirty: BTreeSet<MemberId>,
+    /// Whether the group's own record has such changes.
+    pub(crate) is_head_dirty: bool,
+}
+
+impl<M> Default for Roster<M> {
+    fn default() -> Self {
+        Self { members: BTreeMap::new(), dirty: BTreeSet::new(), is_head_dirty: false }
+    }
+}
+
+impl<M> std::ops::Deref for Roster<M> {
+    type Target = BTreeMap<MemberId, M>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.members
+    }
+}
+
+impl<M: Expiring> Roster<M> {
+    pub(crate) fn insert(&mut self, id: MemberId, member: M) {
+        self.members.insert(id, member);
+    }
+
+    pub(crate) fn get_mut(&mut self, id: &MemberId) -> Option<&mut M> {
+        self.members.get_mut(id)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut M> {
+        self.members.values_mut()
+    }
+
+    pub(crate) fn remove(&mut self, id: &MemberId) -> Option<M> {
+        let (id, member) = self.members.remove_entry(id)?;
+        self.dirty.insert(id);
+        Some(member)
+    }
+
+    /// Whether a member has left since the last write.
+    pub(crate) fn has_departures(&self) -> bool {
+        self.dirty.iter().any(|id| !self.members.contains_key(id))
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.members.values().map(M::first_deadline).min()
+    }
+
+    pub(crate) fn expired(&self, now: Instant) -> Vec<MemberId> {
+        let expired = self.members.iter().filter(|(_, member)| member.first_deadline() <= now);
+        expired.map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        self.is_head_dirty || !self.dirty.is_empty()
+    }
+
+    /// Takes the changes that must be durable before a member hears of them.
+    pub(crate) fn take_change(
+        &mut self,
+        head: HeadRecord,
+        record: impl Fn(&MemberId, &M) -> MemberRecord,
+    ) -> Change {
+        self.is_head_dirty = false;
+        let members = std::mem::take(&mut self.dirty).into_iter().map(|id| {
+            let record = self.members.get(&id).map(|member| record(&id, member));
+            (id, record)
+        });
+        Change { head, members: members.collect() }
+    }
+}
