@@ -47,7 +47,7 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::share::Shares;
+use crate::share::{self, Shares};
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
@@ -84,6 +84,7 @@ pub struct BrokerHandle {
     validation: Arc<Validation>,
     watchdog: Watchdog,
     facts: Arc<Collector>,
+    shares: Arc<Shares>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
     /// Resolves when the last connection is closed.
@@ -193,13 +194,14 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         Arc::clone(&groups),
         Peers::new(dialer.clone(), metadata.clone()),
     );
-    let (shares, delivering) = Shares::new(
-        registry.clone(),
-        metadata.clone(),
-        (Arc::clone(&table), Arc::clone(tier.cold())),
-        (admin.clone(), Peers::new(dialer.clone(), metadata.clone())),
-    );
-    tasks.spawn("share-groups", delivering);
+    let (shares, inbox) = Shares::new(Arc::clone(&table), Arc::clone(tier.cold()));
+    let services = share::Services {
+        registry: registry.clone(),
+        admin: admin.clone(),
+        groups: Arc::clone(&groups),
+        peers: Peers::new(dialer.clone(), metadata.clone()),
+    };
+    tasks.spawn("share-groups", Arc::clone(&shares).run(inbox, services));
     let facts = Arc::new(Collector::new(
         registry.clone(),
         metadata.clone(),
@@ -233,7 +235,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         backpressure: dir.backpressure(),
         disk_queue: tokio::sync::Mutex::default(),
         groups,
-        shares,
+        shares: Arc::clone(&shares),
         offsets_topic,
         transactions: Arc::clone(&transactions),
         listeners: listeners.clone(),
@@ -269,6 +271,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         validation,
         watchdog,
         facts,
+        shares,
         replica_sync,
         stop,
         served,
@@ -314,14 +317,8 @@ fn spawn_replicas(
         dialer: dialer.clone(),
     };
     tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
-    tasks.spawn(
-        "retention",
-        repeat(Arc::clone(table), |configs| configs.log_retention_check_interval, Table::expire),
-    );
-    let interval = |configs: &BrokerConfig| {
-        configs.producer_id_expiration_check_interval.min(configs.log_retention_check_interval)
-    };
-    tasks.spawn("producer-expiry", repeat(Arc::clone(table), interval, Table::expire_producers));
+    tasks.spawn("retention", expire(Arc::clone(table), registry.clone()));
+    tasks.spawn("producer-expiry", expire_producers(Arc::clone(table)));
     tasks.spawn("scrubber", crate::scrubber::run(Arc::clone(table)));
     tasks.spawn("repair", repairer.run());
     tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));
@@ -403,6 +400,7 @@ impl BrokerHandle {
         self.controlling.abort();
         controlled_shutdown::run(self.id, &self.admin, &self.metadata, &self.table).await;
         self.tasks.begin_shutdown();
+        self.shares.begin_shutdown();
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
         if is_alone {
@@ -410,13 +408,14 @@ impl BrokerHandle {
         }
         // Ending the tasks drops their handles on the session.
         self.tasks.shutdown().await;
+        self.shares.report();
         if let Err(error) = self.registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
         if let Err(error) = self.registry.deregister_broker(self.id).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
-        drop((self.authentication, self.dialer, self.tier));
+        drop((self.authentication, self.dialer, self.tier, self.shares));
         drop((self.facts, self.metadata, self.admin, self.security, self.table));
         self.registry.end(CLOSE_SESSION_DEADLINE).await;
         let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
@@ -537,11 +536,21 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
     }
 }
 
-/// Does `work`, which may wait for the disk, at a configured interval.
-async fn repeat(table: Arc<Table>, interval: fn(&BrokerConfig) -> Duration, work: fn(&Table)) {
+async fn expire(table: Arc<Table>, registry: Registry) {
     loop {
-        tokio::time::sleep(interval(&table.configs())).await;
+        tokio::time::sleep(table.configs().log_retention_check_interval).await;
+        share::holds::refresh(&registry, &table, &table.all()).await;
         let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || work(&table)).await;
+        let _ = tasks::spawn_blocking(move || table.expire()).await;
+    }
+}
+
+async fn expire_producers(table: Arc<Table>) {
+    loop {
+        let configs = table.configs();
+        let interval = configs.producer_id_expiration_check_interval;
+        tokio::time::sleep(interval.min(configs.log_retention_check_interval)).await;
+        let table = Arc::clone(&table);
+        let _ = tasks::spawn_blocking(move || table.expire_producers()).await;
     }
 }

@@ -103,6 +103,9 @@ pub struct ExtraFacts {
     /// The partitions of the requested share groups that this broker delivers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<GroupId, Vec<(TopicPartition, ShareFacts)>>,
+    /// What holds for the requested share groups also while they have no members.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub queues: BTreeMap<GroupId, QueueFacts>,
     /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_offsets: Option<(usize, usize)>,
@@ -145,6 +148,26 @@ pub struct ShareFacts {
     pub is_waiting_full: bool,
     /// Why the last write to the dead-letter topic failed, until one succeeds.
     pub dead_letter_error: Option<String>,
+    /// Whether `is_waiting_full` is due to the group's part of `loggos.share.state.max.bytes`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_over_budget: bool,
+    /// The time since a member last fetched or acknowledged.
+    pub idle_ms: i64,
+}
+
+/// A share group's configs and recent losses, as one broker sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct QueueFacts {
+    /// The records that were lately deleted before the group had finished them.
+    pub expired: Vec<(TopicPartition, u64)>,
+    /// How much longer these topics keep the group's unfinished records.
+    pub hold_ms: BTreeMap<TopicName, i64>,
+    /// Its dead-letter topic.
+    pub dead_letter_topic: Option<TopicName>,
+    /// Whether it gets only committed transactions.
+    pub read_committed: bool,
 }
 
 /// A record of a share group that was delivered and is not finished.

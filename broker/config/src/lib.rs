@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 pub use change::ChangeError;
 pub use key::{Key, UpdateMode};
 pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER};
-pub use keys::group::{GroupConfig, IsolationLevel};
+pub use keys::group::{AcquireMode, GroupConfig, IsolationLevel};
 pub use keys::listener::{ClientAuth, ListenerConfig};
 pub use keys::topic::{
     AppendOffsets, CleanupPolicy, Expose, SchemaValidation, SubjectNameStrategy, TimestampType, TopicConfig,

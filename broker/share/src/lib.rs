@@ -10,6 +10,7 @@
 //! | `policy` | a group's limits, the back-off, and the size of one fetch |
 //! | `runs` | the unfinished records, indexed by what they wait for |
 //! | `stored` | the form in the registry |
+//! | `tally` | what has become of how many records |
 //! | `writer` | which bytes to write, and the outcome of a write without a response |
 
 mod acknowledgement;
@@ -17,12 +18,14 @@ mod partition;
 mod policy;
 mod runs;
 mod stored;
+mod tally;
 mod writer;
 
 pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
-pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status, Tally};
+pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status};
 pub use policy::{Now, Policy, Portion, WAITING_MAX};
 pub use stored::{Cause, Next, OpenRun, Stored, StoredError};
+pub use tally::{Fate, Tally};
 pub use writer::{BaseChange, Outcome, Write};
 
 /// A member's id.

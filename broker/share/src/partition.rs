@@ -7,6 +7,7 @@ use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements
 use crate::policy::{Now, Policy, Portion};
 use crate::runs::{Queue, Run, Runs, State};
 use crate::stored::{Cause, Next, OpenRun, Stored};
+use crate::tally::{Fate, Tally};
 use crate::writer::{Write, Writer};
 use crate::{MemberId, Offsets};
 
@@ -47,21 +48,6 @@ pub struct Letters {
     pub records: Vec<(i64, u16, Cause)>,
     /// A record that fails again after this write needs another letter.
     sequence: u64,
-}
-
-/// What has happened to how many records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    pub accepted: u64,
-    pub released: u64,
-    pub rejected: u64,
-    pub timed_out: u64,
-    pub dead_lettered: u64,
-    /// Archived at the delivery limit, without a dead letter.
-    pub dropped: u64,
-    pub last_dropped: i64,
-    /// Deleted by retention before they were finished.
-    pub expired: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,6 +145,13 @@ impl SharePartition {
                 if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
             let retry = self.runs.overlapping(start..start + 1).next();
             let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
+            if let Some(run) = retry.filter(|run| run.count >= self.policy.delivery_limit)
+                && let Some(due) = self.policy.next_turn(portion, run.since, now)
+            {
+                self.set_due(start..end, due);
+                next = self.next_offset(end);
+                continue;
+            }
             let suspects = retry.and_then(|run| self.policy.suspects(run.count, end - start));
             if let Some(suspects) = suspects {
                 if !portion.is_empty {
@@ -263,7 +256,7 @@ impl SharePartition {
             }
             AcknowledgeType::Release => {
                 self.tally.released += records;
-                self.release(run, now);
+                self.release(run, 0, now);
             }
             AcknowledgeType::Reject => {
                 self.tally.rejected += records;
@@ -276,25 +269,39 @@ impl SharePartition {
         }
     }
 
-    /// Releases the records of a member whose session has ended.
+    /// Releases the records of a member whose session has ended. If it may have held others too, here or on
+    /// another broker, those at the limit get an extra attempt.
     pub fn release_all(&mut self, member: &MemberId, now: Now) {
+        let held = self.take_held(member);
+        let records: i64 = held.iter().map(|run| len(&run.offsets)).sum();
+        let extra = if records > 1 || self.policy.turn.1 > 1 { self.policy.extra_attempts } else { 0 };
+        self.tally.released += records as u64;
+        held.into_iter().for_each(|run| self.release(run, extra, now));
+    }
+
+    /// Takes back the records of a member that the broker has disconnected, and doesn't count that attempt.
+    /// Their stored form stays the same.
+    pub fn revoke_all(&mut self, member: &MemberId) {
+        for run in self.take_held(member) {
+            self.runs.insert(Run { count: run.count - 1, state: State::Available { due: 0 }, ..run });
+        }
+    }
+
+    fn take_held(&mut self, member: &MemberId) -> Vec<Run> {
         let held =
             self.runs.queue(Queue::Acknowledgement, i64::MIN).filter(|run| run.holder() == Some(member));
-        for offsets in held.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
-            for run in self.runs.take(offsets, |_| true) {
-                self.apply(run, AcknowledgeType::Release, member, now);
-            }
-        }
+        let ranges = Vec::from_iter(held.map(|run| run.offsets.clone()));
+        ranges.into_iter().flat_map(|offsets| self.runs.take(offsets, |_| true)).collect()
     }
 
     /// Expires locks and back-offs.
     pub fn advance(&mut self, now: Now) {
         while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic) {
             self.tally.timed_out += len(&offsets) as u64;
-            self.runs.take(offsets, |_| true).into_iter().for_each(|run| self.release(run, now));
+            self.runs.take(offsets, |_| true).into_iter().for_each(|run| self.release(run, 0, now));
         }
         // A clock that was set back, or a lower maximum, must not keep records waiting.
-        let latest = now.wall.saturating_add(self.policy.backoff_max_ms);
+        let latest = now.wall.saturating_add(self.policy.delay_max_ms());
         let too_late = self.runs.queue(Queue::Retry, latest.saturating_add(1));
         for offsets in too_late.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
             self.set_due(offsets, latest);
@@ -316,8 +323,8 @@ impl SharePartition {
         }
     }
 
-    fn release(&mut self, run: Run, now: Now) {
-        if run.count >= self.policy.delivery_limit {
+    fn release(&mut self, run: Run, extra_attempts: u16, now: Now) {
+        if run.count >= self.policy.delivery_limit.saturating_add(extra_attempts) {
             return self.archive(run, Cause::DeliveryLimit);
         }
         let state = State::Available { due: self.policy.due(run.offsets.start, run.count, now) };
@@ -328,10 +335,8 @@ impl SharePartition {
         if self.policy.has_dead_letters {
             return self.store(Run { state: State::Archiving(cause), ..run });
         }
-        if cause == Cause::DeliveryLimit {
-            self.tally.dropped += len(&run.offsets) as u64;
-            self.tally.last_dropped = run.offsets.end - 1;
-        }
+        self.tally
+            .count(if cause == Cause::Rejected { Fate::Discarded } else { Fate::Dropped }, &run.offsets);
         self.writer.change(run.offsets);
     }
 
@@ -349,20 +354,17 @@ impl SharePartition {
         Letters { records: records.take(most).collect(), sequence: self.writer.durable() }
     }
 
-    /// Archives records whose letters the target has confirmed, or whose group has no target any more.
-    pub fn archive_letters(&mut self, letters: &Letters, are_written: bool) {
+    /// Archives records whose letters the target has confirmed, or whose group has no target any more. Those
+    /// beyond the end of `fates` stay.
+    pub fn archive_letters(&mut self, letters: &Letters, fates: &[Fate]) {
         let is_same =
             |run: &Run| matches!(run.state, State::Archiving(_)) && run.sequence <= letters.sequence;
-        for &(offset, ..) in &letters.records {
+        for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
             if self.runs.take(offset..offset + 1, is_same).is_empty() {
                 continue;
             }
             self.writer.change(offset..offset + 1);
-            if are_written {
-                self.tally.dead_lettered += 1;
-            } else {
-                (self.tally.dropped, self.tally.last_dropped) = (self.tally.dropped + 1, offset);
-            }
+            self.tally.count(*fate, &(offset..offset + 1));
         }
     }
 

@@ -81,6 +81,17 @@ impl Stored {
         open.map(|open| open.end.min(log.end).saturating_sub(open.start.max(log.start)).max(0)).sum()
     }
 
+    /// The part of the lag that waits neither for a time after `now` nor for a dead letter.
+    pub fn backlog(mut self, log: Offsets, now: i64) -> i64 {
+        self.runs.retain(|run| matches!(run.next, Next::Deliver { due } if due <= now));
+        self.lag(log)
+    }
+
+    /// Whether a leader has work without any member: to count deleted records, or to write letters.
+    pub fn needs_leader(&self, log_start: i64) -> bool {
+        self.start() < log_start || self.runs.iter().any(|run| matches!(run.next, Next::DeadLetter(_)))
+    }
+
     /// Forgets everything from `offset` on, because the log will have other records there.
     pub fn truncate(&mut self, offset: i64) {
         if offset < self.end {

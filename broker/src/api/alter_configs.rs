@@ -20,10 +20,10 @@ pub(super) fn guard(
 ) -> Verdict<AlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let set = resource.configs.iter().map(|config| (&config.name, &config.value));
+        let set = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
         let Denial { code, message } = check
             .deny(AlterConfigs, protected_by(kind, name))
-            .or_else(|| group_configs::deny_dead_letter_topic(check, kind, set))?;
+            .or_else(|| group_configs::deny_topics(check, (kind, name.as_str()), set))?;
         Some(result_for(resource).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.responses)

@@ -130,7 +130,7 @@ impl<'a> Call<'a> {
         let mut body: T =
             self.request.decode().map_err(|error| EarlyExit::Complete(Outcome::of(Err(error))))?;
         let mut responder = Responder { amendment: None, change: None };
-        let is_audited = T::IS_AUDITED && self.audits_change();
+        let is_audited = T::IS_AUDITED && self.audits_change() && !body.actions().is_empty();
         let mut reasons = Vec::new();
         if let Some(mut check) = self.check(is_audited) {
             let verdict = body.guard(&mut check);

@@ -112,6 +112,7 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }
     let start = partition.delete_records(offset)?;
+    context.table.log_starts.notify_one();
     Ok((partition, start))
 }
 

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicId};
+use loggos_protocol::ids::{GroupId, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedGroup;
 use loggos_protocol::kafka::messages::describe_share_group_offsets_response::{
@@ -14,16 +13,14 @@ use loggos_protocol::kafka::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponsePartition as PartitionResult,
     DescribeShareGroupOffsetsResponseTopic as TopicResult,
 };
-use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+
 use loggos_protocol::kafka::messages::{
-    self, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ListOffsetsRequest,
+    self, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
-use loggos_protocol::registry::path;
-use loggos_registry::{RegistryError, Session};
-use loggos_share::{Stored, StoredError};
 
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::list_offsets::{self, EARLIEST, LATEST};
+use crate::share::states;
+
 use super::{RequestContext, names};
 use crate::group::assignor::TopicIdPartition;
 use crate::group::event::Rejection;
@@ -33,14 +30,6 @@ use crate::transaction::Peers;
 
 /// The first version with the lag.
 const LAG: i16 = 1;
-const LIST_OFFSETS_VERSION: i16 = 4;
-/// States that one request reads; all may be large.
-const READS: usize = 16;
-/// Reads of a state whose leader keeps replacing its base.
-const ATTEMPTS: usize = 5;
-
-/// `None` while the start is not resolved.
-type State = Result<Option<Stored>, StoredError>;
 
 pub(super) fn guard(
     request: &mut DescribeShareGroupOffsetsRequest,
@@ -105,12 +94,11 @@ async fn describe(
         .iter()
         .flat_map(|(_, id, indexes)| indexes.iter().map(|index| (*id, PartitionId::new(*index))));
     let wanted: Vec<_> = wanted.filter_map(|partition| paths.remove_entry(&partition)).collect();
-    let states = read_states(context.registry.session(), wanted).await;
+    let states = states::read(context.registry.session(), &wanted).await;
     let states = states.map_err(|error| (code_of(&error), error.to_string()))?;
     let started = states.iter().filter(|(_, state)| context.version() >= LAG && matches!(state, Ok(Some(_))));
     let started: Vec<TopicIdPartition> = started.map(|(partition, _)| *partition).collect();
-    let starts = log_offsets(context, peers, &started, EARLIEST).await;
-    let ends = log_offsets(context, peers, &started, LATEST).await;
+    let logs = states::log_offsets(&context.table, peers, &started).await;
     let result = |key: TopicIdPartition| {
         let failed = |result: PartitionResult, code: ErrorCode, message: &str| {
             result.with_error_code(code.raw()).with_error_message(Some(names::text(message)))
@@ -122,8 +110,8 @@ async fn describe(
             _ => return result,
         };
         let result = result.with_start_offset(stored.start()).with_leader_epoch(stored.leader_epoch.max(0));
-        match starts.get(&key).zip(ends.get(&key)) {
-            Some((start, end)) => result.with_lag(stored.lag(*start..*end)),
+        match logs.get(&key) {
+            Some(log) => result.with_lag(stored.lag(log.clone())),
             None if context.version() < LAG => result,
             None => failed(
                 result,
@@ -163,68 +151,4 @@ fn requested(
 
 fn unknown(index: i32) -> PartitionResult {
     PartitionResult::default().with_partition_index(index).with_start_offset(-1)
-}
-
-/// Reads states that include every acknowledgement confirmed so far.
-async fn read_states(
-    session: &Session,
-    mut unread: Vec<(TopicIdPartition, String)>,
-) -> Result<BTreeMap<TopicIdPartition, State>, RegistryError> {
-    let mut states = BTreeMap::new();
-    session.sync().await?;
-    for _ in 0..ATTEMPTS {
-        for chunk in unread.chunks(READS) {
-            let paths: Vec<String> =
-                chunk.iter().flat_map(|(_, node)| [node.clone(), path::share_base(node)]).collect();
-            let nodes = session.get_many(&paths).await?;
-            for ((partition, _), pair) in chunk.iter().zip(nodes.chunks(2)) {
-                let data = |at: usize| pair.get(at)?.as_ref().map(|node| node.data.as_slice());
-                states.insert(*partition, Stored::decode(data(0).unwrap_or_default(), data(1)));
-            }
-        }
-        unread.retain(|(partition, _)| states.get(partition) == Some(&Err(StoredError::OtherBase)));
-    }
-    Ok(states)
-}
-
-/// The offsets for a timestamp of ListOffsets, of the partitions whose leaders respond.
-async fn log_offsets(
-    context: &RequestContext,
-    peers: &Peers,
-    partitions: &[TopicIdPartition],
-    timestamp: i64,
-) -> BTreeMap<TopicIdPartition, i64> {
-    let view = context.metadata.view();
-    let mut requests: BTreeMap<BrokerId, ListOffsetsRequest> = BTreeMap::new();
-    for (id, index) in partitions {
-        let Some(topic) = view.topic_by_id(*id) else { continue };
-        let Some(partition) = topic.partitions.get(index) else { continue };
-        let topics = &mut requests.entry(partition.leader).or_default().topics;
-        let listed =
-            ListOffsetsPartition::default().with_partition_index(index.raw()).with_timestamp(timestamp);
-        match topics.last_mut() {
-            Some(last) if last.name.as_str() == topic.name.as_str() => last.partitions.push(listed),
-            _ => topics.push(
-                ListOffsetsTopic::default()
-                    .with_name(names::wire_topic(&topic.name))
-                    .with_partitions(vec![listed]),
-            ),
-        }
-    }
-    let calls = requests.into_iter().map(|(leader, request)| async move {
-        let request = request.with_replica_id(messages::BrokerId(-1));
-        if leader == context.me {
-            return list_offsets::handle(context, request).await;
-        }
-        peers.call(leader, &request, LIST_OFFSETS_VERSION).await.unwrap_or_default()
-    });
-    let mut offsets = BTreeMap::new();
-    for topic in join_all(calls).await.into_iter().flat_map(|response| response.topics) {
-        let Some(known) = view.topics.get(&names::topic(&topic.name)) else { continue };
-        let listed = topic.partitions.iter().filter(|listed| listed.error_code == 0);
-        offsets.extend(
-            listed.map(|listed| ((known.id, PartitionId::new(listed.partition_index)), listed.offset)),
-        );
-    }
-    offsets
 }

@@ -1,27 +1,40 @@
-//! Checks a group's new configs against the broker's bounds, and its dead-letter topic.
+//! Checks a group's new configs against the broker's bounds, and the topics that they name.
 
-use loggos_protocol::acl::Operation::Write;
-use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::acl::Operation::{AlterConfigs, Write};
+use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
 
 use super::Context;
 use super::describe_configs::GROUP;
 use super::guard::{Check, Denial};
-use crate::config::{Configs, GroupConfig, TopicConfig, keys};
+use crate::config::{ConfigValue, Configs, GroupConfig, TopicConfig, keys};
 use crate::controller::AdminError;
 
 const DEAD_LETTER_TOPIC: &str = keys::group::errors_deadletterqueue_topic_name.name;
 
-/// Brokers write dead letters with their own rights, so whoever names the topic must be allowed to write it.
-pub(super) fn deny_dead_letter_topic<'a>(
+/// Brokers act on these configs with their own rights. So whoever names a dead-letter topic must be allowed
+/// to write it, and whoever holds a topic's retention, or changes the bounds of that, to alter it.
+pub(super) fn deny_topics<'a>(
     check: &mut Check<'_>,
-    resource_type: i8,
-    set: impl Iterator<Item = (&'a StrBytes, &'a Option<StrBytes>)>,
+    (resource_type, group): (i8, &str),
+    changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> Option<Denial> {
-    let mut values = set.filter(|(name, _)| resource_type == GROUP && name.as_str() == DEAD_LETTER_TOPIC);
-    values.find_map(|(_, value)| {
-        let topic = keys::group::errors_deadletterqueue_topic_name.validate(value.as_deref()?).ok()?;
-        if topic.is_empty() { None } else { check.deny_topic(Write, &topic) }
+    use keys::group::{
+        loggos_share_retention_hold_bytes as BYTES, loggos_share_retention_hold_ms as MS,
+        loggos_share_retention_hold_topics as HELD,
+    };
+    changes.filter(|_| resource_type == GROUP).find_map(|(name, value)| {
+        let (operation, topics) = if name == DEAD_LETTER_TOPIC {
+            (Write, vec![keys::group::errors_deadletterqueue_topic_name.validate(value?).ok()?])
+        } else if name == HELD.name {
+            (AlterConfigs, <Vec<String>>::parse(value?)?)
+        } else if [MS.name, BYTES.name].contains(&name) {
+            let config = check.context.groups.group_config(&GroupId::new(group));
+            (AlterConfigs, config.loggos_share_retention_hold_topics.clone())
+        } else {
+            return None;
+        };
+        topics.iter().filter(|topic| !topic.is_empty()).find_map(|topic| check.deny_topic(operation, topic))
     })
 }
 

@@ -29,11 +29,12 @@ pub(super) fn guard(
 ) -> Verdict<IncrementalAlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let set = resource.configs.iter().filter(|config| config.config_operation != DELETE);
-        let set = set.map(|config| (&config.name, &config.value));
+        let set = resource.configs.iter().map(|config| {
+            (config.name.as_str(), config.value.as_deref().filter(|_| config.config_operation != DELETE))
+        });
         let Denial { code, message } = check
             .deny(AlterConfigs, protected_by(kind, name))
-            .or_else(|| group_configs::deny_dead_letter_topic(check, kind, set))?;
+            .or_else(|| group_configs::deny_topics(check, (kind, name.as_str()), set))?;
         Some(result_for(resource).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.responses)

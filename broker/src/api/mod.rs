@@ -181,7 +181,7 @@ table::api_keys! {
     ListConfigResourcesRequest: list_config_resources(guard, async handle) throttled;
     DescribeTopicPartitionsRequest: describe_topic_partitions(guard, sync handle) throttled;
     ShareFetchRequest: share_fetch(guard, begin begin) throttled;
-    ShareAcknowledgeRequest: share_acknowledge(guard, begin begin) throttled;
+    ShareAcknowledgeRequest: share_acknowledge(guard, begin begin) throttled audited;
     ShareGroupHeartbeatRequest: share_group_heartbeat(guard, async handle) throttled;
     ShareGroupDescribeRequest: share_group_describe(guard, async handle) throttled;
     StreamsGroupHeartbeatRequest: streams_group_heartbeat(guard, async handle) throttled;

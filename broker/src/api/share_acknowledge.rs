@@ -1,7 +1,7 @@
 //! ShareAcknowledge: a member's acknowledgements without a fetch, and the redrive of dead letters.
 
 use bytes::Bytes;
-use loggos_protocol::ids::GroupId;
+use loggos_protocol::ids::{GroupId, TopicId};
 use loggos_protocol::kafka::messages::share_acknowledge_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
 };
@@ -10,6 +10,7 @@ use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_share::Acknowledgements;
 use tokio::time::Instant;
 
+use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Requested, Results, code_and_message};
 use super::{Call, EarlyExit, Progress, RequestContext, leader_hints, names};
@@ -27,6 +28,27 @@ pub(super) fn guard(
                 .with_error_message(denial.message),
         )
     })
+}
+
+/// Only a redrive is audited.
+impl Audited for ShareAcknowledgeRequest {
+    fn actions(&self) -> Vec<String> {
+        let (group, mut actions) = (self.group_id.as_ref().map_or("", |group| group.as_str()), Vec::new());
+        for topic in self.topics.iter().filter(|_| self.unknown_tagged_fields.contains_key(&redrive::TAG)) {
+            let batches = topic.partitions.iter().flat_map(|partition| &partition.acknowledgement_batches);
+            let records = batches.map(|one| one.last_offset.abs_diff(one.first_offset).saturating_add(1));
+            let (records, id) = (records.fold(0, u64::saturating_add), TopicId::new(topic.topic_id));
+            actions.push(format!("redrive {records} records to share group {group:.249} in topic {id}"));
+        }
+        actions
+    }
+
+    fn errors(response: &ShareAcknowledgeResponse) -> Vec<String> {
+        let results = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let failures =
+            results.filter_map(|one| failure(&format!("partition {}", one.partition_index), one.error_code));
+        failures.chain(failure("request", response.error_code)).collect()
+    }
 }
 
 enum Work {

@@ -20,6 +20,7 @@ use super::fetch_request::MAX_WAIT;
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
+use crate::config::AcquireMode;
 use crate::partition::tier::cold::Unready;
 use crate::share::{Budget, Delivery, Failure, PartitionKey, Session};
 
@@ -126,7 +127,8 @@ async fn fetch(
         .unwrap_or(0)
         .min(allowance)
         .min(context.table.configs().fetch_max_bytes);
-    let is_strict = request.share_acquire_mode == RECORD_LIMIT;
+    let is_strict = request.share_acquire_mode == RECORD_LIMIT
+        || context.shares.group_config(&session.group).loggos_share_acquire_mode == AcquireMode::RecordLimit;
     let mut budget = Budget::new(request.max_records, request.batch_size, is_strict, max_bytes);
     let (partitions, pending_deadline) =
         (session.partitions(), deadline.max(Instant::now() + PENDING_WAIT_MIN));

@@ -29,6 +29,17 @@ pub(crate) use stepping_aside::SteppingAside;
 pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 
+pub(crate) const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
+
+/// The used share of a disk, and its bytes.
+pub(crate) fn usage(directory: &std::path::Path) -> (f64, u64) {
+    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else {
+        return UNKNOWN_DISK;
+    };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
+    (used / (used + disk.f_bavail as f64).max(1.0), disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of
 /// [`Diagnosis::fault`].
 ///

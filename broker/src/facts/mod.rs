@@ -66,7 +66,7 @@ pub struct Collector {
     table: Arc<Table>,
     cold: Arc<ColdReads>,
     groups: Arc<Groups>,
-    shares: Arc<Shares>,
+    pub shares: Arc<Shares>,
     started: Timestamp,
     meter: Mutex<Meter>,
     next_records: NextRecords,

@@ -42,6 +42,9 @@ impl Collector {
                 paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
                 extra.paces.insert(id.clone(), paces);
             }
+            extra
+                .queues
+                .insert(id.clone(), self.shares.queue_facts(id, &|topic| may(Resource::topic(topic))));
             let mut partitions = Vec::from_iter(self.shares.statuses(id).into_iter().map(shares::facts));
             partitions.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
             extra.shares.extend((!partitions.is_empty()).then(|| (id.clone(), partitions)));

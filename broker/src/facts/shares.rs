@@ -6,7 +6,7 @@ use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 use crate::share::ShareStatus;
 
 pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
-    let ShareStatus { partition, status, dead_letter_error } = share;
+    let ShareStatus { partition, status, dead_letter_error, is_over_budget, idle_ms } = share;
     let mut facts = ShareFacts::default();
     (facts.start_offset, facts.delivery_end) = (Offset::new(status.start), Offset::new(status.end));
     [facts.acquired, facts.waiting, facts.archiving] =
@@ -15,7 +15,8 @@ pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
         partition.high_watermark().raw() - facts.delivery_end.max(partition.log().log_start()).raw();
     facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
     (facts.is_window_full, facts.is_waiting_full) = (status.is_window_full, status.is_waiting_full);
-    facts.dead_letter_error = dead_letter_error;
+    (facts.dead_letter_error, facts.is_over_budget, facts.idle_ms) =
+        (dead_letter_error, is_over_budget, idle_ms);
     facts.oldest = status.oldest.map(|open| {
         let mut record = OpenRecord::default();
         (record.offset, record.timestamp) = (Offset::new(open.offset), Some(Timestamp::new(open.since)));

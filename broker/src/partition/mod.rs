@@ -5,7 +5,7 @@
 //! | `mod` | [`Partition`]: appends and roles |
 //! | `append_policy`, `errors` | What the topic requires of a batch (pure); why an append is refused |
 //! | `read` | Reads for consumers and followers |
-//! | `retention` | Retention and DeleteRecords |
+//! | `retention`, `holds` | Retention and DeleteRecords; how far retention waits for share groups |
 //! | `compaction` | How far the log may be cleaned; failures of the cleaner |
 //! | `replication` | The high watermark, the ISR and the ELR (pure) |
 //! | `fencing` | Whether a leader may act, with or without a lease (pure) |
@@ -38,6 +38,7 @@ pub mod follower;
 mod follower_log;
 pub mod follower_session;
 mod follower_window;
+pub mod holds;
 pub mod isr;
 pub mod pipelining;
 mod read;
@@ -147,6 +148,11 @@ pub struct Partition {
     is_closed: AtomicBool,
     /// The last leader epoch in which this replica has fetched.
     fetched_in: AtomicI32,
+    /// The leader epoch since which no other replica can have led.
+    led_since: AtomicI32,
+    /// The log start with which this leader has checked the share groups' states, or -1.
+    pub(crate) swept_start: AtomicI64,
+    holds: Mutex<holds::Holds>,
     cleaner: Mutex<compaction::CleanerState>,
     tiering: tier::Tiering,
     pub(crate) traffic: traffic::TrafficCounters,
@@ -245,6 +251,9 @@ impl Partition {
             traffic: traffic::TrafficCounters::default(),
             is_closed: AtomicBool::new(false),
             fetched_in: AtomicI32::new(i32::MIN),
+            led_since: AtomicI32::new(i32::MAX),
+            swept_start: AtomicI64::new(-1),
+            holds: Mutex::default(),
             cleaner: Mutex::default(),
             tiering: tier::Tiering::default(),
             log,
@@ -301,6 +310,10 @@ impl Partition {
             (replication.leads(), replication.role().leader_epoch, role)
         };
         let epoch = role.leader_epoch;
+        if epoch >= before && !(led && epoch.raw() - 1 <= before.raw()) {
+            self.led_since.store(epoch.raw(), Ordering::Release);
+            self.swept_start.store(-1, Ordering::Release);
+        }
         if !self.progress.change(|replication| replication.set_role(role, clock::moment())) {
             return;
         }
@@ -326,6 +339,13 @@ impl Partition {
 
     pub fn leads(&self) -> bool {
         self.progress.replication.lock().leads()
+    }
+
+    /// The current leader epoch, if this replica has led in every epoch from `first` on.
+    pub(crate) fn epoch_if_led_since(&self, first: LeaderEpoch) -> Option<LeaderEpoch> {
+        let replication = self.progress.replication.lock();
+        let is_continuous = replication.leads() && self.led_since.load(Ordering::Acquire) <= first.raw();
+        is_continuous.then(|| replication.role().leader_epoch)
     }
 
     pub fn leader(&self) -> (BrokerId, LeaderEpoch) {

@@ -47,7 +47,11 @@ impl Partition {
         let expired = if !self.leads() || self.is_tiered() || (self.has_head() && self.head().is_none()) {
             self.log.remove_deleted_active().map(|()| 0)
         } else {
-            self.log.expire(self.high_watermark(), now)
+            self.expired_segments(now, &|_| ()).and_then(|start| {
+                let Some(start) = start else { return Ok(0) };
+                let before = self.log.size();
+                self.log.delete_records_before(start).map(|_| before.saturating_sub(self.log.size()))
+            })
         };
         match expired {
             Ok(0) => {}

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
@@ -24,7 +25,7 @@ const READ_BYTES: usize = 1 << 20;
 const READS_MAX: usize = 128;
 
 /// What a response may still take.
-pub(crate) struct Budget {
+pub struct Budget {
     portion: Portion,
     /// An acquired range of so many records takes no further batch.
     batch_size: i64,
@@ -53,7 +54,7 @@ impl Budget {
 
 /// The records of one partition in a response.
 #[derive(Default)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     pub records: Vec<Part<LogSlice>>,
     pub acquired: Vec<Acquired>,
 }
@@ -90,7 +91,7 @@ pub(super) fn read(
         origin: FetchOrigin::Consumer,
         read_committed,
     };
-    match cold.read(&claim.partition, request, claim.epoch) {
+    match cold.read(&claim.partition, request, claim.epoch()) {
         Ok(read) if !read.is_pending => Ok(read),
         Ok(_) | Err(ErrorCode::FENCED_LEADER_EPOCH) => Err(Unready::Pending),
         Err(code) => Err(code.into()),
@@ -100,7 +101,7 @@ pub(super) fn read(
 impl Shares {
     /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if none
     /// were acquired; the next fetch meets it again.
-    pub(crate) async fn acquire(
+    pub async fn acquire(
         &self,
         session: &Session,
         partition: &Arc<Partition>,
@@ -108,6 +109,9 @@ impl Shares {
     ) -> Result<Delivery, Unready> {
         let claim = self.ready_claim(session, partition)?;
         self.configure(&claim);
+        let time = now().monotonic;
+        claim.used_at.store(time, Ordering::Relaxed);
+        budget.portion.session_age_ms = time - session.opened_at;
         let (mut delivery, bytes_before) = (Delivery::default(), budget.bytes);
         let result = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
@@ -118,7 +122,7 @@ impl Shares {
         }
         if session.has_ended() {
             // It has ended during this call, after it released its records.
-            let _ = claim.change(|state| state.release_all(&session.member, now()));
+            let _ = claim.change(|state| state.revoke_all(&session.member));
             return Ok(Delivery::default());
         }
         partition.traffic.fetched(budget.bytes - bytes_before, false);
@@ -160,18 +164,19 @@ impl Shares {
     ) -> Result<Option<Window>, Unready> {
         let (partition, now) = (&claim.partition, now());
         let log_start = partition.log_start().raw();
-        let offset = claim.change(|state| {
+        let mut offset = claim.change(|state| {
             state.advance(now);
-            if state.next_offset(from).is_some_and(|next| next < log_start) {
-                state.retain_from(log_start);
-            }
             state.next_offset(from)
         })?;
+        if offset.is_some_and(|next| next < log_start) {
+            claim.advance();
+            offset = claim.change(|state| state.next_offset(from))?;
+        }
         let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark().raw()) else {
             return Ok(None);
         };
         let read_committed =
-            matches!(claim.config.lock().share_isolation_level, IsolationLevel::ReadCommitted);
+            matches!(claim.account.config(&self.table).share_isolation_level, IsolationLevel::ReadCommitted);
         let Read { slice, aborted, .. } = match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
             // Retention has just moved the log start, which wakes the fetch.
             Err(Unready::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => return Err(Unready::Pending),
@@ -184,7 +189,7 @@ impl Shares {
             let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
             // The check may have taken longer than the lease.
-            claim.partition.check_leader(claim.epoch).or(Err(Unready::Pending))?;
+            claim.partition.check_leader(claim.epoch()).or(Err(Unready::Pending))?;
         }
         Ok(Some(Window { offset, slice, aborted }))
     }

@@ -1,20 +1,21 @@
-//! One group's state of one partition in one leader epoch. Every change goes through [`Claim::change`], which
-//! queues the write, sets the timer and wakes the fetches.
+//! One group's state of one partition, while this broker leads that. Every change goes through
+//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use loggos_control::timers::Timers;
-use loggos_protocol::ids::{GroupId, LeaderEpoch};
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Tally, Write};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::{ClaimKey, REPORT_INTERVAL, TICK, now, report};
-use crate::config::GroupConfig;
+use super::account::{Account, Memory};
+use super::{ClaimKey, REPORT_INTERVAL, TICK, now};
+
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
 
@@ -25,7 +26,7 @@ pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
 /// The error of a request or of one of its partitions.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     pub code: ErrorCode,
     pub message: Option<String>,
 }
@@ -68,8 +69,7 @@ pub(super) struct Queues {
     /// A claim is in it at most once.
     pub writes: mpsc::UnboundedSender<Arc<Claim>>,
     pub timers: Timers<ClaimKey>,
-    /// The size of all states.
-    pub memory: AtomicUsize,
+    pub memory: Memory,
 }
 
 /// A session's use of a claim. Some time after the last one, an idle claim is removed.
@@ -103,12 +103,15 @@ struct Inner {
     watches: Vec<Weak<FetchWatch>>,
 }
 
-pub(crate) struct Claim {
+pub struct Claim {
     pub(super) group: GroupId,
-    pub(super) partition: Arc<Partition>,
-    pub(super) epoch: LeaderEpoch,
-    pub(super) config: Mutex<Arc<GroupConfig>>,
-    /// The version of the settings that `config` is from.
+    pub partition: Arc<Partition>,
+    /// The leader epoch in which it began.
+    first_epoch: LeaderEpoch,
+    pub(super) account: Arc<Account>,
+    /// The monotonic time at which a member last fetched or acknowledged.
+    pub(super) used_at: AtomicI64,
+    /// The version of the settings that its policy is from.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
     inner: Mutex<Inner>,
@@ -119,17 +122,17 @@ pub(crate) struct Claim {
 
 impl Claim {
     pub(super) fn new(
-        group: GroupId,
+        account: Arc<Account>,
         partition: Arc<Partition>,
-        epoch: LeaderEpoch,
-        config: Arc<GroupConfig>,
+        first_epoch: LeaderEpoch,
         queues: Arc<Queues>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            group,
+            group: account.group.clone(),
             partition,
-            epoch,
-            config: Mutex::new(config),
+            first_epoch,
+            account,
+            used_at: AtomicI64::new(now().monotonic),
             configured_at: AtomicU64::new(0),
             letters: Mutex::default(),
             inner: Mutex::default(),
@@ -165,7 +168,7 @@ impl Claim {
         }
         if memory != inner.memory {
             let before = std::mem::replace(&mut inner.memory, memory);
-            self.queues.memory.fetch_add(memory.wrapping_sub(before), Ordering::Relaxed);
+            self.queues.memory.resize(&self.account, before, memory);
         }
         if has_more {
             inner.wake();
@@ -193,7 +196,7 @@ impl Claim {
             state
                 .and_then(|state| state.next_expiry_ms(now()))
                 .map(|ms| Duration::from_millis(ms.unsigned_abs())),
-            state.is_some_and(|state| state.status().archiving > 0).then_some(TICK),
+            state.is_some_and(|state| state.status().archiving > 0).then_some(REPORT_INTERVAL),
             (is_unreported || inner.sessions == 0).then_some(REPORT_INTERVAL),
         ];
         if let Some(delay) = delays.into_iter().flatten().min() {
@@ -203,8 +206,7 @@ impl Claim {
 
     /// Expires locks and back-offs, and finishes the records that retention has deleted.
     pub(super) fn advance(self: &Arc<Self>) {
-        // A follower's log may start after records that only the tier has.
-        let log_start = Some(self.partition.log_start().raw()).filter(|_| self.is_current());
+        let log_start = self.log_start();
         let _ = self.change(|state| {
             state.advance(now());
             if let Some(start) = log_start.filter(|start| state.status().start < *start) {
@@ -220,6 +222,7 @@ impl Claim {
         acknowledgements: &Acknowledgements,
     ) -> Result<u64, Failure> {
         let now = now();
+        self.used_at.store(now.monotonic, Ordering::Relaxed);
         let applied = self.change(|state| {
             state.advance(now);
             state.acknowledge(member, acknowledgements, now)
@@ -234,10 +237,13 @@ impl Claim {
         arrived: Instant,
     ) -> Result<(), Failure> {
         self.wait_until_durable(1, arrived).await?;
-        let log_start = self.partition.log_start().raw();
+        let log_start = self.log_start().ok_or(LOST)?;
         if let Some(first) = ranges.ranges().next().filter(|first| first.start < log_start) {
             let message = format!("offset {} is deleted; the log starts at {log_start}", first.start);
             return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
+        }
+        if let Some(first) = ranges.ranges().next() {
+            self.partition.extend_holds(Offset::new(first.start));
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
         Ok(self.wait_until_durable(sequence, arrived).await?)
@@ -281,15 +287,18 @@ impl Claim {
         let _ = self.change(|_| ());
     }
 
-    /// The next write, and the path of its node.
-    pub(super) fn take_write(&self) -> Option<(Write, String)> {
+    /// The next write, and the path of its node. Its losses are reported first, so that no crash hides one.
+    pub fn take_write(&self) -> Option<(Write, String)> {
         let mut inner = self.inner.lock();
         inner.is_queued = false;
         let (state, path) = inner.loaded.as_mut()?;
+        if state.tally.lost() > 0 {
+            self.account.record(&self.partition, &std::mem::take(&mut state.tally));
+        }
         Some((state.take_write()?, path.clone()))
     }
 
-    pub(super) fn written(self: &Arc<Self>, sequence: u64) {
+    pub fn written(self: &Arc<Self>, sequence: u64) {
         if self.change(|state| state.written(sequence)).is_ok() {
             let _ = self.durable.send_replace(Ok(sequence));
             let mut inner = self.inner.lock();
@@ -300,22 +309,23 @@ impl Claim {
     }
 
     /// Drops the state, and fails the acknowledgements that wait.
-    pub(super) fn end(self: &Arc<Self>, code: ErrorCode) {
+    pub fn end(self: &Arc<Self>, code: ErrorCode) {
         self.report();
         let mut inner = self.inner.lock();
         let _ = self.durable.send_replace(Err(code));
         inner.loaded = None;
         inner.wake();
-        self.queues.memory.fetch_sub(std::mem::take(&mut inner.memory), Ordering::Relaxed);
+        self.queues.memory.resize(&self.account, std::mem::take(&mut inner.memory), 0);
         self.schedule(TICK);
     }
 
     /// Reports what the state has counted since the last call.
     pub(super) fn report(self: &Arc<Self>) {
-        let taken = self.change(|state| (std::mem::take(&mut state.tally), state.policy.has_dead_letters));
-        if let Some((tally, has_dead_letters)) = taken.ok().filter(|(tally, _)| *tally != Tally::default()) {
+        if let Ok(tally) = self.change(|state| std::mem::take(&mut state.tally))
+            && tally != Tally::default()
+        {
             self.inner.lock().reported_at = Some(Instant::now());
-            report::record(&self.group, &self.partition, &tally, has_dead_letters);
+            self.account.record(&self.partition, &tally);
         }
     }
 
@@ -323,9 +333,20 @@ impl Claim {
         self.durable().is_err()
     }
 
-    /// Whether this broker still leads in the claim's epoch.
+    /// Whether this broker has led ever since the claim began. A reassignment raises the epoch by itself.
     pub(super) fn is_current(&self) -> bool {
-        self.partition.check_committed(self.epoch).is_ok()
+        self.partition.epoch_if_led_since(self.first_epoch).is_some()
+    }
+
+    /// The leader epoch in which it acts. That is an outdated one unless it is current.
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.partition.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
+    }
+
+    /// Only a serving leader knows it: another log may start after records that the tier has.
+    pub(super) fn log_start(&self) -> Option<i64> {
+        let epoch = self.partition.check_committed(self.epoch()).ok()?;
+        Some(self.partition.log_start().raw()).filter(|_| self.partition.check_committed(epoch).is_ok())
     }
 
     /// Whether nothing is locked, archiving or unwritten.
@@ -336,7 +357,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.queues.memory.fetch_sub(self.inner.get_mut().memory, Ordering::Relaxed);
+        self.queues.memory.resize(&self.account, self.inner.get_mut().memory, 0);
     }
 }
 

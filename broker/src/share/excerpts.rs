@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{
-    Batch, BatchBuilder, BatchHeader, BatchOptions, Record, RecordHeader, RecordView, TimestampType,
-    records_within,
+    Batch, BatchBuilder, BatchHeader, BatchOptions, Record, RecordHeader, RecordStream, RecordView,
+    TimestampType,
 };
 use loggos_share::Offsets;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::Semaphore;
 
 use super::PartitionKey;
 use crate::log::LogSlice;
@@ -24,9 +24,12 @@ const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
 /// A batch that expands by more than this is sent whole.
 const EXPANSION_MAX: usize = 12;
-/// So is one whose records have more headers than this on average.
-const HEADERS_PER_RECORD: usize = 16;
-const RECORD_BYTES: usize = size_of::<Record>() + HEADERS_PER_RECORD * size_of::<RecordHeader>();
+/// So is one with a record that has more headers than this.
+const HEADERS_MAX: usize = 1000;
+/// A batch is decompressed as a stream, and so much of it is kept from the first acquired record on.
+const WINDOW_BYTES: usize = 4 << 20;
+/// The batches that are decoded at the same time.
+const DECODERS: usize = 2;
 
 /// The records that are to be sent of a batch.
 pub(super) struct Excerpt {
@@ -52,60 +55,76 @@ impl Excerpt {
     }
 }
 
-struct Cached {
+/// A decoded part of a batch.
+struct Window {
     partition: PartitionKey,
     header: BatchHeader,
+    offsets: Offsets,
     bytes: usize,
     since: Instant,
-    /// Members that miss at the same time share one decoding.
-    records: Arc<OnceCell<Option<Vec<Record>>>>,
+    /// `None` if they can't be decoded within the limits.
+    records: Option<Vec<Record>>,
 }
 
-/// Decoded batches, oldest first.
-#[derive(Default)]
-pub(super) struct Excerpts(Mutex<VecDeque<Cached>>);
+impl Window {
+    /// Decodes its records, and ends it where it is full. Waits for the disk.
+    fn decode(&mut self, slice: &LogSlice) -> Option<Vec<Record>> {
+        let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
+        // The new checksum must not hide a corruption.
+        batch.check_crc().ok()?;
+        let mut stream = RecordStream::new(&batch, CACHE_BYTES.min(batch.len() * EXPANSION_MAX)).ok()?;
+        let mut records = Vec::new();
+        while let Some(raw) = stream.next_record().ok()? {
+            if self.bytes >= WINDOW_BYTES {
+                self.offsets.end = raw.offset.raw();
+                break;
+            }
+            if raw.offset.raw() >= self.offsets.start {
+                let [key, value] = [raw.key, raw.value()].map(|bytes| bytes.map(Bytes::copy_from_slice));
+                let (headers, len) =
+                    (raw.headers(HEADERS_MAX)?, |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len));
+                let each =
+                    headers.iter().map(|one| size_of::<RecordHeader>() + one.key.len() + len(&one.value));
+                self.bytes += size_of::<Record>() + len(&key) + len(&value) + each.sum::<usize>();
+                records.push(Record { offset: raw.offset, timestamp: raw.created(), key, value, headers });
+            }
+        }
+        Some(records)
+    }
+}
+
+pub(super) struct Excerpts {
+    /// Oldest first.
+    cache: Mutex<VecDeque<Arc<Window>>>,
+    decoders: Arc<Semaphore>,
+}
+
+impl Default for Excerpts {
+    fn default() -> Self {
+        Self { cache: Mutex::default(), decoders: Arc::new(Semaphore::new(DECODERS)) }
+    }
+}
 
 impl Excerpts {
     /// A batch with only the excerpt's records; `None` if the whole batch, `slice`, must be sent after all.
     pub async fn encode(&self, partition: &Partition, slice: &LogSlice, excerpt: &Excerpt) -> Option<Bytes> {
         let header = excerpt.header;
-        let limit = slice.len() * if header.attributes.codec() == 0 { 1 } else { EXPANSION_MAX };
-        let bytes = limit + header.record_count as usize * RECORD_BYTES;
-        let cached = self.entry((partition.topic_id(), partition.id()), header, bytes)?;
-        let decode = || {
-            let slice = slice.clone();
-            let decoded = tokio::task::spawn_blocking(move || {
-                let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
-                // The new checksum must not hide a corruption.
-                batch.check_crc().ok()?;
-                let mut headers = header.record_count as usize * HEADERS_PER_RECORD;
-                let within_limit = |record: Record| {
-                    headers = headers.checked_sub(record.headers.len())?;
-                    Some(record)
-                };
-                records_within(&batch, limit)
-                    .ok()?
-                    .map_while(Result::ok)
-                    .map(within_limit)
-                    .collect::<Option<Vec<_>>>()
-                    .filter(|records| records.len() == header.record_count as usize)
-            });
-            async { decoded.await.ok().flatten() }
-        };
-        let records = cached.get_or_init(decode).await.as_ref()?;
         let (mut builder, mut next) = (BatchBuilder::new(BatchOptions::default()), header.base_offset.raw());
-        for range in &excerpt.ranges {
-            let first = records.partition_point(|record| record.offset.raw() < range.start);
-            for record in records[first..].iter().take_while(|record| record.offset.raw() < range.end) {
-                builder.skip(i32::try_from(record.offset.raw() - next).ok().filter(|gap| *gap >= 0)?);
-                let (key, value) = (record.key.as_deref(), record.value.as_deref());
-                builder.push(&RecordView {
-                    timestamp: record.timestamp,
-                    key,
-                    value,
-                    headers: &record.headers,
-                });
-                next = record.offset.raw() + 1;
+        for mut range in excerpt.ranges.clone() {
+            while !range.is_empty() {
+                let window =
+                    self.window((partition.topic_id(), partition.id()), header, slice, range.start).await?;
+                let records = window.records.as_ref()?;
+                let first = records.partition_point(|record| record.offset.raw() < range.start);
+                for record in records[first..].iter().take_while(|record| record.offset.raw() < range.end) {
+                    builder.skip(i32::try_from(record.offset.raw() - next).ok().filter(|gap| *gap >= 0)?);
+                    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+                    let view =
+                        RecordView { timestamp: record.timestamp, key, value, headers: &record.headers };
+                    (builder.len() + builder.record_len(&view) < slice.len()).then(|| builder.push(&view))?;
+                    next = record.offset.raw() + 1;
+                }
+                range.start = window.offsets.end;
             }
         }
         let mut batch = (!builder.is_empty()).then(|| builder.build())?;
@@ -116,36 +135,51 @@ impl Excerpts {
         Some(batch.to_bytes())
     }
 
-    fn entry(
+    /// The window that has `offset`.
+    async fn window(
         &self,
         partition: PartitionKey,
         header: BatchHeader,
-        bytes: usize,
-    ) -> Option<Arc<OnceCell<Option<Vec<Record>>>>> {
-        let mut cache = self.0.lock();
-        if let Some(cached) =
-            cache.iter().rfind(|cached| (cached.partition, cached.header) == (partition, header))
-        {
-            return Some(Arc::clone(&cached.records));
+        slice: &LogSlice,
+        offset: i64,
+    ) -> Option<Arc<Window>> {
+        let has_it = |one: &&Arc<Window>| {
+            (one.partition, one.header) == (partition, header) && one.offsets.contains(&offset)
+        };
+        let cached = || self.cache.lock().iter().rfind(has_it).cloned();
+        if let Some(window) = cached() {
+            return Some(window);
         }
-        let left = CACHE_BYTES.checked_sub(bytes)?;
-        while cache.iter().map(|cached| cached.bytes).sum::<usize>() > left {
+        let (permit, slice) = (Arc::clone(&self.decoders).acquire_owned().await, slice.clone());
+        // Another member may have decoded it meanwhile.
+        if let Some(window) = cached() {
+            return Some(window);
+        }
+        let decoding = tokio::task::spawn_blocking(move || {
+            let offsets = offset..header.next_offset().raw();
+            let mut window = Window {
+                partition,
+                header,
+                offsets,
+                bytes: size_of::<Window>(),
+                since: Instant::now(),
+                records: None,
+            };
+            window.records = window.decode(&slice);
+            (Arc::new(window), permit)
+        });
+        let (window, _permit) = decoding.await.ok()?;
+        let mut cache = self.cache.lock();
+        cache.push_back(Arc::clone(&window));
+        while cache.iter().map(|cached| cached.bytes).sum::<usize>() > CACHE_BYTES {
             cache.pop_front();
         }
-        let records = Arc::default();
-        cache.push_back(Cached {
-            partition,
-            header,
-            bytes,
-            since: Instant::now(),
-            records: Arc::clone(&records),
-        });
-        Some(records)
+        Some(window)
     }
 
     /// Drops the old batches, and returns when to do that again.
     pub fn expire(&self) -> Option<Duration> {
-        let mut cache = self.0.lock();
+        let mut cache = self.cache.lock();
         cache.retain(|cached| cached.since.elapsed() < CACHE_TIME);
         cache.front().map(|oldest| CACHE_TIME.saturating_sub(oldest.since.elapsed()))
     }

@@ -9,7 +9,7 @@ use loggos_limits::LineBudget;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
-use loggos_registry::{RegistryError, Znode, clock};
+use loggos_registry::{Registry, RegistryError, Znode, clock};
 use loggos_share::{SharePartition, Stored, StoredError};
 use tokio::sync::mpsc;
 
@@ -30,11 +30,15 @@ struct Nodes {
     base: Option<Znode>,
 }
 
-pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver<Arc<Claim>>) {
+pub(super) async fn run(
+    shares: &Arc<Shares>,
+    registry: &Registry,
+    mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
+) {
     let (mut claims, mut lines) = (Vec::new(), LineBudget::default());
     while queue.recv_many(&mut claims, ROUND_CLAIMS).await > 0 {
         let claims = std::mem::take(&mut claims);
-        let nodes = match read(shares, &claims).await {
+        let nodes = match read(registry, &claims).await {
             Ok(nodes) => nodes,
             Err(error) => {
                 if !error.retriable() && lines.take(Instant::now()) {
@@ -52,7 +56,14 @@ pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver
             match Stored::decode(&nodes.node.data, nodes.base.as_ref().map(|base| &base.data[..])) {
                 Ok(stored) => {
                     let shares = Arc::clone(shares);
-                    let task = tasks::spawn_blocking(move || activate(&shares, &claim, stored, nodes));
+                    let task = tasks::spawn_blocking(move || {
+                        shares.activate(
+                            &claim,
+                            stored,
+                            (nodes.node.version, nodes.base.is_some()),
+                            nodes.path,
+                        )
+                    });
                     let _ = tokio::time::timeout(DISK_WAIT, task).await;
                 }
                 Err(error) => {
@@ -71,8 +82,8 @@ pub(super) async fn run(shares: &Arc<Shares>, mut queue: mpsc::UnboundedReceiver
 }
 
 /// Each claim's nodes, if its group coordinator has created them.
-async fn read(shares: &Shares, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
-    let session = shares.registry.session();
+async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
+    let session = registry.session();
     session.sync().await?;
     let groups: BTreeSet<_> = claims.iter().map(|claim| &claim.group).collect();
     let parents: Vec<_> = groups.iter().map(|group| path::shares(group)).collect();
@@ -94,30 +105,37 @@ async fn read(shares: &Shares, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes
     Ok(nodes.collect())
 }
 
-/// Waits for the disk.
-fn activate(shares: &Shares, claim: &Arc<Claim>, stored: Option<Stored>, nodes: Nodes) {
-    let fitted = match stored {
-        Some(stored) => fit(&shares.cold, claim, stored),
-        None => resolve_start(&shares.cold, claim).map(|start| Stored::starting_at(start.raw())),
-    };
-    match fitted {
-        Ok(mut stored) => {
-            // A successor needs the epoch to detect a truncation.
-            let epoch = claim.partition.log().epoch_of(Offset::new(stored.end - 1));
-            stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
-            let policy = shares.policy(&shares.group_config(&claim.group), &claim.partition);
-            let node = (nodes.node.version, nodes.base.is_some());
-            claim.activate(SharePartition::new(stored, node, claim.epoch.raw(), policy, now()), nodes.path);
+impl Shares {
+    /// Gives a claim the state of its `node`: a version, and whether it has a base. Waits for the disk.
+    pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: (i32, bool), path: String) {
+        let fitted = match stored {
+            Some(stored) => fit(&self.cold, claim, stored),
+            None => {
+                resolve_start(&self.cold, claim, claim.account.config(&self.table).share_auto_offset_reset)
+                    .map(|start| Stored::starting_at(start.raw()))
+            }
+        };
+        match fitted {
+            Ok(mut stored) => {
+                // A successor needs the epoch to detect a truncation.
+                let epoch = claim.partition.log().epoch_of(Offset::new(stored.end - 1));
+                stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
+                claim.activate(
+                    SharePartition::new(stored, node, claim.epoch().raw(), self.policy(claim), now()),
+                    path,
+                );
+                claim.advance();
+            }
+            Err(Unready::Failed(code)) => claim.end(code),
+            Err(Unready::Pending) => claim.end(LOST),
         }
-        Err(Unready::Failed(code)) => claim.end(code),
-        Err(Unready::Pending) => claim.end(LOST),
     }
 }
 
 /// Applies `share.auto.offset.reset`.
-fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Offset, Unready> {
-    let (partition, reset) = (&claim.partition, claim.config.lock().share_auto_offset_reset);
-    partition.check_leader(claim.epoch).or(Err(Unready::Pending))?;
+fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<Offset, Unready> {
+    let partition = &claim.partition;
+    partition.check_leader(claim.epoch()).or(Err(Unready::Pending))?;
     Ok(match reset {
         OffsetReset::Earliest => partition.log_start(),
         _ if !partition.knows_high_watermark() => return Err(Unready::Pending),
@@ -136,12 +154,12 @@ fn resolve_start(cold: &ColdReads, claim: &Claim) -> Result<Offset, Unready> {
 fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
-    if stored.end_epoch >= 0 && stored.end_epoch < claim.epoch.raw() {
+    if stored.end_epoch >= 0 && stored.end_epoch < claim.epoch().raw() {
         end = end.min(cold.epoch_end(partition, LeaderEpoch::new(stored.end_epoch))?.1);
     }
     if end.raw() < stored.end {
         // A leader that is about to yield to a longer log knows nothing about the end.
-        partition.check_latest(claim.epoch).or(Err(Unready::Pending))?;
+        partition.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
         if !partition.knows_high_watermark() {
             return Err(Unready::Pending);
         }

@@ -7,52 +7,60 @@
 //! | `claim` | One group's state of one partition, and who waits for it |
 //! | `session` | Share sessions |
 //! | `acquire`, `excerpts` | Reading batches and acquiring their records; parts of large batches |
-//! | `loader`, `store` | Reading and writing the registry |
-//! | `dead_letters` | Writing dead letters |
-//! | `report` | Metrics and log lines |
+//! | `loader`, `store`, `states` | Claiming and writing states in the registry; reading them without a claim |
+//! | `letter`, `dead_letters` | Building and writing dead letters |
+//! | `account` | A group's configs, memory, counters and log lines |
+//! | `sweep`, `holds` | A leader's work for groups without members; what retention keeps for them |
+//! | `survey` | A coordinator's work that needs the lag: assignment by backlog, and expiry |
+//!
+//! [`Shares`] itself uses neither the registry nor a socket, so the cluster simulation runs it.
 
+mod account;
 mod acquire;
 mod claim;
 mod dead_letters;
 mod excerpts;
+pub mod holds;
+pub mod letter;
 mod loader;
-mod report;
 mod session;
+pub(crate) mod states;
 mod store;
+mod survey;
+mod sweep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Registry, clock, lease::Moment};
 use loggos_share::{Now, Policy, Status, WAITING_MAX};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::config::GroupConfig;
 use crate::controller::Admin;
-use crate::metadata::Metadata;
+use crate::group::ownership::table::Groups;
 use crate::partition::tier::cold::ColdReads;
 use crate::partition::{Partition, Table};
 use crate::transaction::Peers;
+use account::Account;
 use claim::Queues;
 use dead_letters::DeadLetters;
 
-pub(crate) use acquire::{Budget, Delivery};
-pub(crate) use claim::{Claim, Failure};
-pub(crate) use session::{Session, SessionGuard};
+pub use account::counters;
+pub use acquire::{Budget, Delivery};
+pub use claim::{Claim, Failure};
+pub use session::{Session, SessionGuard};
 
 /// The resolution of locks and back-offs, and the pause before a claim that has ended is tried again.
 const TICK: Duration = Duration::from_millis(50);
 /// How often a busy claim records its metrics, and how long an unused one is kept.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// Above this size of all states, a partition with waiting records delivers no new ones.
-const MEMORY_MAX: usize = 32 << 20;
 
 pub(crate) type PartitionKey = (TopicId, PartitionId);
 type ClaimKey = (GroupId, PartitionKey);
@@ -63,20 +71,35 @@ pub struct ShareStatus {
     pub status: Status,
     /// Why the last write to the dead-letter topic failed, until one succeeds.
     pub dead_letter_error: Option<String>,
+    pub is_over_budget: bool,
+    /// The time since a member last fetched or acknowledged.
+    pub idle_ms: i64,
+}
+
+/// The claims whose states are to be read from the registry, and written to it.
+pub struct Inbox {
+    pub loads: mpsc::UnboundedReceiver<Arc<Claim>>,
+    pub writes: mpsc::UnboundedReceiver<Arc<Claim>>,
+}
+
+/// What the background tasks use.
+pub(crate) struct Services {
+    pub registry: Registry,
+    pub admin: Admin,
+    pub groups: Arc<Groups>,
+    pub peers: Peers,
 }
 
 pub struct Shares {
-    registry: Registry,
-    metadata: Metadata,
     table: Arc<Table>,
     cold: Arc<ColdReads>,
-    /// The version of the view that the table's configs are from.
-    applied: watch::Receiver<u64>,
+    is_stopping: AtomicBool,
+    accounts: Mutex<BTreeMap<GroupId, Arc<Account>>>,
     claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
     /// A claim is in it at most once.
     loads: mpsc::UnboundedSender<Arc<Claim>>,
     queues: Arc<Queues>,
-    sessions: Arc<session::Sessions>,
+    sessions: session::Sessions,
     excerpts: excerpts::Excerpts,
 }
 
@@ -85,36 +108,56 @@ fn now() -> Now {
 }
 
 impl Shares {
-    /// Also returns the task that must run.
-    pub fn new(
-        registry: Registry,
-        metadata: Metadata,
-        (table, cold): (Arc<Table>, Arc<ColdReads>),
-        (admin, peers): (Admin, Peers),
-    ) -> (Arc<Self>, BoxFuture<'static, ()>) {
+    pub fn new(table: Arc<Table>, cold: Arc<ColdReads>) -> (Arc<Self>, Inbox) {
         let ((loads, to_load), (writes, to_write)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let shares = Arc::new(Self {
-            registry,
-            metadata,
-            applied: table.applied(),
             table,
             cold,
+            is_stopping: AtomicBool::new(false),
+            accounts: Mutex::default(),
             claims: Mutex::default(),
             loads,
-            queues: Arc::new(Queues { writes, timers: Timers::default(), memory: AtomicUsize::new(0) }),
-            sessions: Arc::default(),
+            queues: Arc::new(Queues {
+                writes,
+                timers: Timers::default(),
+                memory: account::Memory::default(),
+            }),
+            sessions: Mutex::default(),
             excerpts: excerpts::Excerpts::default(),
         });
-        let (own, letters) = (Arc::clone(&shares), DeadLetters::new(Arc::clone(&shares), admin, peers));
-        let task = async move {
+        (shares, Inbox { loads: to_load, writes: to_write })
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, inbox: Inbox, services: Services) {
+        let services = Arc::new(services);
+        let registry = &services.registry;
+        // A task of its own, so that its scans delay no acknowledgement.
+        let mut upkeep = tokio::task::JoinSet::new();
+        let (shares, own) = (Arc::clone(&self), Arc::clone(&services));
+        upkeep.spawn(crate::tasks::child(async move {
             tokio::join!(
-                loader::run(&own, to_load),
-                store::run(&own, to_write),
-                own.run_timer(letters),
-                own.follow_views()
+                sweep::run(&shares, &own.registry),
+                shares.close_accounts(&own.registry),
+                survey::run(&shares.table, &own)
             );
-        };
-        (shares, Box::pin(task))
+        }));
+        tokio::join!(
+            loader::run(&self, registry, inbox.loads),
+            store::run(&self, registry, inbox.writes),
+            self.run_timer(DeadLetters::new(Arc::clone(&self), Arc::clone(&services))),
+            self.follow_views()
+        );
+    }
+
+    /// From now on, an attempt that ends with its connection is not counted.
+    pub fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Counts and logs what the timer has not reported yet.
+    pub fn report(&self) {
+        let claims = Vec::from_iter(self.claims.lock().values().cloned());
+        claims.iter().for_each(Claim::report);
     }
 
     /// The partitions that this broker delivers to `group`.
@@ -134,20 +177,21 @@ impl Shares {
                 partition: Arc::clone(&claim.partition),
                 status: claim.change(|state| state.status()).ok()?,
                 dead_letter_error: claim.letters.lock().error.clone(),
+                is_over_budget: claim.account.is_over_budget.load(Ordering::Relaxed),
+                idle_ms: now().monotonic - claim.used_at.load(Ordering::Relaxed),
             })
         };
         claims.iter().filter(|claim| claim.is_current()).filter_map(status).collect()
     }
 
-    /// The claim for this broker's current leader epoch, which begins to load if it is new.
-    pub(crate) fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
+    /// The claim for this broker's current leadership, which begins to load if it is new.
+    pub fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
         let epoch = partition.check_leader(LeaderEpoch::NONE)?;
         let (key, mut claims) = ((group.clone(), (partition.topic_id(), partition.id())), self.claims.lock());
         if let Some(claim) = claims.get(&key).filter(|claim| claim.is_current()) {
             return Ok(Arc::clone(claim));
         }
-        let config = self.group_config(group);
-        let claim = Claim::new(group.clone(), Arc::clone(partition), epoch, config, Arc::clone(&self.queues));
+        let claim = Claim::new(self.account(group), Arc::clone(partition), epoch, Arc::clone(&self.queues));
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
             replaced.report();
         }
@@ -158,12 +202,10 @@ impl Shares {
     }
 
     /// The claim that acknowledgements apply to. They need no lease, because their write is fenced.
-    pub(crate) fn existing_claim(
-        &self,
-        group: &GroupId,
-        partition: &Partition,
-    ) -> Result<Arc<Claim>, ErrorCode> {
-        partition.check_committed(LeaderEpoch::NONE)?;
+    pub fn existing_claim(&self, group: &GroupId, partition: &Partition) -> Result<Arc<Claim>, ErrorCode> {
+        if !partition.leads() {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         let claim = self.claims.lock().get(&(group.clone(), (partition.topic_id(), partition.id()))).cloned();
         let claim = claim.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         self.configure(&claim);
@@ -171,25 +213,26 @@ impl Shares {
     }
 
     pub(crate) fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
-        self.metadata.view().group_config(group, &self.table.configs())
-    }
-
-    fn is_short_of_memory(&self) -> bool {
-        self.queues.memory.load(Ordering::Relaxed) > MEMORY_MAX
+        let account = self.accounts.lock().get(group).cloned();
+        account.map_or_else(
+            || self.table.view().group_config(group, &self.table.configs()),
+            |account| account.config(&self.table),
+        )
     }
 
     /// Gives a claim its group's configs, if they or the shortage of memory may have changed.
     fn configure(&self, claim: &Arc<Claim>) {
-        let views = self.metadata.view().version + *self.applied.borrow();
-        let version = 2 * views + u64::from(self.is_short_of_memory());
+        let limit = self.table.configs().loggos_share_state_max_bytes;
+        let version =
+            2 * self.table.view().version + u64::from(self.queues.memory.check(&claim.account, limit));
         if claim.configured_at.swap(version, Ordering::Relaxed) != version {
-            let config = self.group_config(&claim.group);
-            let _ = claim.change(|state| state.policy = self.policy(&config, &claim.partition));
-            *claim.config.lock() = config;
+            let policy = self.policy(claim);
+            let _ = claim.change(|state| state.policy = policy);
         }
     }
 
-    fn policy(&self, config: &GroupConfig, partition: &Partition) -> Policy {
+    fn policy(&self, claim: &Claim) -> Policy {
+        let (config, view) = (claim.account.config(&self.table), self.table.view());
         let millis = |duration: Duration| i64::from(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX));
         Policy {
             lock_ms: millis(config.share_record_lock_duration),
@@ -198,8 +241,10 @@ impl Shares {
             allows_renewal: config.share_renew_acknowledge_enable,
             backoff_ms: millis(config.loggos_share_retry_backoff),
             backoff_max_ms: millis(config.loggos_share_retry_backoff_max),
-            has_dead_letters: dead_letters::target(config, partition).is_some(),
-            waiting_max: if self.is_short_of_memory() { 1 } else { WAITING_MAX },
+            has_dead_letters: letter::target(&config, &claim.partition).is_some(),
+            waiting_max: if claim.account.is_over_budget.load(Ordering::Relaxed) { 1 } else { WAITING_MAX },
+            extra_attempts: config.loggos_share_extra_attempts as u16,
+            turn: (view.brokers.range(..self.table.me()).count() as u16, view.brokers.len() as u16),
         }
     }
 
@@ -208,21 +253,26 @@ impl Shares {
         loop {
             let max_wait = self.excerpts.expire().unwrap_or(Duration::MAX);
             for key in tokio::time::timeout(max_wait, self.queues.timers.due()).await.unwrap_or_default() {
-                if let Some(claim) = self.retain_claim(&key) {
-                    claim.on_timer(|| {
-                        self.configure(&claim);
-                        claim.advance();
-                        letters.poll(&claim);
-                    });
-                }
+                self.visit(&key, &mut |claim| letters.poll(claim));
                 tokio::task::consume_budget().await;
             }
         }
     }
 
+    /// Does a claim's timed work, and passes it to `write_letters`.
+    pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<Claim>)) {
+        if let Some(claim) = self.retain_claim(key) {
+            claim.on_timer(|| {
+                self.configure(&claim);
+                claim.advance();
+                write_letters(&claim);
+            });
+        }
+    }
+
     /// Sets the timers of the claims that a new leader or config affects before their next fetch.
     async fn follow_views(&self) {
-        let mut applied = self.applied.clone();
+        let mut applied = self.table.applied();
         while applied.changed().await.is_ok() {
             let claims = Vec::from_iter(self.claims.lock().values().cloned());
             for claim in claims.into_iter().filter(|claim| !claim.is_current() || !claim.is_idle()) {
@@ -232,19 +282,22 @@ impl Shares {
         }
     }
 
-    /// Returns a claim, or removes it if it has ended, is of an earlier epoch, or is idle and unused.
+    /// Returns a claim, or removes it if it has ended, is of an earlier leadership, or is idle and unused.
     fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<Claim>> {
         let mut claims = self.claims.lock();
         let claim = claims.get(key)?;
-        let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle();
+        let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle() && !claim.has_ended();
         if !is_unused && !claim.has_ended() && claim.is_current() {
             return Some(Arc::clone(claim));
         }
         let claim = claims.remove(key)?;
         drop(claims);
-        // A session must not go on with it: the broker may serve again in the same epoch, as after tiering is
-        // enabled.
-        claim.end(claim.durable().err().unwrap_or(claim::LOST));
+        let code = claim.durable().err().unwrap_or(claim::LOST);
+        if !is_unused && code == claim::LOST {
+            self.sweep_again(&claim.partition);
+        }
+        // A session must not go on with it: the broker may lead again in the same epoch.
+        claim.end(code);
         None
     }
 }

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::disk_health::DiskState;
 use loggos_share::MemberId;
 use parking_lot::Mutex;
 
@@ -38,29 +40,35 @@ struct State {
     turn: usize,
 }
 
-pub(crate) struct Session {
+pub struct Session {
     pub group: GroupId,
     pub member: MemberId,
     /// Notified when a partition may have records to acquire.
     pub watch: Arc<FetchWatch>,
+    /// A monotonic time.
+    pub(super) opened_at: i64,
     state: Mutex<State>,
 }
 
 /// Closes a session when it is dropped with its connection.
-pub(crate) struct SessionGuard {
-    sessions: Arc<Sessions>,
+pub struct SessionGuard {
+    shares: Arc<Shares>,
     pub session: Arc<Session>,
 }
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.session.close(&self.sessions);
+        // A broker that stops, or whose disk has failed or hangs, closes its connections itself.
+        let disk = self.shares.table.disk_health().borrow().state;
+        let is_own_doing = self.shares.is_stopping.load(Ordering::Acquire)
+            || matches!(disk, DiskState::Failed | DiskState::Hung);
+        self.session.close(&self.shares.sessions, !is_own_doing);
     }
 }
 
 impl Shares {
     /// Opens a session. One that it replaces leaves the member its locks.
-    pub(crate) fn open_session(&self, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
+    pub fn open_session(self: &Arc<Self>, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
         let (key, limit) =
             ((group.clone(), member.clone()), self.table.configs().group_share_max_share_sessions);
         let mut sessions = self.sessions.lock();
@@ -72,9 +80,10 @@ impl Shares {
         let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
         let state = Mutex::new(State { entries, ..State::default() });
-        let session = Arc::new(Session { group, member, watch: Arc::default(), state });
+        let session =
+            Arc::new(Session { group, member, watch: Arc::default(), opened_at: now().monotonic, state });
         sessions.insert(key, Arc::clone(&session));
-        Ok(SessionGuard { sessions: Arc::clone(&self.sessions), session })
+        Ok(SessionGuard { shares: Arc::clone(self), session })
     }
 
     /// The session of a request with this epoch, which is the next one or -1.
@@ -96,11 +105,11 @@ impl Shares {
     }
 
     pub(crate) fn close_session(&self, session: &Arc<Session>) {
-        session.close(&self.sessions);
+        session.close(&self.sessions, true);
     }
 
     /// Adds partitions to a session and removes others.
-    pub(crate) fn update_session(
+    pub fn update_session(
         &self,
         session: &Session,
         added: impl Iterator<Item = PartitionKey>,
@@ -147,7 +156,7 @@ impl Shares {
         let mut state = session.state.lock();
         let entry = state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(Unready::Pending)?;
         let is_usable =
-            |claim: &Claim| !claim.has_ended() && claim.partition.check_leader(claim.epoch).is_ok();
+            |claim: &Claim| !claim.has_ended() && claim.partition.check_leader(claim.epoch()).is_ok();
         if !entry.claim.as_ref().is_some_and(|attached| is_usable(&attached.claim)) {
             let claim = self.claim(&session.group, partition)?;
             entry.claim = Some(session.attach(claim));
@@ -199,14 +208,20 @@ impl Session {
         std::mem::take(&mut state.entries)
     }
 
-    fn close(self: &Arc<Self>, sessions: &Sessions) {
+    fn close(self: &Arc<Self>, sessions: &Sessions, counts_attempt: bool) {
         let (key, mut sessions) = ((self.group.clone(), self.member.clone()), sessions.lock());
         if sessions.get(&key).is_some_and(|current| Arc::ptr_eq(current, self)) {
             sessions.remove(&key);
         }
         // Under the lock, so that a new session of the member loses no record to this release.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
-            let _ = attached.claim.change(|state| state.release_all(&self.member, now()));
+            let _ = attached.claim.change(|state| {
+                if counts_attempt {
+                    state.release_all(&self.member, now())
+                } else {
+                    state.revoke_all(&self.member)
+                }
+            });
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use loggos_limits::{LineBudget, TokenBucket};
 use loggos_protocol::registry::path;
-use loggos_registry::{Op, RegistryError};
+use loggos_registry::{Op, Registry, RegistryError};
 use loggos_share::{BaseChange, Outcome, Write};
 use tokio::sync::mpsc;
 
@@ -35,7 +35,11 @@ struct Pending {
     path: String,
 }
 
-pub(super) async fn run(shares: &Shares, mut queue: mpsc::UnboundedReceiver<Arc<Claim>>) {
+pub(super) async fn run(
+    shares: &Shares,
+    registry: &Registry,
+    mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
+) {
     let (mut budget, mut lines) = (TokenBucket::paced(CLUSTER_BUDGET, Instant::now()), LineBudget::default());
     while let Some(first) = queue.recv().await {
         let (mut round, mut bytes, mut next) = (Vec::new(), 0, Some(first));
@@ -50,7 +54,7 @@ pub(super) async fn run(shares: &Shares, mut queue: mpsc::UnboundedReceiver<Arc<
         }
         let (began, cost) = (Instant::now(), round.len().max(bytes * ROUND_NODES / ROUND_BYTES));
         while !round.is_empty() {
-            match attempt(shares, &mut round).await {
+            match attempt(registry, &mut round).await {
                 Ok(()) => {}
                 Err(error) if error.retriable() => tokio::time::sleep(RETRY_PAUSE).await,
                 Err(error) => {
@@ -63,7 +67,7 @@ pub(super) async fn run(shares: &Shares, mut queue: mpsc::UnboundedReceiver<Arc<
         }
         WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
         WRITTEN_BYTES.increment(bytes as u64);
-        budget.set_rate(CLUSTER_BUDGET / shares.metadata.view().brokers.len().max(1) as f64, Instant::now());
+        budget.set_rate(CLUSTER_BUDGET / shares.table.view().brokers.len().max(1) as f64, Instant::now());
         let pause = budget.take(cost as f64, Instant::now());
         if pause >= PAUSE_MIN {
             tokio::time::sleep(pause).await;
@@ -73,8 +77,8 @@ pub(super) async fn run(shares: &Shares, mut queue: mpsc::UnboundedReceiver<Arc<
 
 /// Sends a round once, and removes the writes whose outcome is then known. A repetition is safe, because each
 /// write needs its node's version.
-async fn attempt(shares: &Shares, round: &mut Vec<Pending>) -> Result<(), RegistryError> {
-    let (session, mut ops, mut owners) = (shares.registry.session(), Vec::new(), Vec::new());
+async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), RegistryError> {
+    let (session, mut ops, mut owners) = (registry.session(), Vec::new(), Vec::new());
     for (at, pending) in round.iter().enumerate() {
         ops.extend(pending.ops());
         owners.resize(ops.len(), at);
@@ -116,7 +120,7 @@ impl Pending {
         let leadership = write.is_claim.then(|| {
             let (partition, role) = (&claim.partition, claim.partition.role());
             // No node has the version that a claim of an earlier epoch asks for.
-            let version = if role.leader_epoch == claim.epoch { role.version } else { i32::MAX };
+            let version = if role.leader_epoch == claim.epoch() { role.version } else { i32::MAX };
             Op::Check { path: path::state(partition.topic(), partition.id()), version }
         });
         [Some(node), base, leadership].into_iter().flatten()

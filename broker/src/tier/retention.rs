@@ -1,7 +1,6 @@
 //! Evicts local segments and completes producer state each second, and applies retention and DeleteRecords
 //! to heads.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use loggos_registry::clock;
 use loggos_tier::{Head, History};
 
 use super::{TaskError, Tier, blocking, report, settling};
+use crate::disk_health::{UNKNOWN_DISK, usage};
 use crate::partition::Partition;
 use crate::partition::retention::expiry_time;
 use crate::partition::tier::TieringError;
@@ -20,7 +20,6 @@ use crate::tasks;
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// From this share of the disk on, nothing is kept locally that the tier has.
 const USED_MAX: f64 = 0.8;
-const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 /// Partitions whose retention is checked at once.
 const CHECKS_MAX: usize = 8;
 
@@ -59,7 +58,10 @@ pub(super) async fn run(tier: Arc<Tier>) {
     };
     let expire_all = async |rule: Rule| {
         loop {
-            tier.expire(tier.next_round(tier.table.configs().log_retention_check_interval).await, rule).await;
+            let partitions = tier.next_round(tier.table.configs().log_retention_check_interval).await;
+            crate::share::holds::refresh(&tier.registry, &tier.table, &partitions).await;
+            tier.expire(partitions, rule).await;
+            tier.table.log_starts.notify_one();
         }
     };
     let inherit_all = async {
@@ -83,15 +85,6 @@ fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Head
 
 fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Head>, TieringError> {
     partition.expire_parts(head, history, expiry_time())
-}
-
-/// The used share of a disk, and its bytes.
-fn usage(directory: &Path) -> (f64, u64) {
-    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else {
-        return UNKNOWN_DISK;
-    };
-    let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
-    (used / (used + disk.f_bavail as f64).max(1.0), disk.f_blocks.saturating_mul(disk.f_frsize))
 }
 
 impl Tier {

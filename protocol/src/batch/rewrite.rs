@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::codec::{Encoder, compress, decompress};
 use super::{
     Batch, BatchBuilder, BatchError, BatchHeader, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT,
-    TimestampType, varint,
+    RecordHeader, TimestampType, varint,
 };
 use crate::ids::{LeaderEpoch, Offset, Timestamp};
 
@@ -67,6 +67,16 @@ impl<'a> RawRecord<'a> {
             }
         }
         found
+    }
+
+    /// A copy of its headers; `None` if they are malformed or more than `limit`.
+    pub fn headers(&self, limit: usize) -> Option<Vec<RecordHeader>> {
+        let mut fields = self.content;
+        take_bytes(&mut fields)?;
+        take_bytes(&mut fields)?;
+        let count = usize::try_from(varint::take_i32(&mut fields)?).ok().filter(|count| *count <= limit)?;
+        let mut next = || Some(take_bytes(&mut fields)?.map(Bytes::copy_from_slice));
+        (0..count).map(|_| Some(RecordHeader { key: next()??, value: next()? })).collect()
     }
 
     /// The timestamp that its producer gave it.

@@ -98,7 +98,7 @@ configs! {
         loggos_facts_clients_enable: bool = ("loggos.facts.clients.enable", Boolean, "true");
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
-        /// Committed offsets and share partitions that all groups may have; each broker has its share.
+        /// Committed offsets that all groups may have, and as many share partitions; split among the brokers.
         loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000");
         /// How long records may wait without a commit before their group counts as stuck.
         loggos_group_stall_ms: i64 = ("loggos.group.stall.ms", Int(at_least(1)), "20000");
@@ -113,6 +113,11 @@ configs! {
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
         /// The pause between two passes of the scrubber.
         loggos_scrub_interval: Duration = ("loggos.scrub.interval.ms", Long(at_least(100)), "21600000");
+        /// From this use of the disk on, retention waits for no share group.
+        loggos_share_retention_hold_disk_percent: u32 =
+            ("loggos.share.retention.hold.disk.percent", Int(between(0, 100)), "90");
+        /// The memory for share groups' unfinished records. Above it, the largest groups get no new ones.
+        loggos_share_state_max_bytes: usize = ("loggos.share.state.max.bytes", Long(at_least(1)), "33554432");
         /// How often the tier is listed for objects that failed uploads have left.
         loggos_tier_orphan_scan_interval: Duration =
             ("loggos.tier.orphan.scan.interval.ms", Long(at_least(100)), "86400000");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Key, configs};
 use crate::offset_reset::OffsetReset;
 use crate::typed::choice;
-use crate::value::Kind::{self, Boolean, Int, OneOf, Text};
+use crate::value::Kind::{self, Boolean, Int, List, Long, OneOf, Text};
 use crate::value::{Bounds, at_least, between};
 
 configs! {
@@ -27,6 +27,20 @@ configs! {
             ("errors.deadletterqueue.copy.record.enable", Boolean, "false");
         /// The topic for a share group's rejected and exhausted records; empty for none.
         errors_deadletterqueue_topic_name: String = ("errors.deadletterqueue.topic.name", Text, "");
+        /// With record_limit, no fetch acquires more records than it requests, whatever its client's mode.
+        loggos_share_acquire_mode: AcquireMode =
+            ("loggos.share.acquire.mode", OneOf(AcquireMode::NAMES), "batch_optimized");
+        /// Attempts beyond the limit for a record whose member may have crashed over another record.
+        loggos_share_extra_attempts: u32 = ("loggos.share.extra.attempts", Int(between(0, 10)), "2");
+        /// The most bytes of a partition that are held beyond its retention.
+        loggos_share_retention_hold_bytes: u64 =
+            ("loggos.share.retention.hold.bytes", Long(at_least(0)), "1073741824");
+        /// How long unfinished records are held beyond their topic's retention.ms.
+        loggos_share_retention_hold_ms: i64 =
+            ("loggos.share.retention.hold.ms", Long(at_least(0)), "604800000");
+        /// The topics whose retention waits for this share group. It takes AlterConfigs on them.
+        loggos_share_retention_hold_topics: Vec<String> =
+            ("loggos.share.retention.hold.topics", List(&[]), "");
         /// The longest delay before a share group delivers a record again.
         loggos_share_retry_backoff_max: Duration =
             ("loggos.share.retry.backoff.max.ms", Int(at_least(0)), "900000");
@@ -81,6 +95,14 @@ const POSITIVE: Bounds = at_least(1);
 const DELIVERIES: Bounds = between(2, 25);
 
 choice! {
+    /// How many records a share fetch acquires (KIP-1206).
+    pub enum AcquireMode {
+        /// Whole batches, unless the client requests otherwise.
+        BatchOptimized = "batch_optimized",
+        /// At most the requested number.
+        RecordLimit = "record_limit",
+    }
+
     /// Which transactional records are delivered.
     pub enum IsolationLevel {
         /// All.

@@ -17,6 +17,8 @@ const POLICY: Policy = Policy {
     backoff_max_ms: 900_000,
     has_dead_letters: false,
     waiting_max: WAITING_MAX,
+    extra_attempts: 2,
+    turn: (0, 1),
 };
 
 /// A leader whose writes succeed at once, and an endless log of equal batches.
@@ -65,6 +67,7 @@ impl Queue {
     fn fetch(&mut self, member: &str, records: i64) -> Vec<(i64, i64, u16)> {
         self.write();
         let (mut portion, mut acquired, mut from) = (Portion::new(records, true), Vec::new(), 0);
+        portion.session_age_ms = self.now.monotonic;
         while let Some(offset) = self.state.next_offset(from) {
             let start = offset - offset % self.batch_len;
             from = start + self.batch_len;
@@ -173,6 +176,41 @@ fn a_record_that_crashes_each_consumer_is_dropped_alone() {
     }
     assert_eq!(attempts, [1, 2, 3, 4, 5]);
     assert_eq!((queue.state.tally.dropped, queue.state.tally.last_dropped), (1, 37));
+}
+
+#[test]
+fn at_a_limit_of_two_a_crash_costs_the_neighbours_nothing() {
+    let mut queue = Queue::new(3, Policy { delivery_limit: 2, ..POLICY });
+    for count in 1..=2 {
+        assert_eq!(queue.fetch("a", 3), [(0, 2, count)]);
+        queue.state.release_all(&"a".into(), queue.now);
+    }
+    assert_eq!(queue.fetch("a", 3), [(0, 0, 3)]);
+    queue.state.release_all(&"a".into(), queue.now);
+    assert_eq!((queue.state.tally.dropped, queue.fetch("a", 3)), (1, vec![(1, 1, 3)]));
+}
+
+#[test]
+fn brokers_take_turns_at_extra_attempts_which_are_bounded_across_failovers() {
+    let mut times = Vec::new();
+    for position in 0..3 {
+        let mut queue =
+            Queue::new(1, Policy { turn: (position, 3), waiting_max: 1, backoff_max_ms: 0, ..POLICY });
+        let mut counts = Vec::new();
+        while queue.stored().start() == 0 {
+            queue.fail_over();
+            queue.wait(100);
+            for (.., count) in queue.fetch("a", 1) {
+                counts.push(count);
+                times.extend((count > 5).then_some((position, queue.now.monotonic)));
+            }
+            queue.state.release_all(&"a".into(), queue.now);
+        }
+        assert_eq!((counts, queue.state.tally.dropped), (Vec::from_iter(1..=7), 1));
+    }
+    for (position, time) in &times {
+        assert!(times.iter().all(|(other, at)| other == position || at.abs_diff(*time) >= 1500), "{times:?}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use loggos_registry::NewState;
 use loggos_registry::clock;
 use loggos_registry::lease::Lease;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::Partition;
 use super::changes::{Subscribers, Subscription};
@@ -43,6 +43,9 @@ pub struct Table {
     given: Mutex<TokenBucket>,
     copied: Mutex<TokenBucket>,
     applying: Mutex<Arc<View>>,
+    view: RwLock<Arc<View>>,
+    /// Notified when a leader's log start may have moved.
+    pub(crate) log_starts: Notify,
     /// Topics with a log that could not be created yet.
     uncreated: Mutex<BTreeSet<TopicId>>,
     /// Stray replicas that could not be set aside yet.
@@ -70,6 +73,8 @@ impl Table {
             given: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             copied: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             applying: Mutex::new(Arc::new(View::default())),
+            view: RwLock::default(),
+            log_starts: Notify::new(),
             uncreated: Mutex::default(),
             strays: Mutex::default(),
             applied: watch::Sender::new(0),
@@ -101,6 +106,11 @@ impl Table {
 
     pub fn configs(&self) -> Arc<BrokerConfig> {
         Arc::clone(&self.configs.read())
+    }
+
+    /// The view that the configs are from. Never waits for the disk.
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.read())
     }
 
     pub fn dir(&self) -> &LogDir {
@@ -245,6 +255,7 @@ impl Table {
             partition.expire();
             blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
         }
+        self.log_starts.notify_one();
         if let Some((first, time)) = blocked.first() {
             tracing::warn!(
                 topic = %first.topic(), partition = %first.id(), timestamp = time.raw(), partitions = blocked.len(),

@@ -32,6 +32,7 @@ impl Table {
         }
         let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
         let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
+        *self.view.write() = Arc::clone(view);
         let (replaced, changed) = if is_whole {
             (Vec::new(), view.topics.values().map(ChangedTopic::whole).collect())
         } else {

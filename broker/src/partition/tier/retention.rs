@@ -90,14 +90,15 @@ impl Partition {
     /// # Errors
     /// The log's.
     pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
-        let mut config = TopicConfig::clone(&self.config());
         let has_history = head.root.is_some() && head.start < self.log.log_start();
         // Local records with old timestamps must not take younger history with them.
-        config.retention_ms.take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
-        let expired = if config.remote_storage_enable {
-            self.log
-                .expired_before(self.high_watermark(), &config, now)?
-                .map_or(head, |start| head.starting_at(start))
+        let adapt = |config: &mut TopicConfig| {
+            config
+                .retention_ms
+                .take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
+        };
+        let expired = if self.config().remote_storage_enable {
+            self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
             self.tiering.state.lock().emptied = Some(head);
             head.emptied(self.log.log_start().max(head.start))
@@ -121,14 +122,20 @@ impl Partition {
             return Ok(None);
         }
         let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
-        let mut config = TopicConfig::clone(&self.config());
-        // The size of a whole compacted log is the local one: its parts have superseded records too.
-        config
-            .retention_bytes
-            .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
-        let retention = Retention::new(&config, untiered_bytes, now);
-        let expired = retention.is_due(&head).then(|| retention.apply(history, head)).transpose()?;
-        Ok(expired.filter(|expired| *expired != head))
+        let expire = |mut config: TopicConfig| {
+            // The size of a whole compacted log is the local one: its parts have superseded records too.
+            config
+                .retention_bytes
+                .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
+            let retention = Retention::new(&config, untiered_bytes, now);
+            if retention.is_due(&head) { retention.apply(history, head) } else { Ok(head) }
+        };
+        let due = expire(TopicConfig::clone(&self.config()))?;
+        let held = self.held_start(due.start, &|| Ok(due.bytes + untiered_bytes), &|bound| {
+            expire(bound).map(|head| head.start)
+        })?;
+        let expired = if held.max(head.start) < due.start { head.starting_at(held) } else { due };
+        Ok(Some(expired).filter(|expired| *expired != head))
     }
 
     /// The base offset of the first segment, if it has deleted records. Evicted ones need no erasure.

@@ -253,7 +253,7 @@ impl Leader {
     fn write_letters(&mut self, world: &mut World) {
         if let Some((letters, has_arrived)) = self.letters.take() {
             if has_arrived && !world.fails(0.2) || world.bug == Some(Bug::ArchiveWithoutConfirmation) {
-                self.state.archive_letters(&letters, true);
+                self.state.archive_letters(&letters, &[loggos_share::Fate::DeadLettered; 50]);
                 // One that was redriven meanwhile needs another letter if it fails again.
                 for (offset, ..) in
                     letters.records.iter().filter(|(offset, ..)| !self.redriven.contains(offset))

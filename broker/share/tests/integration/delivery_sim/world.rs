@@ -106,6 +106,8 @@ impl World {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
         let (mut rng, is_large) = (StdRng::seed_from_u64(seed), seed % 4 == 3);
         let policy = Policy {
+            extra_attempts: 0,
+            turn: (0, 1),
             lock_ms: 3000,
             delivery_limit: rng.random_range(2..=6),
             max_locks: if is_large { 800 } else { rng.random_range(3..30) },

@@ -1,0 +1,56 @@
+//! What has become of how many records. Each finished record is accepted, or has one [`Fate`].
+
+use crate::Offsets;
+
+/// The end of a record that no member has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    DeadLettered,
+    /// A member rejected it, and its group has no dead-letter topic.
+    Discarded,
+    /// The broker gave up on it, and no dead letter keeps it.
+    Dropped,
+    /// It was deleted from the log first.
+    Expired,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub accepted: u64,
+    pub released: u64,
+    pub rejected: u64,
+    pub timed_out: u64,
+    pub dead_lettered: u64,
+    pub discarded: u64,
+    pub dropped: u64,
+    pub last_dropped: i64,
+    pub expired: u64,
+}
+
+impl Tally {
+    pub(crate) const fn count(&mut self, fate: Fate, offsets: &Offsets) {
+        let records = offsets.end.abs_diff(offsets.start);
+        match fate {
+            Fate::DeadLettered => self.dead_lettered += records,
+            Fate::Discarded => self.discarded += records,
+            Fate::Dropped => (self.dropped, self.last_dropped) = (self.dropped + records, offsets.end - 1),
+            Fate::Expired => self.expired += records,
+        }
+    }
+
+    /// The records that ended without a member's consent or a letter.
+    pub const fn lost(&self) -> u64 {
+        self.dropped + self.expired
+    }
+
+    pub const fn add(&mut self, other: &Self) {
+        self.accepted += other.accepted;
+        self.released += other.released;
+        self.rejected += other.rejected;
+        self.timed_out += other.timed_out;
+        self.dead_lettered += other.dead_lettered;
+        self.discarded += other.discarded;
+        self.dropped += other.dropped;
+        self.expired += other.expired;
+    }
+}

@@ -1,0 +1,182 @@
+//! What this broker keeps for each share group: its configs, its memory, and what has become of its records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use loggos_limits::LineBudget;
+use loggos_metrics::{Counter, Metric};
+use loggos_protocol::facts::QueueFacts;
+use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
+use loggos_registry::Registry;
+use loggos_share::Tally;
+use parking_lot::Mutex;
+
+use super::{Shares, states};
+use crate::config::{GroupConfig, IsolationLevel};
+use crate::partition::{Partition, Table};
+
+loggos_metrics::declare! {
+    ACCEPTED: Counter(Count) = "loggos_share_records_accepted_total", "Records that a share group accepted";
+    RELEASED: Counter(Count) = "loggos_share_records_released_total",
+        "Records that a member released, or held when its session ended";
+    REJECTED: Counter(Count) = "loggos_share_records_rejected_total", "Records that a share group rejected";
+    TIMED_OUT: Counter(Count) = "loggos_share_records_timed_out_total", "Records whose lock expired";
+    DEAD_LETTERED: Counter(Count) = "loggos_share_records_dead_lettered_total",
+        "Records whose dead letter was written whole";
+    DISCARDED: Counter(Count) = "loggos_share_records_discarded_total",
+        "Records that a share group without a dead-letter topic rejected";
+    DROPPED: Counter(Count) = "loggos_share_records_dropped_total",
+        "Records that reached the delivery count limit without a dead letter, or didn't fit into theirs";
+    EXPIRED: Counter(Count) = "loggos_share_records_expired_total",
+        "Records that were deleted from the log before a share group had finished them";
+}
+
+/// How long the diagnosis names a partition's expired records.
+const EXPIRED_TIME: Duration = Duration::from_secs(600);
+
+/// A tally as metrics. They are not in the recorder, which can't remove the series of a deleted group.
+pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 8] {
+    [
+        (&ACCEPTED, tally.accepted),
+        (&RELEASED, tally.released),
+        (&REJECTED, tally.rejected),
+        (&TIMED_OUT, tally.timed_out),
+        (&DEAD_LETTERED, tally.dead_lettered),
+        (&DISCARDED, tally.discarded),
+        (&DROPPED, tally.dropped),
+        (&EXPIRED, tally.expired),
+    ]
+}
+
+pub(super) struct Account {
+    pub group: GroupId,
+    pub is_over_budget: AtomicBool,
+    /// With the version of the view that they are from.
+    config: Mutex<Option<(u64, Arc<GroupConfig>)>>,
+    memory: AtomicUsize,
+    totals: Mutex<BTreeMap<TopicName, Tally>>,
+    /// The recently expired records, and when the last did.
+    expired: Mutex<BTreeMap<TopicPartition, (u64, Instant)>>,
+}
+
+/// The memory of all states.
+#[derive(Default)]
+pub(super) struct Memory {
+    bytes: AtomicUsize,
+    /// The groups that take any.
+    groups: AtomicUsize,
+    lines: Mutex<LineBudget>,
+}
+
+impl Memory {
+    /// Notes the new size of one of a group's states.
+    pub fn resize(&self, account: &Account, before: usize, after: usize) {
+        let change = after.wrapping_sub(before);
+        self.bytes.fetch_add(change, Relaxed);
+        let own = account.memory.fetch_add(change, Relaxed);
+        match (own, own.wrapping_add(change)) {
+            (0, 1..) => _ = self.groups.fetch_add(1, Relaxed),
+            (1.., 0) => _ = self.groups.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Whether all states exceed `limit`, and this group has more than an equal part of it.
+    pub fn check(&self, account: &Account, limit: usize) -> bool {
+        let bytes = account.memory.load(Relaxed);
+        let is_over = self.bytes.load(Relaxed) > limit && bytes > limit / self.groups.load(Relaxed).max(1);
+        if !account.is_over_budget.swap(is_over, Relaxed) && is_over && self.lines.lock().take(Instant::now())
+        {
+            tracing::warn!(group = %account.group, bytes, "a share group's waiting records exceed its part of loggos.share.state.max.bytes; their partitions deliver nothing new to it");
+        }
+        is_over
+    }
+}
+
+impl Account {
+    pub fn config(&self, table: &Table) -> Arc<GroupConfig> {
+        let (view, mut known) = (table.view(), self.config.lock());
+        known.take_if(|(version, _)| *version != view.version);
+        let parse = || (view.version, view.group_config(&self.group, &table.configs()));
+        Arc::clone(&known.get_or_insert_with(parse).1)
+    }
+
+    /// Counts records, and logs those that ended without being processed.
+    pub fn record(&self, partition: &Partition, tally: &Tally) {
+        let (group, topic, partition) = (&self.group, partition.topic(), partition.id());
+        self.totals.lock().entry(topic.clone()).or_default().add(tally);
+        if tally.dropped > 0 {
+            tracing::warn!(%group, %topic, %partition, records = tally.dropped, last_offset = tally.last_dropped, "dropped records at the delivery count limit or after their rejection; no dead letter keeps them");
+        }
+        if tally.discarded > 0 {
+            tracing::info!(%group, %topic, %partition, records = tally.discarded, "dropped rejected records; a dead-letter topic would keep them");
+        }
+        if tally.expired > 0 {
+            tracing::warn!(%group, %topic, %partition, records = tally.expired, "records were deleted before the share group had finished them; raise or hold the topic's retention, or add members");
+            let (id, mut expired) = (TopicPartition::new(topic.clone(), partition), self.expired.lock());
+            let before = expired.get(&id).map_or(0, |(records, _)| *records);
+            expired.insert(id, (before + tally.expired, Instant::now()));
+        }
+    }
+}
+
+impl Shares {
+    pub(super) fn account(&self, group: &GroupId) -> Arc<Account> {
+        let new = || {
+            Arc::new(Account {
+                group: group.clone(),
+                is_over_budget: AtomicBool::new(false),
+                config: Mutex::default(),
+                memory: AtomicUsize::new(0),
+                totals: Mutex::default(),
+                expired: Mutex::default(),
+            })
+        };
+        Arc::clone(self.accounts.lock().entry(group.clone()).or_insert_with(new))
+    }
+
+    /// What has become of each group's records since this broker started.
+    pub fn totals(&self) -> Vec<(GroupId, BTreeMap<TopicName, Tally>)> {
+        self.accounts
+            .lock()
+            .iter()
+            .map(|(group, account)| (group.clone(), account.totals.lock().clone()))
+            .collect()
+    }
+
+    /// A group's facts, as far as they concern topics that are visible.
+    pub(crate) fn queue_facts(&self, group: &GroupId, is_visible: &dyn Fn(&str) -> bool) -> QueueFacts {
+        let (config, mut facts) = (self.group_config(group), QueueFacts::default());
+        let visible =
+            |name: &String| (!name.is_empty() && is_visible(name)).then(|| TopicName::new(name.as_str()));
+        let held = config.loggos_share_retention_hold_topics.iter().filter_map(visible);
+        facts.hold_ms = held.map(|topic| (topic, config.loggos_share_retention_hold_ms)).collect();
+        facts.dead_letter_topic = visible(&config.errors_deadletterqueue_topic_name);
+        facts.read_committed = config.share_isolation_level == IsolationLevel::ReadCommitted;
+        if let Some(account) = self.accounts.lock().get(group) {
+            facts
+                .expired
+                .extend(account.expired.lock().iter().map(|(id, (records, _))| (id.clone(), *records)));
+        }
+        facts.expired.retain(|(id, _)| is_visible(id.topic.as_str()));
+        facts
+    }
+
+    /// Forgets the counts of deleted groups and topics.
+    pub(super) async fn close_accounts(&self, registry: &Registry) {
+        loop {
+            tokio::time::sleep(self.table.configs().loggos_facts_interval).await;
+            let groups = Vec::from_iter(self.accounts.lock().keys().cloned());
+            let Ok(existing) = states::share_groups(registry.session(), &groups).await else { continue };
+            let view = self.table.view();
+            self.accounts.lock().retain(|group, account| {
+                let exists = existing.contains(group) || groups.binary_search(group).is_err();
+                account.totals.lock().retain(|topic, _| exists && view.topics.contains_key(topic));
+                account.expired.lock().retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);
+                exists || Arc::strong_count(account) > 1
+            });
+        }
+    }
+}

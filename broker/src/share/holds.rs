@@ -1,0 +1,67 @@
+//! Tells the partitions, before each retention check, which records share groups still need. The starts come
+//! from the registry, so a hold needs no member and follows a reset of the offsets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, Offset, TopicName};
+use loggos_registry::Registry;
+use tokio::time::{Instant, timeout_at};
+
+use super::PartitionKey;
+use super::states::{self, ByTopic};
+use crate::config::OffsetReset;
+use crate::config::keys::group::loggos_share_retention_hold_topics as TOPICS;
+use crate::disk_health::usage;
+use crate::partition::holds::Hold;
+use crate::partition::{Partition, Table};
+use crate::tasks;
+
+/// Retention goes on after this time, and keeps all that the groups whose states are unread may hold.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Arc<Partition>]) {
+    let (view, broker, deadline) = (table.view(), table.configs(), Instant::now() + READ_TIMEOUT);
+    let holders = view.group_configs.iter().filter(|(_, configs)| configs.contains_key(TOPICS.name));
+    let holders: Vec<GroupId> = holders.map(|(group, _)| group.clone()).collect();
+    let (mut local, mut is_disk_filling) = (ByTopic::new(), false);
+    if !holders.is_empty() {
+        partitions.iter().for_each(|one| local.entry(one.topic_id()).or_default().push(one.id()));
+        let directory = table.dir().path().to_owned();
+        let used = tasks::spawn_blocking(move || usage(&directory).0).await.unwrap_or(0.0);
+        is_disk_filling = used * 100.0 >= broker.loggos_share_retention_hold_disk_percent.into();
+    }
+    let mut holds: BTreeMap<PartitionKey, Vec<Hold>> = BTreeMap::new();
+    for group in holders {
+        let config = view.group_config(&group, &broker);
+        let topics = config.loggos_share_retention_hold_topics.iter();
+        let ids = topics.filter_map(|name| table.topic_id(&TopicName::new(name.as_str())));
+        let held: ByTopic = ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect();
+        if held.is_empty() {
+            continue;
+        }
+        let states = timeout_at(deadline, states::of_group(registry.session(), &group, &held)).await;
+        let states = states.ok().and_then(Result::ok);
+        for key in held.iter().flat_map(|(topic, ids)| ids.iter().map(|id| (*topic, *id))) {
+            let start = match states.as_ref().map(|states| states.get(&key)) {
+                Some(None) => continue,
+                Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
+                    continue;
+                }
+                Some(Some(Ok(Some(stored)))) => Offset::new(stored.start()),
+                _ => Offset::ZERO,
+            };
+            holds.entry(key).or_default().push(Hold {
+                group: group.clone(),
+                start,
+                max_ms: config.loggos_share_retention_hold_ms,
+                max_bytes: config.loggos_share_retention_hold_bytes,
+                is_disk_filling,
+            });
+        }
+    }
+    for partition in partitions {
+        partition.set_holds(holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default());
+    }
+}

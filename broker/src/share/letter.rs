@@ -1,0 +1,201 @@
+//! Builds a batch of dead letters. Source batches are decompressed as a stream, one record at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_protocol::batch::{
+    Batch, BatchBuilder, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT, RawRecord, RecordHeader,
+    RecordStream, RecordView,
+};
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_share::{Cause, Fate, Letters};
+
+use super::claim::{Claim, LOST};
+use super::{Shares, acquire};
+use crate::config::GroupConfig;
+use crate::partition::Partition;
+use crate::partition::tier::cold::Unready;
+
+const BATCH_LETTERS: usize = 2000;
+/// A decoded header takes 32 times the memory of an empty one in a batch.
+const HEADERS_MAX: usize = 100_000;
+
+pub struct LetterBatch {
+    pub batch: Batch,
+    letters: Letters,
+    /// One for each record of the batch. A letter that doesn't keep its record counts as a loss.
+    fates: Vec<Fate>,
+}
+
+impl LetterBatch {
+    /// Finishes the records, once the target has the batch.
+    pub fn confirm(&self, claim: &Arc<Claim>) {
+        let _ = claim.change(|state| state.archive_letters(&self.letters, &self.fates));
+    }
+}
+
+/// The group's dead-letter topic. Its own records get no letter, which would go round forever.
+pub(super) fn target(config: &GroupConfig, source: &Partition) -> Option<TopicName> {
+    let name = config.errors_deadletterqueue_topic_name.as_str();
+    (!name.is_empty() && name != source.topic().as_str()).then(|| TopicName::new(name))
+}
+
+/// A claim's next letters. A leader that may have been replaced leaves them to its successor.
+pub(super) fn due(claim: &Arc<Claim>, most: usize) -> Option<Letters> {
+    let letters = claim.change(|state| state.letters(most)).ok()?;
+    (!letters.records.is_empty() && claim.partition.check_leader(claim.epoch()).is_ok()).then_some(letters)
+}
+
+impl Shares {
+    /// A claim's next letters: up to `batch_bytes`, or a single one of up to `max_bytes`. Waits for the disk.
+    pub fn build_letters(
+        &self,
+        claim: &Arc<Claim>,
+        batch_bytes: usize,
+        max_bytes: usize,
+    ) -> Result<Option<LetterBatch>, Unready> {
+        let Some(letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
+        let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
+        let log_start = claim.log_start().ok_or(LOST)?;
+        let mut draft = Draft {
+            claim,
+            left: &letters.records,
+            batch_bytes: batch_bytes.min(max_bytes),
+            max_bytes,
+            builder: BatchBuilder::new(BatchOptions::default()),
+            single: None,
+            fates: Vec::new(),
+        };
+        while let Some(offset) = draft.next_offset() {
+            if offset < log_start {
+                draft.push(None, Fate::Expired);
+            } else if !copies {
+                draft.push(None, Fate::DeadLettered);
+            } else {
+                match self.read_batch(claim, offset) {
+                    Ok(source) => draft.copy(&source),
+                    Err(error) if draft.fates.is_empty() => return Err(error),
+                    Err(_) => break,
+                }
+            }
+        }
+        let Draft { builder, single, fates, .. } = draft;
+        Ok(Some(LetterBatch { batch: single.unwrap_or_else(|| builder.build()), letters, fates }))
+    }
+
+    /// The first batch that ends after `offset`.
+    fn read_batch(&self, claim: &Claim, offset: i64) -> Result<Batch, Unready> {
+        // Just after an election, the high watermark may be behind.
+        let mut slice = acquire::read(&self.cold, claim, offset, 1, false)?
+            .slice
+            .ok_or(ErrorCode::OFFSET_NOT_AVAILABLE)?;
+        claim.partition.check(&mut slice)?;
+        let batch = Batch::from_bytes(&slice.read().or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?).ok();
+        // The letter's new checksum must not hide a corruption.
+        let batch =
+            batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset().raw() > offset);
+        batch.ok_or_else(|| {
+            slice.invalidate();
+            ErrorCode::CORRUPT_MESSAGE.into()
+        })
+    }
+}
+
+struct Draft<'a> {
+    claim: &'a Claim,
+    /// The letters that may still be added.
+    left: &'a [(i64, u16, Cause)],
+    batch_bytes: usize,
+    max_bytes: usize,
+    builder: BatchBuilder,
+    /// A large letter, which is compressed and goes alone.
+    single: Option<Batch>,
+    fates: Vec<Fate>,
+}
+
+impl Draft<'_> {
+    fn next_offset(&self) -> Option<i64> {
+        self.left.first().map(|(offset, ..)| *offset)
+    }
+
+    /// Adds the letters up to the end of a source batch.
+    fn copy(&mut self, source: &Batch) {
+        let end = source.header.next_offset().raw();
+        let Ok(mut stream) = RecordStream::new(source, DEFAULT_RECORDS_LIMIT) else {
+            return self.lose(end, Fate::Dropped);
+        };
+        while self.next_offset().is_some_and(|next| next < end) {
+            match stream.next_record() {
+                Ok(Some(record)) => {
+                    // Compaction has removed these.
+                    self.lose(record.offset.raw(), Fate::Expired);
+                    if self.next_offset() == Some(record.offset.raw()) {
+                        self.push(Some(&record), Fate::DeadLettered);
+                    }
+                }
+                Ok(None) => self.lose(end, Fate::Expired),
+                Err(_) => self.lose(end, Fate::Dropped),
+            }
+        }
+    }
+
+    /// Adds the letters before `end`, without copies.
+    fn lose(&mut self, end: i64, fate: Fate) {
+        while self.next_offset().is_some_and(|next| next < end) {
+            self.push(None, fate);
+        }
+    }
+
+    /// Adds the next letter, or ends the batch if that is full.
+    fn push(&mut self, record: Option<&RawRecord<'_>>, fate: Fate) {
+        let (offset, count, cause) = self.left[0];
+        let own = headers(self.claim, offset, count, cause);
+        let Some(mut all) = record.map_or(Some(Vec::new()), |record| record.headers(HEADERS_MAX)) else {
+            return self.push(None, Fate::Dropped);
+        };
+        // A letter's own headers replace those of a letter that it is about.
+        all.retain(|header| own.iter().all(|own| own.key != header.key));
+        all.extend(own);
+        let (key, value) = record.map_or((None, None), |record| (record.key, record.value()));
+        let letter = RecordView { timestamp: clock::now(), key, value, headers: &all };
+        if self.builder.len() + self.builder.record_len(&letter) <= self.batch_bytes {
+            self.builder.push(&letter);
+            self.fates.push(fate);
+            self.left = &self.left[1..];
+            return;
+        }
+        if self.builder.is_empty() {
+            let mut builder =
+                BatchBuilder::new(BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() });
+            builder.push(&letter);
+            let (plain_bytes, batch) = (builder.len(), builder.build());
+            if record.is_some() && (batch.len() > self.max_bytes || plain_bytes > DEFAULT_RECORDS_LIMIT) {
+                let Claim { group, partition, .. } = self.claim;
+                tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset, "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");
+                return self.push(None, Fate::Dropped);
+            }
+            self.single = Some(batch);
+            self.fates.push(fate);
+        }
+        self.left = &[];
+    }
+}
+
+fn headers(claim: &Claim, offset: i64, count: u16, cause: Cause) -> Vec<RecordHeader> {
+    let message = match cause {
+        Cause::Rejected => "The consumer rejected the record.",
+        Cause::DeliveryLimit => "The record reached the delivery count limit.",
+    };
+    let values = [
+        ("__dlq.errors.topic", claim.partition.topic().to_string()),
+        ("__dlq.errors.partition", claim.partition.id().to_string()),
+        ("__dlq.errors.offset", offset.to_string()),
+        ("__dlq.errors.group", claim.group.as_str().to_owned()),
+        ("__dlq.errors.delivery.count", count.to_string()),
+        ("__dlq.errors.message", message.to_owned()),
+        ("__dlq.errors.topic.id", claim.partition.topic_id().to_string()),
+    ];
+    values.map(|(key, value)| RecordHeader { key: Bytes::from(key), value: Some(value.into()) }).into()
+}

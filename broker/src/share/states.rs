@@ -1,0 +1,143 @@
+//! Reads share groups' states from the registry, and their partitions' offsets from the leaders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use loggos_protocol::ids::{BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
+use loggos_protocol::registry::path;
+use loggos_registry::{RegistryError, Session};
+use loggos_share::{Offsets, Stored, StoredError};
+
+use super::PartitionKey;
+use crate::partition::Table;
+use crate::transaction::Peers;
+
+const LIST_OFFSETS_VERSION: i16 = 4;
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+/// Nodes that one request reads.
+const READS: usize = 128;
+/// Reads of a state whose leader keeps replacing its base.
+const ATTEMPTS: usize = 5;
+
+/// A state is `None` while its start is not resolved. A partition without a node is left out.
+pub(crate) type States = BTreeMap<PartitionKey, Result<Option<Stored>, StoredError>>;
+pub(super) type ByTopic = BTreeMap<TopicId, Vec<PartitionId>>;
+
+/// Those of `groups` that have had share partitions.
+pub(super) async fn share_groups(
+    session: &Session,
+    groups: &[GroupId],
+) -> Result<BTreeSet<GroupId>, RegistryError> {
+    let mut found = BTreeSet::new();
+    for chunk in groups.chunks(READS) {
+        let nodes = session.get_many(&Vec::from_iter(chunk.iter().map(path::shares))).await?;
+        found.extend(chunk.iter().zip(nodes).filter_map(|(group, node)| node.map(|_| group.clone())));
+    }
+    Ok(found)
+}
+
+/// A group's states in these partitions, on any broker.
+pub(super) async fn of_group(
+    session: &Session,
+    group: &GroupId,
+    partitions: &ByTopic,
+) -> Result<States, RegistryError> {
+    let mut paths = Vec::new();
+    for name in session.children(&path::shares(group)).await? {
+        if let Some((topic, ids)) = path::share_topic_of(&name).and_then(|id| partitions.get_key_value(&id)) {
+            paths.extend(ids.iter().map(|id| ((*topic, *id), path::share_partition(group, &name, *id))));
+        }
+    }
+    read(session, &paths).await
+}
+
+/// Reads states that include every acknowledgement confirmed so far.
+pub(crate) async fn read(
+    session: &Session,
+    paths: &[(PartitionKey, String)],
+) -> Result<States, RegistryError> {
+    let mut states = States::new();
+    if !paths.is_empty() {
+        session.sync().await?;
+    }
+    for chunk in paths.chunks(READS) {
+        let names = Vec::from_iter(chunk.iter().map(|(_, path)| path.clone()));
+        for ((key, path), node) in chunk.iter().zip(session.get_many(&names).await?) {
+            let Some(node) = node else { continue };
+            let mut state = Stored::decode(&node.data, None);
+            for _ in 0..ATTEMPTS {
+                if state != Err(StoredError::OtherBase) {
+                    break;
+                }
+                let pair = session.get_many(&[path.clone(), path::share_base(path)]).await?;
+                let data = |at: usize| pair.get(at)?.as_ref().map(|node| node.data.as_slice());
+                state = Stored::decode(data(0).unwrap_or_default(), data(1));
+            }
+            states.insert(*key, state);
+        }
+    }
+    Ok(states)
+}
+
+/// From the log start to the high watermark, of the partitions whose leaders respond.
+pub(crate) async fn log_offsets(
+    table: &Table,
+    peers: &Peers,
+    partitions: &[PartitionKey],
+) -> BTreeMap<PartitionKey, Offsets> {
+    let (mut offsets, mut remote) = (BTreeMap::new(), Vec::new());
+    for &key @ (topic, id) in partitions {
+        match table.get_by_id(topic, id) {
+            Some(own) if own.check_latest(LeaderEpoch::NONE).is_ok() && own.knows_high_watermark() => {
+                offsets.insert(key, own.log_start().raw()..own.high_watermark().raw());
+            }
+            _ => remote.push(key),
+        }
+    }
+    let starts = list_offsets(table, peers, &remote, EARLIEST).await;
+    let ends = list_offsets(table, peers, &remote, LATEST).await;
+    offsets.extend(starts.into_iter().filter_map(|(key, start)| Some((key, start..*ends.get(&key)?))));
+    offsets
+}
+
+async fn list_offsets(
+    table: &Table,
+    peers: &Peers,
+    partitions: &[PartitionKey],
+    timestamp: i64,
+) -> BTreeMap<PartitionKey, i64> {
+    let view = table.view();
+    let mut requests: BTreeMap<BrokerId, ListOffsetsRequest> = BTreeMap::new();
+    for (id, index) in partitions {
+        let Some(topic) = view.topic_by_id(*id) else { continue };
+        let Some(partition) = topic.partitions.get(index) else { continue };
+        let topics = &mut requests.entry(partition.leader).or_default().topics;
+        let listed =
+            ListOffsetsPartition::default().with_partition_index(index.raw()).with_timestamp(timestamp);
+        match topics.last_mut() {
+            Some(last) if last.name.as_str() == topic.name.as_str() => last.partitions.push(listed),
+            _ => topics.push(
+                ListOffsetsTopic::default()
+                    .with_name(messages::TopicName(StrBytes::from_string(topic.name.to_string())))
+                    .with_partitions(vec![listed]),
+            ),
+        }
+    }
+    let calls = requests.into_iter().map(|(leader, request)| async move {
+        let request = request.with_replica_id(messages::BrokerId(-1));
+        peers.call(leader, &request, LIST_OFFSETS_VERSION).await.unwrap_or_default()
+    });
+    let mut offsets = BTreeMap::new();
+    for topic in join_all(calls).await.into_iter().flat_map(|response| response.topics) {
+        let Some(known) = view.topics.get(&TopicName::new(topic.name.as_str())) else { continue };
+        let listed = topic.partitions.iter().filter(|listed| listed.error_code == 0);
+        offsets.extend(
+            listed.map(|listed| ((known.id, PartitionId::new(listed.partition_index)), listed.offset)),
+        );
+    }
+    offsets
+}

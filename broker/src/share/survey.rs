@@ -1,0 +1,110 @@
+//! A group coordinator's work that needs the lag: it finds backlogs for the assignor, and expires abandoned
+//! groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::kafka::redrive;
+use loggos_registry::clock;
+use loggos_share::Offsets;
+
+use super::{PartitionKey, Services, states};
+use crate::group::share::Backlogs;
+use crate::partition::Table;
+
+loggos_metrics::declare! {
+    ABANDONED: Counter(Count) = "loggos_share_records_abandoned_total",
+        "Records that were unfinished when their share group expired";
+}
+
+/// Records are a backlog once they have waited from one survey to the next.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Added for each share partition that a survey has looked at.
+const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
+/// Of the limit of share partitions. An alert fires before.
+const SCARCE_PERCENT: usize = 90;
+
+pub(super) async fn run(table: &Table, services: &Services) {
+    let lend = async {
+        let (mut logs, mut partitions) = (BTreeMap::new(), 0);
+        loop {
+            tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
+            partitions = find_backlogs(table, services, &mut logs).await;
+        }
+    };
+    let expire = async {
+        ABANDONED.increment(0);
+        loop {
+            tokio::time::sleep(table.configs().offsets_retention_check_interval).await;
+            let Some(oldest) = services.groups.retention_start() else { continue };
+            for group in services.groups.share_groups_empty_since(oldest) {
+                expire_if_abandoned(table, services, &group, oldest).await;
+            }
+        }
+    };
+    tokio::join!(lend, expire);
+}
+
+/// Compares the states with the `logs` of the last survey, and renews those. Returns the number of states.
+async fn find_backlogs(
+    table: &Table,
+    services: &Services,
+    logs: &mut BTreeMap<PartitionKey, Offsets>,
+) -> u32 {
+    let (mut partitions, mut count) = (BTreeSet::new(), 0);
+    for group in services.groups.lending_share_groups() {
+        let Ok(paths) = services.groups.share_partitions(&group).await else { continue };
+        partitions.extend(paths.keys().copied());
+        count += paths.len() as u32;
+        let Ok(states) = states::read(services.registry.session(), &Vec::from_iter(paths)).await else {
+            continue;
+        };
+        let backlog = |(key, state): (_, Result<Option<loggos_share::Stored>, _>)| {
+            let records = state.ok()??.backlog(logs.get(&key)?.clone(), clock::now().raw());
+            (records > 0).then_some((key, records))
+        };
+        let backlogs: Backlogs = states.into_iter().filter_map(backlog).collect();
+        // The next survey tries again.
+        let _ = services.groups.set_backlogs(&group, backlogs).await;
+    }
+    *logs = states::log_offsets(table, &services.peers, &Vec::from_iter(partitions)).await;
+    count
+}
+
+/// A group with configs of its own stays. So does one with a backlog, unless share partitions are scarce and
+/// that backlog is the next to be deleted.
+async fn expire_if_abandoned(
+    table: &Table,
+    services: &Services,
+    group: &GroupId,
+    oldest: Timestamp,
+) -> Option<()> {
+    let owner = group.as_str().strip_suffix(redrive::GROUP_SUFFIX).map(GroupId::new);
+    if owner
+        .iter()
+        .chain([group])
+        .any(|id| table.view().group_configs.get(id).is_some_and(|own| !own.is_empty()))
+    {
+        return None;
+    }
+    let paths = Vec::from_iter(services.groups.share_partitions(group).await.ok()?);
+    let states = states::read(services.registry.session(), &paths).await.ok()?;
+    let logs = states::log_offsets(table, &services.peers, &Vec::from_iter(states.keys().copied())).await;
+    let is_scarce =
+        services.groups.share_partition_count() * 100 >= services.groups.offset_usage().1 * SCARCE_PERCENT;
+    let mut records = 0;
+    for (key, state) in states {
+        let Some(stored) = state.ok()? else { continue };
+        let log = logs.get(&key)?;
+        let lag = stored.lag(log.clone());
+        if lag > 0 && (!is_scarce || log.start == 0 || log.start < stored.start()) {
+            return None;
+        }
+        records += lag.unsigned_abs();
+    }
+    services.groups.expire_share_group(group, oldest).await.then_some(())?;
+    ABANDONED.increment(records);
+    tracing::warn!(%group, unfinished = records, "removed a share group that had no members for offsets.retention.minutes; one with a config of its own stays");
+    Some(())
+}

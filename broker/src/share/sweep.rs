@@ -1,0 +1,97 @@
+//! A leader's work for groups whose members are away. When it begins to lead or its log start moves, it reads
+//! all groups' states of that partition, and claims those with deleted records or unwritten letters.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, LeaderEpoch};
+use loggos_registry::{Registry, RegistryError};
+use loggos_share::Stored;
+
+use super::Shares;
+use super::states::{self, ByTopic};
+use crate::partition::Partition;
+
+/// Before each sweep, which also keeps it out of the way of a failover.
+const PAUSE: Duration = Duration::from_secs(1);
+/// After a sweep, for each group that it had to look at.
+const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
+
+pub(super) async fn run(shares: &Shares, registry: &Registry) {
+    let mut applied = shares.table.applied();
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        applied.mark_unchanged();
+        let partitions = shares.take_unswept();
+        if !partitions.is_empty() {
+            match sweep(shares, registry, &partitions).await {
+                Ok(groups) => tokio::time::sleep(PAUSE_PER_GROUP * groups).await,
+                Err(error) => {
+                    tracing::debug!(%error, "can't read the states of share groups; retrying");
+                    partitions.iter().for_each(|partition| shares.sweep_again(partition));
+                }
+            }
+        }
+        drop(partitions);
+        tokio::select! {
+            _ = applied.changed() => {}
+            () = shares.table.log_starts.notified() => {}
+        }
+    }
+}
+
+/// Returns the number of groups of all kinds.
+async fn sweep(
+    shares: &Shares,
+    registry: &Registry,
+    partitions: &[Arc<Partition>],
+) -> Result<u32, RegistryError> {
+    let mut by_topic = ByTopic::new();
+    partitions.iter().for_each(|one| by_topic.entry(one.topic_id()).or_default().push(one.id()));
+    let (session, all) = (registry.session(), registry.groups().group_ids().await?);
+    for group in states::share_groups(session, &all).await? {
+        for ((topic, id), state) in states::of_group(session, &group, &by_topic).await? {
+            if let (Ok(Some(stored)), Some(partition)) = (state, shares.table.get_by_id(topic, id)) {
+                shares.sweep(&group, &partition, &stored);
+            }
+        }
+    }
+    Ok(all.len() as u32)
+}
+
+impl Shares {
+    /// The partitions that this broker has begun to lead, or whose log start has moved, since the last call.
+    pub fn take_unswept(&self) -> Vec<Arc<Partition>> {
+        let mut partitions = self.table.all();
+        partitions.retain(|partition| {
+            let start = partition.log_start().raw();
+            if partition.swept_start.load(Ordering::Acquire) == start || !partition.leads() {
+                return false;
+            }
+            if partition.check_leader(LeaderEpoch::NONE).is_err() {
+                self.sweep_again(partition);
+                return false;
+            }
+            partition.swept_start.store(start, Ordering::Release);
+            // No group has anything to do in a partition that never had a record.
+            partition.log().log_end().raw() > 0
+        });
+        partitions
+    }
+
+    /// Claims a state that needs its leader. The claim's timer does the rest.
+    pub fn sweep(&self, group: &GroupId, partition: &Arc<Partition>, stored: &Stored) {
+        if stored.needs_leader(partition.log_start().raw()) {
+            match self.claim(group, partition) {
+                Ok(claim) => claim.advance(),
+                Err(_) => self.sweep_again(partition),
+            }
+        }
+    }
+
+    pub(super) fn sweep_again(&self, partition: &Partition) {
+        partition.swept_start.store(-1, Ordering::Release);
+        self.table.log_starts.notify_one();
+    }
+}
