@@ -48,7 +48,7 @@ groups:
         expr: sum by (job, group, topic) (increase(loggos_share_records_dropped_total[10m]) > 0 or (loggos_share_records_dropped_total unless loggos_share_records_dropped_total offset 10m) > 0)
         labels: {severity: ticket}
         annotations:
-          summary: 'Group {{ $labels.group }} gave up on records of {{ $labels.topic }}. A dead-letter topic would keep them.'
+          summary: 'Group {{ $labels.group }} gave up on records of {{ $labels.topic }}. No dead letter keeps them.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
       - alert: LoggosQueueRecordsExpired
         expr: sum by (job, group, topic) (increase(loggos_share_records_expired_total[10m]) > 0 or (loggos_share_records_expired_total unless loggos_share_records_expired_total offset 10m) > 0)
@@ -56,6 +56,26 @@ groups:
         annotations:
           summary: 'Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} had finished them.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosQueueHasDeadLetters
+        expr: max by (job, group) (loggos_share_dead_letters) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Group {{ $labels.group }} has dead letters. Redrive them before they expire.'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosQueueAbandoned
+        expr: sum by (job) (increase(loggos_share_records_abandoned_total[10m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A share group has expired with unfinished records. The log of its coordinator names it.'
+          console: 'http://127.0.0.1:9644/ui/groups'
+      - alert: LoggosSharePartitionsNearLimit
+        expr: max by (job) (loggos_share_partitions / loggos_group_offsets_max) > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A broker has over 80 % of its share partitions. Delete unused share groups, or raise loggos.group.offsets.max.'
+          console: 'http://127.0.0.1:9644/ui/groups'
       - alert: LoggosGroupBehind
         expr: max by (job, group, topic) (loggos_group_lag_seconds) > 600
         for: 5m

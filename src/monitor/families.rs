@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use loggos_broker::client_metrics::Values;
 use loggos_broker::facts::{TopicTotals, Totals};
+use loggos_broker::share::{Shares, counters};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::{share, stuck};
 use loggos_protocol::facts::{ClientFacts, ShareFacts};
@@ -41,6 +42,8 @@ loggos_metrics::declare! {
         "Records of a topic that wait for another attempt of a share group";
     SHARE_ARCHIVING: Gauge(Count) = "loggos_share_archiving_records",
         "Records of a topic whose dead letter is not written yet";
+    SHARE_DEAD_LETTERS: Gauge(Count) = "loggos_share_dead_letters",
+        "Letters in a share group's dead-letter topic since its last redrive";
     SHARE_OLDEST_OPEN: Gauge(Seconds) = "loggos_share_oldest_open_seconds",
         "How long ago a share group's oldest open record was first delivered; 0 without one";
 }
@@ -116,8 +119,22 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
     }
 }
 
+/// What has become of share groups' records. A count of 0 is there too, so that an alert sees it increase.
+pub fn add_share_totals(out: &mut Exposition, shares: &Shares) {
+    for (group, topics) in shares.totals() {
+        for (topic, tally) in topics {
+            for (metric, count) in counters(&tally) {
+                out.add(metric, &[("group", group.as_str()), ("topic", topic.as_str())], count);
+            }
+        }
+    }
+}
+
 /// The open records of share groups, in the topics where a leader has reported them.
 pub fn add_shares(out: &mut Exposition, groups: &[Group], now: Timestamp) {
+    for group in groups.iter().filter(|group| group.dead_letters.is_some()).take(GROUPS_MAX) {
+        out.add_known(&SHARE_DEAD_LETTERS, &[("group", group.summary.group.as_str())], group.dead_letters);
+    }
     let topics =
         groups.iter().flat_map(|group| group.by_topic().map(move |(topic, rows)| (group, topic, rows)));
     let reported = topics.filter(|(.., rows)| rows.iter().any(|row| row.share.is_some()));

@@ -1,5 +1,6 @@
 //! Measures the lag of the groups that one broker coordinates, and triggers the broker's history samples.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ use super::families;
 
 /// How long a sample waits for a slow broker.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
+/// With more partitions than this, the share groups without lag are measured only in every fourth sample.
+const DRAINED_PARTITIONS_MAX: usize = 5000;
+const DRAINED_STRIDE: usize = 4;
 
 pub struct Sampler {
     broker: BrokerId,
@@ -35,6 +39,7 @@ impl Sampler {
     pub fn metrics(&self) -> String {
         let mut out = Exposition::default();
         families::add_traffic(&mut out, &self.facts.totals());
+        families::add_share_totals(&mut out, &self.facts.shares);
         families::add_clients(&mut out, &self.facts.clients());
         families::add_pushed(&mut out, &self.facts.pushed.by_client_id());
         out.finish() + &self.group_metrics.lock()
@@ -43,37 +48,45 @@ impl Sampler {
     /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's
     /// rights.
     pub async fn run(&self, connect: impl Fn() -> Cluster) {
-        let mut cluster = None;
-        loop {
+        let (mut cluster, mut drained) = (None, Vec::<Group>::new());
+        for round in (0..DRAINED_STRIDE).cycle() {
             let (now, interval) = (clock::now().raw(), self.facts.interval().as_millis() as i64);
             // A rate over a very short time would be noise.
             let at = ((now + interval / 4) / interval + 1) * interval;
             sleep(Duration::from_millis((at - now).unsigned_abs())).await;
-            let (mut groups, ids) = (Vec::new(), self.facts.sampled_groups().await);
+            let mut ids = BTreeSet::from_iter(self.facts.sampled_groups().await);
+            let is_due = |id: &str| id.bytes().map(usize::from).sum::<usize>() % DRAINED_STRIDE == round;
+            drained.retain(|Group { summary, .. }| {
+                !is_due(summary.group.as_str()) && ids.remove(&summary.group)
+            });
+            let (mut groups, ids) = (drained, Vec::from_iter(ids));
             if !ids.is_empty() {
                 let client = cluster.take().unwrap_or_else(&connect);
                 if let Ok(inspector) = Inspector::begin(&client, BROKER_TIMEOUT, Arc::clone(&self.seen)).await
                 {
-                    groups = inspector.groups(Scope::Coordinator(self.broker, &ids)).await;
+                    groups.extend(inspector.groups(Scope::Coordinator(self.broker, &ids)).await);
                     // After a failure the next sample reconnects, because the brokers' credentials may have
                     // changed.
                     cluster = inspector.missing().is_empty().then_some(client);
                 }
             }
-            let (lags, facts) = (self.publish(groups), Arc::clone(&self.facts));
+            let (lags, facts) = (self.publish(&mut groups), Arc::clone(&self.facts));
+            groups.retain(|group| group.is_share() && group.summary.lag == Some(0));
+            let partitions: usize = groups.iter().map(|group| group.partitions.len()).sum();
+            drained = if partitions > DRAINED_PARTITIONS_MAX { groups } else { Vec::new() };
             let _ = tokio::task::spawn_blocking(move || facts.sample(Timestamp::new(at), lags)).await;
         }
     }
 
-    fn publish(&self, mut groups: Vec<Group>) -> Vec<Lag> {
+    fn publish(&self, groups: &mut [Group]) -> Vec<Lag> {
         let mut out = Exposition::default();
-        families::add_groups(&mut out, &mut groups);
-        families::add_shares(&mut out, &groups, clock::now());
+        families::add_groups(&mut out, groups);
+        families::add_shares(&mut out, groups, clock::now());
         *self.group_metrics.lock() = out.finish();
-        let lag = |Group { summary, .. }: Group| {
+        let lag = |Group { summary, .. }: &Group| {
             let seconds = summary.lag_seconds.map(|seconds| seconds as f64);
-            Some(Lag { records: summary.lag? as f64, seconds, group: summary.group })
+            Some(Lag { records: summary.lag? as f64, seconds, group: summary.group.clone() })
         };
-        groups.into_iter().filter_map(lag).collect()
+        groups.iter().filter_map(lag).collect()
     }
 }

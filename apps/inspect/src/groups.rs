@@ -14,7 +14,7 @@ use loggos_protocol::kafka::ErrorCode;
 
 use crate::inspector::Inspector;
 use crate::model::group::{Group, PartitionLag};
-use crate::model::{health, share, stuck};
+use crate::model::{health, stuck};
 
 /// Groups whose commits are remembered for the next inspection.
 const SEEN_GROUPS_MAX: usize = 20_000;
@@ -194,8 +194,7 @@ impl Inspector {
         self.probe_shares(groups).await;
         for group in groups {
             group.sum_up();
-            let diagnose = if group.is_share() { share::diagnose } else { stuck::diagnose };
-            diagnose(group, self.now);
+            stuck::diagnose(group, self.now);
         }
     }
 

@@ -37,7 +37,8 @@ impl Inspector {
         let is_stalled = |group: &Group| {
             group.partitions.iter().any(|row| progress::stalled_ms(group, row, self.now).is_some())
         };
-        let mut groups = Vec::from_iter(groups.iter_mut().filter(|group| is_stalled(group)));
+        let mut groups =
+            Vec::from_iter(groups.iter_mut().filter(|group| !group.is_share() && is_stalled(group)));
         let mut queries: BTreeMap<BrokerId, Query> = BTreeMap::new();
         for group in groups.iter().filter(|group| !group.members.is_empty()) {
             queries.entry(group.summary.broker).or_default().groups.push(group.summary.group.clone());

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use loggos_client::admin::ConfigOwner;
-use loggos_protocol::facts::Query;
-use loggos_protocol::ids::{BrokerId, GroupId};
+use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
+use loggos_protocol::facts::{Fetcher, Query, QueueFacts};
+use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::kafka::redrive;
 
 use crate::inspector::Inspector;
 use crate::model::group::Group;
@@ -39,25 +40,75 @@ impl Inspector {
             }
         }
         let each = by_leader.into_iter().map(|(leader, ids)| async move {
-            self.extra_facts(leader, &Query { groups: Vec::from_iter(ids), ..Query::default() }).await
+            Some((
+                leader,
+                self.extra_facts(leader, &Query { groups: Vec::from_iter(ids), ..Query::default() }).await?,
+            ))
         });
         let mut facts: BTreeMap<GroupId, BTreeMap<_, _>> = BTreeMap::new();
-        for (group, partitions) in join_all(each).await.into_iter().flatten().flat_map(|extra| extra.shares) {
-            facts.entry(group).or_default().extend(partitions);
+        let mut queues: BTreeMap<GroupId, BTreeMap<BrokerId, QueueFacts>> = BTreeMap::new();
+        for (leader, extra) in join_all(each).await.into_iter().flatten() {
+            extra.shares.into_iter().for_each(|(group, rows)| facts.entry(group).or_default().extend(rows));
+            for (group, queue) in extra.queues {
+                queues.entry(group).or_default().insert(leader, queue);
+            }
         }
         let owners = Vec::from_iter(lagging.into_iter().map(ConfigOwner::Topic));
         let configs = self.configs(&owners, &["cleanup.policy", "retention.ms"]).await;
         for group in &mut groups {
             let mut facts = facts.remove(&group.summary.group).unwrap_or_default();
+            let queues = queues.remove(&group.summary.group).unwrap_or_default();
+            let expired =
+                BTreeMap::from_iter(queues.values().flat_map(|queue| queue.expired.iter().cloned()));
+            // Members that hold records are at work, and one that fetches anywhere comes to all partitions.
+            let idle_ms = facts.values().map(|one| if one.acquired > 0 { 0 } else { one.idle_ms }).min();
+            if let Some(topic) = queues.values().find_map(|queue| queue.dead_letter_topic.as_ref()) {
+                group.dead_letters = self.dead_letters(&group.summary.group, topic).await;
+            }
             for row in &mut group.partitions {
-                row.share = facts.remove(&row.id);
+                (row.share, row.expired) =
+                    (facts.remove(&row.id), expired.get(&row.id).copied().unwrap_or(0));
+                let queue =
+                    self.metadata.leader(&row.id.topic, row.id.partition).and_then(|id| queues.get(&id));
+                // The group as a whole is the partition's one fetcher.
+                row.fetchers = Vec::from_iter(queue.map(|queue| Fetcher {
+                    position:
+                        row.share.as_ref().map(|one| one.delivery_end).or(row.committed).unwrap_or_default(),
+                    idle_ms: idle_ms.unwrap_or(i64::MAX),
+                    read_committed: queue.read_committed,
+                }));
+                let hold_ms = queue.and_then(|queue| queue.hold_ms.get(&row.id.topic)).copied().unwrap_or(0);
                 let value = |name: &str| {
                     configs.get(row.id.topic.as_str())?.iter().find(|one| one.name == name)?.value.as_deref()
                 };
                 let deletes = value("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
                 let retention_ms = value("retention.ms").and_then(|text| text.parse::<i64>().ok());
-                row.retention_ms = retention_ms.filter(|millis| deletes && *millis >= 0);
+                row.retention_ms = retention_ms
+                    .filter(|millis| deletes && *millis >= 0)
+                    .map(|millis| millis.saturating_add(hold_ms));
             }
         }
+    }
+
+    /// The letters that no redrive of `group` has passed.
+    async fn dead_letters(&self, group: &GroupId, topic: &TopicName) -> Option<i64> {
+        let count = self.metadata.topics.get(topic)?.partitions.len() as i32;
+        let ids = Vec::from_iter(
+            (0..count).map(|index| TopicPartition::new(topic.clone(), PartitionId::new(index))),
+        );
+        let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
+        let mut done = BTreeMap::new();
+        if firsts != ends {
+            let progress = [GroupId::new(format!("{group}{}", redrive::GROUP_SUFFIX))];
+            let broker =
+                self.call(self.any_broker(), |admin| admin.find_group_coordinator(&progress[0])).await?;
+            done =
+                self.call(broker, |admin| admin.share_group_offsets(&progress)).await?.pop_first()?.1.ok()?;
+        }
+        let left = |id| {
+            let from = firsts.get(id).copied().max(done.get(id).and_then(|done| done.start))?;
+            Some((ends.get(id)?.raw() - from.raw()).max(0))
+        };
+        ids.iter().map(left).sum()
     }
 }

@@ -42,6 +42,9 @@ pub struct Group {
     pub partitions: Vec<PartitionLag>,
     pub rebalances: Option<u64>,
     pub departures: Vec<Departure>,
+    /// The letters in a share group's dead-letter topic since its last redrive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<i64>,
     /// The facts that have no field above.
     #[serde(skip)]
     pub facts: Option<GroupFacts>,
@@ -79,7 +82,13 @@ pub struct PartitionLag {
     /// The open records of a share group, whose start offset is in `committed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<ShareFacts>,
-    /// Known only where a share group lags.
+    /// A share group's records that were lately deleted unfinished.
+    #[serde(skip)]
+    pub expired: u64,
+    /// Whether it is assigned in a share group, where `member` names nobody.
+    #[serde(skip)]
+    pub is_shared: bool,
+    /// With the group's hold. Known only where a share group lags.
     #[serde(skip)]
     pub retention_ms: Option<i64>,
     #[serde(skip)]
@@ -180,7 +189,16 @@ impl Group {
             findings: Vec::new(),
         };
         let (assignor, partitions) = (described.assignor, rows.into_values().collect());
-        Self { summary, assignor, members, partitions, rebalances: None, departures: Vec::new(), facts: None }
+        Self {
+            summary,
+            assignor,
+            members,
+            partitions,
+            rebalances: None,
+            departures: Vec::new(),
+            dead_letters: None,
+            facts: None,
+        }
     }
 
     /// The same from its coordinator's facts.
@@ -208,11 +226,11 @@ impl Group {
 
     /// Makes these a share group's partitions, beside the assigned ones. None belongs to one member.
     pub fn set_share_offsets(&mut self, offsets: &ShareOffsets) {
-        let ids =
-            BTreeSet::from_iter(self.partitions.drain(..).map(|row| row.id).chain(offsets.keys().cloned()));
+        let assigned = BTreeSet::from_iter(self.partitions.drain(..).map(|row| row.id));
+        let ids = BTreeSet::from_iter(assigned.iter().chain(offsets.keys()).cloned());
         self.partitions.extend(ids.into_iter().map(|id| {
             let (start, lag) = offsets.get(&id).map_or((None, None), |offset| (offset.start, offset.lag));
-            PartitionLag { lag, ..PartitionLag::new(id, start) }
+            PartitionLag { lag, is_shared: assigned.contains(&id), ..PartitionLag::new(id, start) }
         }));
     }
 
@@ -248,6 +266,8 @@ impl PartitionLag {
             position: None,
             reason: None,
             share: None,
+            expired: 0,
+            is_shared: false,
             retention_ms: None,
             client: None,
             commit: None,

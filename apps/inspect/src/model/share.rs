@@ -1,19 +1,15 @@
-//! Why a share group makes no progress. docs/guides/queues.md lists the reasons for users.
-
-use std::collections::BTreeMap;
+//! The reasons for being stuck that only share groups have. `stuck` applies them, with those of all groups.
 
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::redrive;
 
 use super::finding::Severity::{Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
-use super::health;
-use super::humanize::{count, duration, elapsed_ms, some_of};
+use super::humanize::{count, duration, elapsed_ms};
 use super::progress::stall_ms;
 
-/// `loggos group redrive` keeps its progress in the share group whose name has this added.
-pub const REDRIVE_SUFFIX: &str = ".redrive";
 /// The part of `retention.ms` at which an unfinished record is in danger.
 const RETENTION_PERCENT: i64 = 80;
 
@@ -35,39 +31,16 @@ pub fn holder(group: &Group, row: &PartitionLag) -> Option<String> {
     )
 }
 
-/// Sets a share group's findings, one for each reason, and the reason of each partition.
-pub fn diagnose(group: &mut Group, now: Timestamp) {
-    let mut by_reason: BTreeMap<&str, Vec<(Finding, String)>> = BTreeMap::new();
-    let mut reasons = Vec::new();
-    for row in &group.partitions {
-        let outage = row.outage.as_ref().map(|outage| health::no_leader(&[&row.id], outage, now));
-        let all = [outage, target_failing(row), retention_near(row), bound_reached(group, row, now)];
-        reasons.push(all.iter().flatten().next().map(|finding| finding.reason));
-        for finding in all.into_iter().flatten() {
-            by_reason.entry(finding.reason).or_default().push((finding, row.id.to_string()));
-        }
-    }
-    let mut findings = Vec::from_iter(no_members(group));
-    for mut alike in by_reason.into_values() {
-        alike.sort_by_key(|(finding, _)| finding.severity);
-        let (mut first, _) = alike.remove(0);
-        if !alike.is_empty() {
-            let others = Vec::from_iter(alike.into_iter().map(|(_, id)| id));
-            first.message += &format!(" The same goes for {}.", some_of(&others));
-        }
-        findings.push(first);
-    }
-    findings.sort_by_key(Finding::rank);
-    findings.iter_mut().for_each(|finding| finding.group = Some(group.summary.group.clone()));
-    group.summary.findings = findings;
-    group.partitions.iter_mut().zip(reasons).for_each(|(row, reason)| row.reason = reason);
+pub(super) fn findings(group: &Group, row: &PartitionLag, now: Timestamp) -> impl Iterator<Item = Finding> {
+    [target_failing(row), retention_near(row), bound_reached(group, row, now)].into_iter().flatten()
 }
 
 fn target_failing(row: &PartitionLag) -> Option<Finding> {
     let facts = row.share.as_ref()?;
     let (error, records) = (facts.dead_letter_error.as_ref()?, count(facts.archiving, "record"));
     let message = format!("The dead-letter topic doesn't take {records} of {}: {error}.", row.id);
-    let remedy = "Create or repair that topic. The records are kept, and their letters are retried.";
+    let remedy =
+        "Create or repair that topic. The letters are retried, but retention may delete their records first.";
     Some(Finding::new(Warning, "dead_letters_failing", message, remedy))
 }
 
@@ -80,7 +53,7 @@ fn retention_near(row: &PartitionLag) -> Option<Finding> {
         duration(age_ms),
         duration(retention_ms)
     );
-    let remedy = "Retention also deletes unfinished records. Raise it, or add members.";
+    let remedy = "Retention also deletes unfinished records. Raise or hold it, or add members.";
     let fix = Fix::ChangeConfig { topic: row.id.topic.clone(), name: "retention" };
     Some(Finding::new(Warning, "retention_near", message, remedy).with([fix]))
 }
@@ -89,8 +62,12 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
     let facts = row.share.as_ref()?;
     if facts.is_waiting_full {
         let waiting = count(facts.waiting.saturating_add(facts.archiving), "record");
-        let message =
+        let mut message =
             format!("{} delivers nothing new, with {waiting} waiting for a retry or a dead letter.", row.id);
+        if facts.is_over_budget {
+            let group = &group.summary.group;
+            message += &format!(" Group {group} has used up its part of loggos.share.state.max.bytes.");
+        }
         return Some(Finding::new(
             Warning,
             "too_many_waiting",
@@ -110,16 +87,19 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
     Some(Finding::new(if is_stuck { Warning } else { Info }, "window_full", message, remedy))
 }
 
-fn no_members(group: &Group) -> Option<Finding> {
-    let lag = group.summary.lag.filter(|lag| *lag > 0 && group.members.is_empty())?;
-    if let Some(source) = group.summary.group.as_str().strip_suffix(REDRIVE_SUFFIX) {
-        let message = format!("The last redrive of group {source} has left {}.", count(lag, "dead letter"));
-        return Some(Finding::new(Info, "dead_letters", message, "`loggos group redrive` returns them."));
-    }
-    group.summary.lag_seconds.filter(|seconds| seconds.saturating_mul(1000) >= stall_ms(group))?;
-    let message = format!("The group has no members, and {} waiting.", count(lag, "record"));
-    let remedy = "Start the consumer, or delete the group if it is no longer used.";
-    Some(Finding::new(Warning, "no_members", message, remedy).with([Fix::DeleteGroup]))
+/// The group whose redrives this one keeps the progress of. It never has members.
+pub(super) fn redriven_group(group: &Group) -> Option<&str> {
+    group.summary.group.as_str().strip_suffix(redrive::GROUP_SUFFIX).filter(|_| group.is_share())
+}
+
+pub(super) fn dead_letters(group: &Group) -> Option<Finding> {
+    let (owner, letters) = match redriven_group(group) {
+        Some(owner) => (owner, group.summary.lag?),
+        None => (group.summary.group.as_str(), group.dead_letters?),
+    };
+    let message =
+        format!("Group {owner} has {} that no redrive has returned.", count(letters, "dead letter"));
+    (letters > 0).then(|| Finding::new(Info, "dead_letters", message, "`loggos group redrive` returns them."))
 }
 
 #[cfg(test)]
@@ -151,7 +131,7 @@ mod tests {
             change(row, &mut facts);
             row.share = Some(facts);
         }
-        diagnose(&mut group, NOW);
+        stuck::diagnose(&mut group, NOW);
         group
     }
 

@@ -1,4 +1,4 @@
-//! Why a consumer group makes no progress. Each rule is a function. Of the rules about a partition, the first
+//! Why a group makes no progress. Each rule is a function. Of the rules about a partition, the first
 //! that applies explains it. docs/guides/console.md lists them for users.
 
 use std::cmp::Reverse;
@@ -11,9 +11,9 @@ use super::broker::slope;
 use super::finding::Severity::{Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
-use super::health;
 use super::humanize::{count, duration, elapsed, elapsed_ms, number, some_of};
 use super::progress::{self, CHURN_DEPARTURES, Standstill, Verdict, churn, stall_ms};
+use super::{health, share};
 
 /// The reason of a standstill that may be harmless.
 pub const UNSURE: &str = "maybe_stuck";
@@ -39,14 +39,15 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
     let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<_>> = BTreeMap::new();
     for (row, standstill) in group.partitions.iter().zip(standstills) {
         let is_queued = standstill.is_some_and(|one| one.verdict == Verdict::Queued);
-        let finding = explain(group, row, standstill, now);
-        reasons.push(finding.as_ref().map(|finding| finding.reason).or(is_queued.then_some("queued")));
+        let mut found = Vec::from_iter(explain(group, row, standstill, now));
+        found.extend(share::findings(group, row, now));
+        reasons.push(found.first().map(|finding| finding.reason).or(is_queued.then_some("queued")));
         if is_queued {
             stalled.queued.push(row);
         } else if standstill.is_some() && row.committed.is_some() {
             stalled.halted.push(row);
         }
-        if let Some(finding) = finding {
+        for finding in found {
             let transaction = row.transaction.as_ref().filter(|_| finding.reason == "open_transaction");
             by_cause
                 .entry((finding.reason, transaction.map(|open| open.producer)))
@@ -54,16 +55,29 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
                 .push((row, finding));
         }
     }
-    let rules = [no_members, rebalance_blocked, members_leaving, idle_members, lag_trend];
-    let mut findings: Vec<Finding> = rules.iter().filter_map(|rule| rule(group, &stalled, now)).collect();
+    let mut findings = Vec::from_iter(no_members(group, &stalled, now));
+    if group.is_share() {
+        findings.extend(share::dead_letters(group));
+    } else {
+        let rules = [rebalance_blocked, members_leaving, idle_members, lag_trend];
+        findings.extend(rules.iter().filter_map(|rule| rule(group, &stalled, now)));
+    }
     for ((reason, transaction), mut alike) in by_cause {
         alike.sort_by_key(|(row, finding)| (finding.severity, Reverse(row.lag)));
-        if alike.len() > 1 && (transaction.is_some() || reason == UNSURE || alike.len() > FINDINGS_PER_REASON)
+        if alike.len() > 1
+            && (group.is_share()
+                || transaction.is_some()
+                || reason == UNSURE
+                || alike.len() > FINDINGS_PER_REASON)
         {
             let others = Vec::from_iter(alike.drain(1..).map(|(row, _)| &row.id));
             alike[0].1.message += &format!(" The same goes for {}.", some_of(&others));
         }
         findings.extend(alike.into_iter().map(|(_, finding)| finding));
+    }
+    for finding in findings.iter_mut().filter(|_| group.is_share()) {
+        // These commit an offset, which a share group doesn't have.
+        finding.fixes.retain(|fix| !matches!(fix, Fix::SkipRecord { .. } | Fix::SetOffset { .. }));
     }
     findings.sort_by_key(Finding::rank);
     findings.iter_mut().for_each(|finding| finding.group = Some(group.summary.group.clone()));
@@ -90,12 +104,14 @@ fn explain(
     if let Some(outage) = &row.outage {
         return Some(health::no_leader(&[&row.id], outage, now));
     }
-    records_deleted(row).or_else(|| beyond_the_end(row)).or_else(|| {
+    records_deleted(group, row).or_else(|| beyond_the_end(row)).or_else(|| {
         let Standstill { waited_ms, verdict } = standstill?;
-        if row.member.is_none() {
+        if row.member.is_none() && !row.is_shared {
             return unassigned(group, row);
         }
         open_transaction(row, now).or_else(|| match verdict {
+            // An old record of a share group may only wait for its retry.
+            _ if group.is_share() => not_fetching(group, row),
             Verdict::Queued => None,
             Verdict::Unsure if not_fetching(group, row).is_some() => unsure(row, waited_ms),
             Verdict::Unsure => never_commits(group, row).or_else(|| unsure(row, waited_ms)),
@@ -105,10 +121,14 @@ fn explain(
     })
 }
 
-fn records_deleted(row: &PartitionLag) -> Option<Finding> {
-    let (committed, first) = row.committed.zip(row.first).filter(|(committed, first)| committed < first)?;
+fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
+    let (committed, first) =
+        row.committed.zip(row.first).filter(|(committed, first)| committed < first || row.expired > 0)?;
     let (id, last) = (&row.id, first.plus(-1));
-    let (severity, message) = if committed == last {
+    let (severity, message) = if group.is_share() {
+        let records = if row.expired > 0 { count(row.expired, "record") } else { "records".to_owned() };
+        (Warning, format!("The group has lost {records} of {id}, deleted while still unfinished."))
+    } else if committed == last {
         (
             Info,
             format!(
@@ -148,8 +168,11 @@ fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
 
 fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     let open = row.transaction.as_ref()?;
-    let waits_at =
-        if row.committed.is_some() { row.next_offset() } else { row.position.or(row.next_offset()) };
+    let waits_at = match &row.share {
+        Some(share) => Some(share.delivery_end),
+        None if row.committed.is_some() => row.next_offset(),
+        None => row.position.or(row.next_offset()),
+    };
     let reads_committed =
         row.fetchers.is_empty() || row.fetchers.iter().any(|fetcher| fetcher.read_committed);
     if !reads_committed || waits_at? < open.first_offset {
@@ -177,6 +200,14 @@ fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
         .map(|fetcher| fetcher.idle_ms)
         .min()
         .filter(|idle| *idle >= stall_ms(group) / 2)?;
+    if group.is_share() {
+        let message = format!(
+            "The group has members, but none fetches {}: their poll loops are blocked or paused.",
+            row.id
+        );
+        let remedy = "See their logs, and restart them.";
+        return (idle >= stall_ms(group)).then(|| Finding::new(Warning, "not_fetching", message, remedy));
+    }
     let message = format!(
         "{} holds {} and is still a member, but has fetched nothing for {}: its poll loop is blocked or paused.",
         row.client.as_ref()?,
@@ -233,8 +264,11 @@ fn not_committing(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
 }
 
 fn no_members(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
-    let oldest =
-        stalled.halted.iter().max_by_key(|row| row.lag_seconds).filter(|_| group.members.is_empty())?;
+    let oldest = stalled
+        .halted
+        .iter()
+        .max_by_key(|row| row.lag_seconds)
+        .filter(|_| group.members.is_empty() && share::redriven_group(group).is_none())?;
     let waiting = group.partitions.iter().filter_map(|row| row.lag).fold(0, i64::saturating_add);
     let last = match (group.departures.last(), group.facts.as_ref().and_then(|facts| facts.empty_since)) {
         (Some(last), _) => format!(" The last was {}, {} ago.", last.client, elapsed(last.at, now)),
