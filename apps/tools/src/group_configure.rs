@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_protocol::ids::{GroupId, TopicName};
-use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::topic_name;
 use loggos_runtime::terminal;
@@ -18,6 +18,7 @@ pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 /// The topic config without which a topic takes no dead letters.
 const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+const MAX_BYTES: &str = "max.message.bytes";
 
 /// What is changed.
 #[derive(Args)]
@@ -84,13 +85,23 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
 
 /// Creates the dead-letter topic, or lets an existing one take letters. Returns whether it is new.
 async fn prepare(admin: &Admin, target: &TopicName) -> Result<bool, Failure> {
-    let (key, value) = (TAKES_DEAD_LETTERS.to_owned(), true.to_string());
-    let configs = [(key.clone(), value.clone())].into();
+    let configs = [
+        (TAKES_DEAD_LETTERS.to_owned(), true.to_string()),
+        (MAX_BYTES.to_owned(), redrive::LETTER_BYTES_MAX.to_string()),
+    ]
+    .into();
     let topic = NewTopic { name: target.clone(), partitions: None, replication_factor: None, configs };
     match admin.create_topic(&topic).await {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
+            let owner = ConfigOwner::Topic(target.clone());
+            let has_limit =
+                admin.describe_configs(&owner).await?.iter().any(|one| one.name == MAX_BYTES && one.is_own);
+            let configs = topic.configs.into_iter().filter(|(key, _)| !has_limit || key != MAX_BYTES);
             admin
-                .alter_configs(&ConfigOwner::Topic(target.clone()), &[ConfigChange::Set(key, value)])
+                .alter_configs(
+                    &owner,
+                    &Vec::from_iter(configs.map(|(key, value)| ConfigChange::Set(key, value))),
+                )
                 .await?;
             return Ok(false);
         }

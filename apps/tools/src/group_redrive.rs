@@ -1,17 +1,21 @@
 //! `loggos group redrive`: returns a share group's dead letters to it.
 //!
-//! The progress is the start offsets of a second share group, because those never expire. It is stored after
-//! the records are returned, so a crash may repeat some and never skips one.
+//! The progress is the start offsets of a second share group, which lasts as long as the first. It is
+//! stored after the records are returned, so a crash may repeat some and never skips one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
 
 use clap::Args;
-use loggos_client::admin::Admin;
+use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
 use loggos_client::{ClientError, Message, OffsetSpec, Producer, ProducerConfig, Record, SimpleConsumer};
 use loggos_inspect::model::humanize::count;
-use loggos_inspect::model::share::REDRIVE_SUFFIX;
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::batch::Compression;
+use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::redrive::{GROUP_SUFFIX, LETTER_BYTES_MAX};
+use loggos_registry::clock;
 use loggos_runtime::terminal;
 
 use crate::group_configure::DEAD_LETTER_TOPIC;
@@ -21,13 +25,15 @@ const HEADER_PREFIX: &str = "__dlq.errors.";
 /// The letters of one request. A partition takes only so many waiting records, and all of a request or none.
 const LETTERS_MAX: usize = 500;
 const FETCH_BYTES: usize = 256 * 1024;
+/// A record is reopened only if a fifth of its retention is left, within these bounds.
+const MARGIN_MS: (i64, i64) = (60_000, 86_400_000);
 
 /// How letters are returned.
 #[derive(Args)]
 #[group(skip)]
 pub struct Options {
-    /// Produce the letters' copies to their source partitions instead, where every group sees them. This
-    /// also works after retention has deleted the originals
+    /// Where a record no longer exists, produce its letter's copy to the source partition, where every group
+    /// sees it; skip a letter without a copy
     #[arg(long)]
     republish: bool,
 
@@ -40,7 +46,10 @@ pub struct Options {
 struct Letter {
     /// Its offset there.
     at: Offset,
+    written: Timestamp,
     source: TopicPartition,
+    /// Letters of older versions lack it.
+    topic_id: Option<TopicId>,
     offset: Offset,
     copy: Option<Message>,
 }
@@ -57,9 +66,46 @@ impl Letter {
         let source =
             TopicPartition::new(header("topic")?, PartitionId::new(header("partition")?.parse().ok()?));
         let (at, offset) = (record.offset, Offset::new(header("offset")?.parse().ok()?));
-        let copy = (record.key.is_some() || record.value.is_some()).then(|| message_of(record));
-        Some(Self { at, source, offset, copy })
+        let (written, topic_id) = (record.timestamp, header("topic.id").and_then(TopicId::parse));
+        let copy = Some(message_of(record))
+            .filter(|copy| copy.key.is_some() || copy.value.is_some() || !copy.headers.is_empty());
+        Some(Self { at, written, source, topic_id, offset, copy })
     }
+
+    /// Whether it is about the record at its offset. A recreated topic has a younger one there.
+    fn is_about(&self, topic: TopicId, found: &Record) -> bool {
+        let is_older = found.timestamp <= self.written;
+        match &self.copy {
+            Some(copy) => {
+                (&copy.key, &copy.value) == (&found.key, &found.value)
+                    && (self.topic_id == Some(topic) || is_older)
+            }
+            None => self.topic_id.map_or(is_older, |id| id == topic),
+        }
+    }
+}
+
+fn is_denied(error: &ClientError) -> bool {
+    matches!(
+        error.code(),
+        Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+    )
+}
+
+fn value<'a>(configs: &'a [ConfigValue], name: &str) -> Option<&'a str> {
+    configs.iter().find(|one| one.name == name)?.value.as_deref()
+}
+
+/// The age up to which a reopened record of a topic will last until it is delivered.
+fn reopening_age_ms(topic: &TopicName, own: &[ConfigValue], group: &[ConfigValue]) -> Option<i64> {
+    let millis = |configs, name| value(configs, name)?.parse::<i64>().ok().filter(|ms| *ms >= 0);
+    // In a compacted topic, a republished record would supersede later values of its key.
+    value(own, "cleanup.policy").filter(|policy| *policy == "delete")?;
+    let held = value(group, "loggos.share.retention.hold.topics").unwrap_or_default();
+    let is_held = held.split(',').any(|name| name.trim() == topic.as_str());
+    let hold = millis(group, "loggos.share.retention.hold.ms").filter(|_| is_held).unwrap_or(0);
+    let kept = millis(own, "retention.ms")?.saturating_add(hold);
+    Some(kept - (kept / 5).clamp(MARGIN_MS.0, MARGIN_MS.1))
 }
 
 fn message_of(Record { key, value, mut headers, .. }: Record) -> Message {
@@ -75,37 +121,43 @@ struct Redrive<'a> {
     /// at others.
     sources: BTreeSet<TopicPartition>,
     consumer: SimpleConsumer,
-    /// Only with `--republish`.
     producer: Option<Producer>,
-    is_dry_run: bool,
-    /// The records that this run has returned. A letter is written at least once, so it may be there twice.
-    returned: BTreeMap<TopicPartition, BTreeSet<Offset>>,
+    options: Options,
+    configs: Vec<ConfigValue>,
+    /// The id and the reopening age of the source topics so far.
+    topics: BTreeMap<TopicName, (TopicId, Option<i64>)>,
+    /// The records that this run has handled. After a failover, a letter may be there twice.
+    seen: BTreeSet<(TopicId, PartitionId, Offset, u64)>,
+    reopened: usize,
+    republished: usize,
+    skipped: usize,
     /// The source records that were fetched last.
     fetched: Option<(TopicPartition, Vec<Record>)>,
 }
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
     let configs = admin.describe_group_configs(group).await?;
-    let target = configs.into_iter().find(|one| one.name == DEAD_LETTER_TOPIC).and_then(|one| one.value);
+    let target = value(&configs, DEAD_LETTER_TOPIC);
     let Some(target) = target.filter(|name| !name.is_empty()).map(TopicName::new) else {
         let why =
             format!("group '{group}' has no dead-letter topic; see `loggos group configure --dead-letter`");
         return Err(Failure::Failed(why));
     };
     let cluster = admin.cluster();
-    let producer = options.republish.then(|| {
-        let config = ProducerConfig { cluster: cluster.config().clone(), ..ProducerConfig::default() };
-        Producer::with_security(config.with_auto_create_topics(false), cluster.security().clone())
-    });
     let mut redrive = Redrive {
         admin,
         group,
-        progress: GroupId::new(format!("{group}{REDRIVE_SUFFIX}")),
+        progress: GroupId::new(format!("{group}{GROUP_SUFFIX}")),
         sources: admin.share_group_offsets(group).await?.into_keys().collect(),
         consumer: ends::consumer(admin),
-        producer,
-        is_dry_run: options.dry_run,
-        returned: BTreeMap::new(),
+        producer: None,
+        options,
+        configs,
+        topics: BTreeMap::new(),
+        seen: BTreeSet::new(),
+        reopened: 0,
+        republished: 0,
+        skipped: 0,
         fetched: None,
     };
     let (progress, mut failures) = (admin.share_group_offsets(&redrive.progress).await?, Vec::new());
@@ -115,12 +167,24 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
             result => result?,
         }
     }
-    let records = count(redrive.returned.values().map(BTreeSet::len).sum::<usize>(), "record");
-    let verb = if options.republish { "republished" } else { "returned" };
+    let Redrive { options, reopened, republished, skipped, .. } = redrive;
+    let done = [
+        (reopened > 0 || republished == 0).then(|| format!("returned {}", count(reopened, "record"))),
+        (republished > 0).then(|| format!("republished {}", count(republished, "record"))),
+    ];
+    let done = Vec::from_iter(done.into_iter().flatten()).join(" and ");
     let mut out = terminal::stdout();
-    writeln!(out, "{}{verb} {records} of {target}", if options.dry_run { "would have " } else { "" })?;
+    writeln!(out, "{}{done} of {target}", if options.dry_run { "would have " } else { "" })?;
     out.flush()?;
-    let left = "some letters are left, and the next run begins with them";
+    let left = if failures.is_empty() {
+        "some records are lost"
+    } else {
+        "some letters are left, and the next run begins with them"
+    };
+    failures.extend(
+        (skipped > 0)
+            .then(|| format!("skipped {} with neither a record nor a copy", count(skipped, "letter"))),
+    );
     if failures.is_empty() { Ok(()) } else { Err(Failure::Listed(left.to_owned(), failures)) }
 }
 
@@ -140,7 +204,7 @@ impl Redrive<'_> {
         Ok(())
     }
 
-    /// Returns letters of one source partition, up to the first whose record is gone.
+    /// Returns letters of one source partition, each by reopening or republishing its record.
     async fn return_letters(&mut self, id: &TopicPartition, letters: &[Letter]) -> Result<(), Failure> {
         let source = &letters[0].source;
         if !self.sources.contains(source) {
@@ -150,35 +214,61 @@ impl Redrive<'_> {
                 "a letter names {source}, which the group doesn't consume; {advice}"
             )));
         }
-        let (mut messages, mut gone) = (BTreeMap::new(), None);
+        let (topic, max_age_ms) = self.topic(&source.topic).await?;
+        let will_last = |record: &Record| {
+            let created = record.timestamp.raw();
+            created < 0 || max_age_ms.is_none_or(|max| clock::now().raw() - created <= max)
+        };
+        let (mut offsets, mut messages, mut gone) = (BTreeSet::new(), Vec::new(), None);
+        let mut expiring = BTreeSet::new();
         for letter in letters {
-            if self.returned.get(source).is_some_and(|offsets| offsets.contains(&letter.offset)) {
+            // Without a topic id, only its copy tells a letter from one of a recreated topic.
+            let content = letter.copy.as_ref().map(|copy| (&copy.key, &copy.value));
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(content);
+            let key = (letter.topic_id.unwrap_or(topic), source.partition, letter.offset, hash);
+            if self.seen.contains(&key) {
                 continue;
             }
-            let Some(message) = self.message(letter).await? else {
-                gone = Some(letter);
-                break;
-            };
-            messages.insert(letter.offset, message);
-        }
-        let offsets = BTreeSet::from_iter(messages.keys().copied());
-        match &self.producer {
-            _ if self.is_dry_run || offsets.is_empty() => {}
-            Some(producer) => {
-                let mut deliveries = Vec::new();
-                for message in messages.values() {
-                    deliveries.push(producer.queue(&source.topic, Some(source.partition), message).await?);
+            match (self.record_at(letter).await?.filter(|found| letter.is_about(topic, found)), &letter.copy)
+            {
+                (Some(record), _) if will_last(&record) => _ = offsets.insert(letter.offset),
+                (Some(record), _) => {
+                    expiring.insert(letter.offset);
+                    messages.push(message_of(record));
                 }
-                futures::future::try_join_all(deliveries).await?;
+                // Nothing confirms such a copy, which any writer of the dead-letter topic could have made up.
+                (None, _) if !self.options.republish => {
+                    gone = Some(letter);
+                    break;
+                }
+                (None, Some(copy)) => messages.push(copy.clone()),
+                (None, None) => self.skipped += 1,
             }
-            None => self.admin.redrive(self.group, source, &offsets).await?,
+            self.seen.insert(key);
         }
-        self.returned.entry(source.clone()).or_default().extend(offsets);
+        if !self.options.dry_run {
+            match self.republish(source, &messages).await {
+                Err(error) if !self.options.republish && is_denied(&error) => {
+                    offsets.append(&mut expiring);
+                    messages.clear();
+                }
+                result => result?,
+            }
+            if !offsets.is_empty() {
+                self.admin.redrive(self.group, source, &offsets).await?;
+            }
+        }
+        self.reopened += offsets.len();
+        self.republished += messages.len();
         self.save(id, gone.map_or(letters[letters.len() - 1].at.next(), |letter| letter.at)).await?;
         let Some(Letter { at, offset, copy, .. }) = gone else { return Ok(()) };
         Err(Failure::Failed(format!(
             "record {offset} of {source} no longer exists; {}{}",
-            if copy.is_some() { "return its copy with --republish, or " } else { "" },
+            if copy.is_some() {
+                "return its copy with --republish, or "
+            } else {
+                "skip all such letters with --republish, or "
+            },
             self.how_to_skip(id, *at)
         )))
     }
@@ -191,15 +281,42 @@ impl Redrive<'_> {
         )
     }
 
-    /// What the letter stands for; `None` if that is gone. A broker would take the offset of a compacted
-    /// record, or of another one in a recreated topic, and the letter would be lost.
-    async fn message(&mut self, letter: &Letter) -> Result<Option<Message>, ClientError> {
-        if self.producer.is_some() && letter.copy.is_some() {
-            return Ok(letter.copy.clone());
+    async fn topic(&mut self, name: &TopicName) -> Result<(TopicId, Option<i64>), ClientError> {
+        if !self.topics.contains_key(name) {
+            let own = match self.admin.describe_configs(&ConfigOwner::Topic(name.clone())).await {
+                Err(error) if is_denied(&error) => Vec::new(),
+                own => own?,
+            };
+            let id = self.admin.cluster().topic(name).await?.id;
+            self.topics.insert(name.clone(), (id, reopening_age_ms(name, &own, &self.configs)));
         }
+        Ok(self.topics[name])
+    }
+
+    async fn republish(&mut self, source: &TopicPartition, messages: &[Message]) -> Result<(), ClientError> {
+        let (cluster, mut deliveries) = (self.admin.cluster(), Vec::new());
+        for message in messages {
+            let producer = self.producer.get_or_insert_with(|| {
+                // The source may have taken the record only because it was compressed.
+                let config = ProducerConfig {
+                    cluster: cluster.config().clone(),
+                    compression: Compression::Zstd,
+                    max_request_bytes: LETTER_BYTES_MAX,
+                    buffer_bytes: LETTER_BYTES_MAX,
+                    ..ProducerConfig::default()
+                };
+                Producer::with_security(config.with_auto_create_topics(false), cluster.security().clone())
+            });
+            deliveries.push(producer.queue(&source.topic, Some(source.partition), message).await?);
+        }
+        futures::future::try_join_all(deliveries).await.map(drop)
+    }
+
+    /// The record at a letter's offset. A broker would also reopen one that compaction has removed.
+    async fn record_at(&mut self, letter: &Letter) -> Result<Option<Record>, ClientError> {
         let find = |(id, records): &(TopicPartition, Vec<Record>)| {
             let index = records.binary_search_by_key(&letter.offset, |record| record.offset).ok()?;
-            (*id == letter.source).then(|| message_of(records[index].clone()))
+            (*id == letter.source).then(|| records[index].clone())
         };
         if self.fetched.as_ref().and_then(find).is_none() {
             self.fetched =
@@ -208,14 +325,11 @@ impl Redrive<'_> {
                     fetched => Some((letter.source.clone(), fetched?.0.records)),
                 };
         }
-        let is_same = |found: &Message| {
-            letter.copy.as_ref().is_none_or(|copy| (&copy.key, &copy.value) == (&found.key, &found.value))
-        };
-        Ok(self.fetched.as_ref().and_then(find).filter(is_same))
+        Ok(self.fetched.as_ref().and_then(find))
     }
 
     async fn save(&self, id: &TopicPartition, next: Offset) -> Result<(), ClientError> {
-        if self.is_dry_run {
+        if self.options.dry_run {
             return Ok(());
         }
         self.admin.set_share_group_offsets(&self.progress, &[(id.clone(), next)].into()).await
