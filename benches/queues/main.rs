@@ -26,6 +26,10 @@ enum Scenario {
     Single,
     /// Eight consumers drain a partition with one record held, or with 5,000 that back off
     Retry,
+    /// The CPU time of 20,000 share partitions whose members send nothing
+    Idle,
+    /// Four workers without a strict mode, like confluent-kafka's, on a backlog in one large batch
+    Spread,
     /// One of four members dies
     MemberKilled,
     /// One of three servers is killed
@@ -76,6 +80,8 @@ fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), 
         Scenario::Deliver => rates::deliver(&bench, figures),
         Scenario::Single => rates::single(&bench, figures),
         Scenario::Retry => rates::retry(&bench, !kind.is_kafka(), figures),
+        Scenario::Idle => rates::idle(&bench, figures),
+        Scenario::Spread => rates::spread(&bench, !kind.is_kafka(), figures),
         Scenario::MemberKilled => faults::member_killed(&bench, figures),
         Scenario::LeaderKilled => faults::leader_killed(&mut bench, figures),
         Scenario::WriteBudget => faults::write_budget(&bench, figures),

@@ -1,11 +1,12 @@
 //! Records a second: in batches, one at a time, and beside records that don't finish.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_benches::table::Figures;
-use loggos_harness::share::{ACCEPT, Ack, Acks, Consumer, Member, RELEASE};
+use loggos_harness::brokers::batch_of;
+use loggos_harness::share::{ACCEPT, Ack, Acks, Consumer, Limits, Member, RELEASE};
 
-use crate::queue::{BATCHES, Bench, ONE_RECORD, SMALL_BATCH, Work, millis, p99_millis};
+use crate::queue::{BATCHES, Bench, ONE_RECORD, SMALL_BATCH, Work, accept, millis, p99_millis};
 
 const CONSUMERS: usize = 8;
 /// The records in a batch just below the limit of 1 MiB.
@@ -86,4 +87,41 @@ pub fn retry(bench: &Bench, has_backoff: bool, figures: &mut Figures) {
             },
         );
     }
+}
+
+pub fn idle(bench: &Bench, figures: &mut Figures) {
+    bench.create("idle", 200);
+    let groups = (0..100).flat_map(|_| bench.members(&bench.group(&[]), "idle", 1, BATCHES));
+    let mut members = Vec::from_iter(groups);
+    members.iter_mut().for_each(|member| drop(member.poll(Acks::new())));
+    // The first sample of the lag measures all groups. Then each has its turn once a minute.
+    std::thread::sleep(Duration::from_secs(20));
+    let (length, before) = (Duration::from_secs(60), bench.cluster.cpu_time());
+    std::thread::sleep(length);
+    figures.note("idle, % of a core", 100.0 * (bench.cluster.cpu_time() - before).div_duration_f64(length));
+}
+
+/// Kafka can't force the strict mode.
+pub fn spread(bench: &Bench, is_forced: bool, figures: &mut Figures) {
+    const JOBS: usize = 2000;
+    bench.create("spread", 1);
+    bench.brokers.produce("spread", 0, &batch_of((0..JOBS).map(|job| job.to_string())));
+    let group = bench.group(if is_forced { &[("loggos.share.acquire.mode", "record_limit")] } else { &[] });
+    let members = bench.members(&group, "spread", 4, Limits { max_records: 1, ..BATCHES });
+    let began = Instant::now();
+    let work = move |mut member: Consumer| {
+        let (mut acks, mut done) = (Acks::new(), 0);
+        while began.elapsed() < bench.length {
+            let fetched = member.poll(acks);
+            let jobs: usize = fetched.iter().map(|one| one.offsets().len()).sum();
+            std::thread::sleep(Duration::from_millis(jobs as u64));
+            (acks, done) = (accept(&fetched), done + jobs);
+        }
+        done
+    };
+    let least = std::thread::scope(|scope| {
+        let workers = Vec::from_iter(members.into_iter().map(|member| scope.spawn(move || work(member))));
+        workers.into_iter().map(|worker| worker.join().expect("no panic")).min()
+    });
+    figures.note("the least busy worker's jobs, %", 100.0 * least.unwrap_or(0) as f64 / JOBS as f64);
 }

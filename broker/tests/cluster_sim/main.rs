@@ -12,6 +12,7 @@
 //! | `clients`, `direct_reads` | producers and consumers |
 //! | `faults`, `directories`, `corruption`, `clocks` | what goes wrong |
 //! | `oracle`, `invariant` | what must hold, and its names |
+//! | `queue` | a share group on the topic, with seeds and an oracle of its own |
 //! | `planted` | deliberate bugs, and the invariant that each must break |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
 //!
@@ -32,6 +33,7 @@ mod invariant;
 mod oracle;
 mod planted;
 mod process;
+mod queue;
 mod registry;
 mod replication;
 mod tier;

@@ -308,7 +308,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, end: i64) {
+    pub fn run_until(&mut self, end: i64) {
         while self.now < end {
             let ((time, _), event) = self.queue.pop_first().expect("clients never rest");
             self.now = time;

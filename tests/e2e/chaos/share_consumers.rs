@@ -170,7 +170,8 @@ impl Group {
         let sources = all.map(|letter| {
             let [partition, offset] = ["partition", "offset"]
                 .map(|name| letter_header(&letter, name).parse::<i64>().expect("a number"));
-            let is_exhausted = letter_header(&letter, "delivery.count") == COUNT_LIMIT;
+            let is_exhausted =
+                letter_header(&letter, "delivery.count").parse::<u16>().ok() >= COUNT_LIMIT.parse().ok();
             assert!(offset % self.rejects == 0 || is_exhausted, "a letter without a cause: {letter:?}");
             (partition as i32, offset)
         });

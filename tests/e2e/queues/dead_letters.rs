@@ -63,8 +63,10 @@ fn a_record_that_is_too_large_or_gone_gets_a_letter_with_headers_only() {
     let target = queue.add_dead_letter_topic(1, true);
     queue.cli(&format!("topic alter {target} --config max.message.bytes=2000"));
     queue.produce(0..1);
-    let sizes = [5000, 1000, 1000, 1000];
-    queue.brokers.produce(&queue.name, 0, &batch_of(sizes.map(|size| "x".repeat(size))));
+    // The last one fits only if it is compressed.
+    let noise = String::from_iter((0..5000).map(|_| rand::random_range('!'..='~')));
+    let jobs = [noise, "x".repeat(1000), "x".repeat(1000), "x".repeat(5000)];
+    queue.brokers.produce(&queue.name, 0, &batch_of(jobs));
     let mut member = queue.join();
     member.acquire(5);
     queue.brokers.delete_records(&queue.name, 0, 1);
@@ -72,7 +74,11 @@ fn a_record_that_is_too_large_or_gone_gets_a_letter_with_headers_only() {
     eventually("all letters are written", || queue.brokers.list_offset(&target, 0, -1) >= 5);
     let letters = queue.brokers.read(&target, 0);
     assert_eq!(offsets(&letters), ["0", "1", "2", "3", "4"]);
-    assert_eq!(values(&letters).iter().map(String::len).collect::<Vec<_>>(), [0, 0, 1000, 1000, 1000]);
+    assert_eq!(values(&letters).iter().map(String::len).collect::<Vec<_>>(), [0, 0, 1000, 1000, 5000]);
+    let count = |fate| queue.metric(&format!("loggos_share_records_{fate}_total"));
+    eventually("only whole letters count", || {
+        ["expired", "dropped", "dead_lettered"].map(count) == [1.0, 1.0, 3.0]
+    });
 }
 
 #[test]

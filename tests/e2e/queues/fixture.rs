@@ -81,6 +81,25 @@ impl Queue {
         Self { name: name.to_owned(), bootstrap: bootstrap.to_owned(), brokers, server: None }
     }
 
+    /// One partition on a server of its own, which has these settings too.
+    pub fn alone(name: &str, settings: &[&str], group_configs: &[(&str, &str)]) -> Self {
+        let own = Vec::from_iter(settings.iter().flat_map(|setting| ["--set", setting]));
+        let server = Arc::new(Server::start(&[&STEADY[..], &EAGER, &own].concat()));
+        let queue = Self::on(&server.bootstrap(), name, 1, &[], group_configs);
+        Self { server: Some(server), ..queue }
+    }
+
+    pub fn recreate_topic(&self) {
+        self.cli(&format!("topic delete {}", self.name));
+        eventually("the topic is gone", || self.brokers.topic(&self.name).is_none());
+        self.brokers.create(&self.name, 1, -1, &[]);
+    }
+
+    /// Waits until `loggos group describe` prints `text`.
+    pub fn wait_for_finding(&self, text: &str) {
+        eventually(text, || self.cli(&format!("group describe {}", self.name)).contains(text));
+    }
+
     /// Produces one batch to partition 0, with the numbers as its values.
     pub fn produce(&self, numbers: Range<i64>) {
         self.brokers.produce(&self.name, 0, &batch_of(numbers.map(|number| number.to_string())));

@@ -164,6 +164,35 @@ fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
 }
 
 #[test]
+fn the_retention_of_a_tiered_topic_stops_at_a_held_record() {
+    let tiered = Tiered::lone(&[]);
+    tiered.create("kept", "");
+    let end = tiered.produce("kept", 350);
+    tiered.wait_until_evicted("kept");
+    let queue =
+        Queue::on(&tiered.bootstrap(), "kept", 1, &[], &[("loggos.share.retention.hold.topics", "kept")]);
+    assert!(loggos_harness::share::reset(&queue.brokers, "kept", "kept", 0, 120).is_none());
+    tiered.alter("kept", "retention.ms=1 local.retention.ms=1");
+    eventually("the finished records expire", || queue.brokers.list_offset("kept", 0, -2) == 120);
+    assert!(drain(&queue, &mut queue.join(), end) == Vec::from_iter((120..end).map(value)));
+    eventually("the others follow", || queue.brokers.list_offset("kept", 0, -2) == end);
+}
+
+#[test]
+fn an_open_transaction_gets_a_finding() {
+    let queue = Queue::alone(
+        "behind",
+        &["loggos.group.stall.ms=200"],
+        &[("share.isolation.level", "read_committed")],
+    );
+    let (producer, mut member) = (Transactions::new(&queue, "shop"), queue.join());
+    producer.begin("open");
+    queue.produce(1..5);
+    assert_eq!(member.poll(1).acquired, []);
+    queue.wait_for_finding("Transaction shop has been open");
+}
+
+#[test]
 fn a_session_still_acknowledges_after_tiering_is_enabled() {
     let tiered = Tiered::lone(&[]);
     let queue = Queue::on(&tiered.bootstrap(), "turned", 1, &[], &[]);

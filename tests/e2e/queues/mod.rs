@@ -6,6 +6,7 @@ mod beside_kafka;
 mod dead_letters;
 mod delivery;
 mod failover;
+mod fairness;
 pub mod fixture;
 mod group_configs;
 #[cfg(feature = "librdkafka-tests")]
@@ -17,5 +18,6 @@ mod secured;
 mod sessions;
 mod share_consumer;
 mod tools;
+mod unattended;
 mod upgrade;
 pub mod versions;

@@ -63,6 +63,15 @@ async fn a_consumer_needs_no_right_on_the_dead_letter_topic_but_whoever_sets_it_
     fixture.allow("operator", "write topic dlq.jobs").await;
     repeat(&operator, 1, |_| configure.clone(), |response| response.responses[0].error_code == 0).await;
 
+    let hold = |key: &str, value| {
+        group_configs_request("jobs", &[(&format!("loggos.share.retention.hold.{key}"), value)])
+    };
+    assert_eq!(call(&operator, 1, &hold("topics", "jobs")).await.responses[0].error_code, denied);
+    assert_eq!(call(&here, 1, &hold("topics", "jobs")).await.responses[0].error_code, 0);
+    assert_eq!(call(&operator, 1, &hold("ms", "1")).await.responses[0].error_code, denied);
+    fixture.allow("operator", "alter-configs topic jobs").await;
+    repeat(&operator, 1, |_| hold("ms", "1"), |response| response.responses[0].error_code == 0).await;
+
     fixture.allow("worker", "read group jobs, read topic jobs").await;
     let security = fixture.security(Some("worker"));
     let (worker, other) = (connect(&fixture.server, &security).await, connect(&second, &security).await);
@@ -94,4 +103,6 @@ async fn a_consumer_needs_no_right_on_the_dead_letter_topic_but_whoever_sets_it_
     assert_eq!(call(&worker, 2, &reject).await.responses[0].partitions[0].error_code, 0);
     let has_letter = |response: &FetchResponse| response.responses[0].partitions[0].high_watermark > 0;
     repeat(&there, 12, |_| fetch("dlq.jobs"), has_letter).await;
+    assert_eq!(call(&worker, 2, &reopen).await.responses[0].partitions[0].error_code, 0);
+    fixture.server.logs(&["audit", "User:worker", "redrive 1 records to share group jobs"]);
 }

@@ -95,6 +95,46 @@ fn a_redrive_returns_each_letter_once_to_a_live_group_and_republishes_what_is_go
 }
 
 #[test]
+fn a_redrive_republishes_only_what_is_gone_or_about_to_expire() {
+    let queue = Queue::new("mixed", &[]);
+    queue.add_dead_letter_topic(1, true);
+    queue.produce(0..3);
+    let mut member = queue.join();
+    member.acquire(3);
+    member.acknowledge(&[ack(0..=2, REJECT)]);
+    queue.wait_until_finished(3);
+    assert!(queue.cli("group describe mixed").contains("3 dead letters"));
+    queue.brokers.delete_records("mixed", 0, 1);
+    assert_eq!(
+        queue.cli("group redrive mixed --republish"),
+        "returned 2 records and republished 1 record of dlq.mixed\n"
+    );
+    assert_eq!(member.acquire(3), attempt(1..4, 1));
+    member.acknowledge(&[ack(1..=2, ACCEPT), ack(3..=3, REJECT)]);
+    queue.wait_until_finished(4);
+    queue.cli("topic alter mixed --config retention.ms=59000");
+    assert_eq!(queue.cli("group redrive mixed"), "republished 1 record of dlq.mixed\n");
+}
+
+#[test]
+fn a_letter_of_a_deleted_topic_reopens_nothing_in_its_successor() {
+    let queue = Queue::new("successor", &[]);
+    queue.add_dead_letter_topic(1, false);
+    let finish = |kind| {
+        queue.produce(0..1);
+        let mut member = queue.join();
+        member.acquire(1);
+        member.acknowledge(&[ack(0..=0, kind)]);
+        queue.wait_until_finished(1);
+    };
+    finish(REJECT);
+    queue.recreate_topic();
+    finish(ACCEPT);
+    assert!(failure(&queue, "group redrive successor --republish").contains("skipped 1 letter"));
+    assert_eq!(queue.progress(), (1, 0));
+}
+
+#[test]
 fn describe_the_console_and_the_metrics_show_the_oldest_open_record_and_a_failing_target() {
     let settings = ["--set", "loggos.facts.interval.ms=1000"];
     let server = Server::start(&[&loggos_harness::STEADY[..], &settings].concat());

@@ -1,0 +1,161 @@
+//! A share group on the simulated cluster. Each broker runs the production `Shares` over its logs, beside the
+//! scenario's faults, with retention, clean stops and members that stay away.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the course of a run, and its planted bugs |
+//! | `server` | a broker's tasks, and the members that are connected to it |
+//! | `books` | the share partitions' nodes, and the oracle |
+//!
+//! `LOGGOS_QUEUE_SEED` replays one seed, and `LOGGOS_QUEUE_SEEDS` is a number or a range of them.
+
+mod books;
+mod server;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{BrokerId, GroupId, PartitionId};
+use loggos_seeds::{Seeds, assert_bugs_are_caught};
+use rand::RngExt;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::faults::Scenario;
+use crate::invariant::{Invariant, ensure};
+use crate::registry::TOPIC;
+use crate::world::{PARTITIONS, World};
+use books::Books;
+use server::Server;
+
+const STEP_MS: i64 = 20;
+const FAULTS_MS: i64 = 3_000;
+const SETTLING_MS: i64 = 30_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    CountsOwnStop,
+    NeverSweeps,
+    IgnoresHolds,
+    ConfirmsUnsentLetters,
+}
+
+struct Queue {
+    world: World,
+    bug: Option<Bug>,
+    /// Only for the check of a slice, which a fetch awaits.
+    runtime: Runtime,
+    group: GroupId,
+    is_held: bool,
+    has_members: bool,
+    /// Whether the dead-letter topic takes letters.
+    has_target: bool,
+    books: BTreeMap<PartitionId, Books>,
+    /// The lost records in the writes of each process that have been applied.
+    lost: BTreeMap<u64, u64>,
+    /// Writes on their way to the registry, which outlive their process.
+    writes: Vec<server::InFlight>,
+    seen: BTreeSet<&'static str>,
+}
+
+impl Queue {
+    fn new(mut world: World, bug: Option<Bug>) -> Self {
+        let (group, is_held) = (GroupId::new("workers"), world.rng.random_bool(0.4));
+        let configs = [
+            ("share.delivery.count.limit", world.any(&["2", "3"])),
+            ("share.record.lock.duration.ms", "60000"),
+            ("loggos.share.retry.backoff.ms", world.any(&["0", "100"])),
+            ("loggos.share.extra.attempts", if is_held { "0" } else { "1" }),
+            ("loggos.share.retention.hold.topics", if is_held { TOPIC } else { "" }),
+            ("errors.deadletterqueue.topic.name", world.any(&["", "dlq", "dlq"])),
+            ("errors.deadletterqueue.copy.record.enable", "true"),
+        ];
+        let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        Arc::make_mut(&mut world.registry.view).group_configs.insert(group.clone(), configs);
+        // Compaction removes superseded records by design, which the oracle would take for losses.
+        world.is_compacted = false;
+        world.registry.set_config("cleanup.policy", "delete");
+        world.registry.set_config("retention.ms", "400");
+        Self {
+            world,
+            bug,
+            runtime: Builder::new_current_thread().build().unwrap(),
+            group,
+            is_held,
+            has_members: true,
+            has_target: true,
+            books: PARTITIONS.map(|id| (id, Books::new())).into(),
+            lost: BTreeMap::new(),
+            writes: Vec::new(),
+            seen: BTreeSet::new(),
+        }
+    }
+
+    /// Returns what has happened.
+    fn run(mut self) -> BTreeSet<&'static str> {
+        let mut servers = BTreeMap::new();
+        while self.world.now < FAULTS_MS {
+            self.has_members ^= self.world.rng.random_bool(0.02);
+            self.has_target ^= self.world.rng.random_bool(0.02);
+            self.step(&mut servers);
+        }
+        (self.world.is_healing, self.world.is_draining, self.has_target) = (true, true, true);
+        self.has_members |= self.is_held;
+        self.world.heal();
+        // Without members, retention deletes the rest, and all of it must be counted.
+        while let Some((id, books)) = self.books.iter().find(|(_, books)| !books.is_settled()) {
+            ensure!(QueueSettles, self.world.now < SETTLING_MS, "{id} stays at {:?}", books.stored());
+            self.step(&mut servers);
+        }
+        self.seen
+    }
+
+    fn step(&mut self, servers: &mut BTreeMap<BrokerId, Server>) {
+        self.world.run_until(self.world.now + STEP_MS);
+        for broker in self.world.brokers() {
+            let before = servers.remove(&broker);
+            let Some(process) = self.world.running.get(&broker) else { continue };
+            let mut server =
+                before.filter(|one| one.address == process.address).unwrap_or_else(|| Server::new(process));
+            if process.paused_until <= self.world.now && !self.world.is_hung(broker) {
+                self.serve(&mut server);
+                let may_stop = self.world.scenario == Scenario::Storm
+                    && !self.world.is_healing
+                    && !self.world.faults.disk_faults.contains_key(&broker);
+                if may_stop && self.world.rng.random_bool(0.004) {
+                    self.stop(&mut server);
+                }
+            }
+            servers.insert(broker, server);
+        }
+        self.apply_writes();
+    }
+}
+
+#[test]
+fn every_record_of_a_queue_is_accounted_for() {
+    let seeds = Seeds::from_env("LOGGOS_QUEUE_SEED", "LOGGOS_QUEUE_SEEDS", 12);
+    let runs = seeds.run(seeds.all(), |seed| {
+        let world = World::new(seed, None);
+        Queue::new(if seeds.is_replay() { world.tracing() } else { world }, None).run()
+    });
+    let seen = BTreeSet::from_iter(runs.into_iter().flatten());
+    let expected = ["accepted", "dead-lettered", "dropped", "expired", "fenced", "stopped"];
+    assert!(!seeds.has_defaults() || seen == expected.into(), "only these happened: {seen:?}");
+}
+
+#[test]
+fn every_deliberate_bug_of_queues_is_found() {
+    let bugs = [
+        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 0),
+        (Bug::NeverSweeps, Invariant::QueueSettles, 0),
+        (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
+        (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 0),
+    ];
+    assert_bugs_are_caught(
+        &bugs,
+        |_| 0..100,
+        |bug, invariant: Invariant, seed| {
+            invariant.is_broken_by(|| Queue::new(World::new(seed, None), Some(bug)).run())
+        },
+    );
+}

@@ -1,0 +1,246 @@
+//! The calls that a broker's tasks and its members' requests make into `Shares`.
+
+use std::sync::Arc;
+
+use loggos_broker::partition::Partition;
+use loggos_broker::partition::holds::Hold;
+use loggos_broker::partition::tier::cold::ColdReads;
+use loggos_broker::share::{Budget, Claim, Inbox, SessionGuard, Shares};
+use loggos_protocol::batch::records;
+use loggos_protocol::ids::{Offset, PartitionId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_share::{Acknowledgements, Tally, Write};
+use loggos_tier::History;
+use loggos_tier::store::MemoryStore;
+use rand::RngExt;
+
+use super::{Bug, Queue};
+use crate::clients::consume;
+use crate::invariant::ensure;
+use crate::process::Process;
+use crate::registry::TOPIC_ID;
+use crate::world::{Address, PARTITIONS};
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+
+pub struct Server {
+    pub address: Address,
+    shares: Arc<Shares>,
+    inbox: Inbox,
+    members: [Option<Member>; 2],
+}
+
+struct Member {
+    connection: SessionGuard,
+    held: Vec<(PartitionId, i64)>,
+}
+
+pub struct InFlight {
+    from: Address,
+    claim: Arc<Claim>,
+    write: Write,
+    /// The version of the partition's state that a first write checks.
+    leadership: Option<i32>,
+    /// The losses that its broker had counted when it sent it.
+    counted: u64,
+}
+
+impl Server {
+    pub fn new(process: &Process) -> Self {
+        let cold =
+            ColdReads::new(Arc::new(History::new(Arc::new(MemoryStore::default()))), process.table.dir());
+        let (shares, inbox) = Shares::new(Arc::clone(&process.table), cold);
+        Self { address: process.address, shares, inbox, members: [None, None] }
+    }
+}
+
+impl Queue {
+    pub fn serve(&mut self, server: &mut Server) {
+        let (broker, shares) = (server.address.broker, Arc::clone(&server.shares));
+        let partitions = self.world.process(broker).partitions();
+        for partition in partitions.iter().filter(|partition| partition.leads()) {
+            self.read_records(partition);
+            if self.world.rng.random_bool(0.1) {
+                self.expire(partition);
+            }
+        }
+        server.members.iter_mut().for_each(|member| self.work(&shares, &partitions, member));
+        for id in PARTITIONS {
+            shares.visit(&(self.group.clone(), (TOPIC_ID, id)), &mut |claim| {
+                self.write_letters(&shares, claim)
+            });
+        }
+        if !self.world.reaches_coordinator(broker) {
+            return;
+        }
+        if self.bug != Some(Bug::NeverSweeps) && self.world.rng.random_bool(0.2) {
+            for partition in shares.take_unswept() {
+                shares.sweep(&self.group, &partition, &self.books[&partition.id()].stored());
+            }
+        }
+        while let Ok(claim) = server.inbox.loads.try_recv() {
+            let books = &self.books[&claim.partition.id()];
+            shares.activate(
+                &claim,
+                Some(books.stored()),
+                (books.version, books.base.is_some()),
+                String::new(),
+            );
+        }
+        self.send_writes(server);
+    }
+
+    /// A clean stop closes the connections while the broker still leads and writes.
+    pub fn stop(&mut self, server: &mut Server) {
+        if self.bug != Some(Bug::CountsOwnStop) {
+            server.shares.begin_shutdown();
+        }
+        server.members = [None, None];
+        self.apply_writes();
+        self.send_writes(server);
+        self.world.shut_down(server.address.broker, 50);
+        self.seen.insert("stopped");
+    }
+
+    fn read_records(&mut self, partition: &Partition) {
+        let books = self.books.get_mut(&partition.id()).unwrap();
+        while let from = books.read_end.max(partition.log_start())
+            && let Ok(read) = consume(partition, from, 4096, false)
+            && read.next > from
+        {
+            books.records.extend(read.records.into_iter().map(|record| (record.offset.raw(), record.value)));
+            books.read_end = read.next;
+        }
+    }
+
+    fn expire(&mut self, partition: &Partition) {
+        let history = self.world.histories.get_mut(&partition.id()).unwrap();
+        let (before, start) =
+            (partition.log_start(), Offset::new(self.books[&partition.id()].stored().start()));
+        let hold = Hold {
+            group: self.group.clone(),
+            start,
+            max_ms: 60_000,
+            max_bytes: 1 << 20,
+            is_disk_filling: false,
+        };
+        partition
+            .set_holds(Vec::from_iter((self.is_held && self.bug != Some(Bug::IgnoresHolds)).then_some(hold)));
+        partition.log().learn_times();
+        partition.expire();
+        let after = partition.log_start();
+        ensure!(HeldRecordsStay, !self.is_held || after <= before.max(start), "{after} is beyond {start}");
+        // It may take effect although it has failed.
+        let has_failed = partition.log().failure().is_some();
+        history.deleted_end =
+            history.deleted_end.max(if has_failed { partition.high_watermark() } else { after });
+    }
+
+    /// A member crashes, or acknowledges some of its records and fetches more.
+    fn work(&mut self, shares: &Arc<Shares>, partitions: &[Arc<Partition>], slot: &mut Option<Member>) {
+        if !self.has_members || self.world.rng.random_bool(0.01) {
+            for (id, offset) in slot.take().map(|member| member.held).unwrap_or_default() {
+                *self.books.get_mut(&id).unwrap().failures.entry(offset).or_default() += 1;
+            }
+            return;
+        }
+        let Member { connection, held } = slot.get_or_insert_with(|| {
+            let connection =
+                shares.open_session(self.group.clone(), self.world.next_serial().to_string().into()).unwrap();
+            let keys = PARTITIONS.into_iter().map(|id| (TOPIC_ID, id));
+            shares.update_session(&connection.session, keys, std::iter::empty()).unwrap();
+            Member { connection, held: Vec::new() }
+        });
+        let discards =
+            self.world.registry.view.group_configs[&self.group]["errors.deadletterqueue.topic.name"]
+                .is_empty();
+        for partition in partitions {
+            let (id, books) = (partition.id(), self.books.get_mut(&partition.id()).unwrap());
+            for (_, offset) in
+                Vec::from_iter(held.extract_if(.., |(of, _)| *of == id && self.world.rng.random_bool(0.3)))
+            {
+                let kind = self.world.any(&[ACCEPT, ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT]);
+                let parsed = Acknowledgements::parse([(offset, offset, &[kind][..])], false).unwrap();
+                let claim = shares.existing_claim(&self.group, partition);
+                if claim.is_ok_and(|claim| claim.acknowledge(&connection.session.member, &parsed).is_ok()) {
+                    books.explained.extend((kind == ACCEPT || kind == REJECT && discards).then_some(offset));
+                    *books.failures.entry(offset).or_default() += u16::from(kind != ACCEPT);
+                }
+            }
+            let mut budget = Budget::new(self.world.rng.random_range(1..8), 0, self.world.rng.random(), 4096);
+            let delivery = self.runtime.block_on(shares.acquire(&connection.session, partition, &mut budget));
+            let offsets = delivery.unwrap_or_default().acquired.into_iter().flat_map(|range| range.offsets);
+            held.extend(offsets.map(|offset| (id, offset)));
+        }
+    }
+
+    fn write_letters(&mut self, shares: &Shares, claim: &Arc<Claim>) {
+        if !self.has_target && self.bug != Some(Bug::ConfirmsUnsentLetters) {
+            return;
+        }
+        let Ok(Some(letters)) = shares.build_letters(claim, 1000, 1000) else { return };
+        let books = self.books.get_mut(&claim.partition.id()).unwrap();
+        for letter in records(&letters.batch).unwrap().map(Result::unwrap).filter(|_| self.has_target) {
+            let header = letter.headers.iter().find(|header| header.key == "__dlq.errors.offset").unwrap();
+            let offset = std::str::from_utf8(header.value.as_ref().unwrap()).unwrap().parse().unwrap();
+            let is_whole = letter.value.is_some()
+                && books.records.get(&offset).is_none_or(|value| *value == letter.value);
+            books.explained.extend(is_whole.then_some(offset));
+        }
+        letters.confirm(claim);
+    }
+
+    fn send_writes(&mut self, server: &mut Server) {
+        while let Ok(claim) = server.inbox.writes.try_recv() {
+            let Some((write, _)) = claim.take_write() else { continue };
+            let mut total = Tally::default();
+            server
+                .shares
+                .totals()
+                .iter()
+                .flat_map(|(_, topics)| topics.values())
+                .for_each(|tally| total.add(tally));
+            let counts = [
+                ("accepted", total.accepted),
+                ("dead-lettered", total.dead_lettered),
+                ("dropped", total.dropped),
+                ("expired", total.expired),
+            ];
+            self.seen.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name));
+            let role = claim.partition.role();
+            let leadership = (role.leader_epoch == claim.epoch()).then_some(role.version);
+            self.writes.push(InFlight {
+                from: server.address,
+                claim,
+                write,
+                leadership,
+                counted: total.lost(),
+            });
+        }
+    }
+
+    /// The registry takes some of the writes, in the order in which they were sent.
+    pub fn apply_writes(&mut self) {
+        while self.world.faults.has_quorum && !self.writes.is_empty() && self.world.rng.random_bool(0.8) {
+            let InFlight { from, claim, write, leadership, counted } = self.writes.remove(0);
+            let (id, books) = (claim.partition.id(), self.books.get_mut(&claim.partition.id()).unwrap());
+            let is_deposed = write.is_claim && leadership != self.world.registry.partition(id).state_version;
+            if is_deposed || write.version != books.version || self.world.rng.random_bool(0.005) {
+                claim.end(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                self.seen.insert("fenced");
+                continue;
+            }
+            let lost = self.lost.entry(from.incarnation).or_default();
+            *lost += books.apply(&write);
+            self.world.trace(format_args!("{from:?} stores {id}: {:?}", books.stored()));
+            ensure!(
+                LossesAreCounted,
+                *lost <= counted,
+                "{from:?} has lost {lost} records, and counted {counted}"
+            );
+            claim.written(write.sequence);
+        }
+    }
+}
