@@ -44,8 +44,11 @@ impl Layout {
             return Err(NotReady::MissingSources(summary(missing.into_iter())));
         }
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
+        // In Kafka, a count that the application gives any repartition topic also sizes the joins of others.
+        let repartitions = topology.subtopologies.iter().flat_map(|one| &one.repartition_source_topics);
+        let given = repartitions.map(|topic| topic.partitions).filter(|count| *count > 0).max();
         for subtopology in &topology.subtopologies {
-            copartition(subtopology, &mut counts, &existing)?;
+            copartition(subtopology, &mut counts, given, &existing)?;
         }
         let sizes: Vec<i32> = topology
             .subtopologies
@@ -83,10 +86,11 @@ impl Layout {
 }
 
 /// Lets an existing repartition topic keep its count, and gives the topics of each copartition group one
-/// count: that of those which can't change, else the largest.
+/// count: that of those which can't change, else the `given` one, else the largest.
 fn copartition<'a>(
     subtopology: &'a Subtopology,
     counts: &mut Counts<'a>,
+    given: Option<i32>,
     existing: &dyn Fn(&str) -> Option<i32>,
 ) -> Result<(), NotReady> {
     for topic in subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
@@ -101,7 +105,8 @@ fn copartition<'a>(
         });
         let topics: Vec<(bool, i32, &str)> =
             sources.chain(repartitions).map(|(name, is_fixed)| (is_fixed, counts[name], name)).collect();
-        let Some(&(_, size, model)) = topics.iter().max() else { continue };
+        let Some(&(has_fixed, size, model)) = topics.iter().max() else { continue };
+        let size = given.filter(|_| !has_fixed).unwrap_or(size);
         for (is_fixed, count, name) in topics {
             if is_fixed && count != size {
                 return Err(NotReady::IncorrectlyPartitioned(format!(
