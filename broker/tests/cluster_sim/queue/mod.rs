@@ -146,10 +146,10 @@ fn every_record_of_a_queue_is_accounted_for() {
 #[test]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
-        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 0),
-        (Bug::NeverSweeps, Invariant::QueueSettles, 0),
+        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 8),
+        (Bug::NeverSweeps, Invariant::QueueSettles, 2),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
-        (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 0),
+        (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
     ];
     assert_bugs_are_caught(
         &bugs,
