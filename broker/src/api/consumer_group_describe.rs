@@ -82,7 +82,7 @@ fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> Descr
     group
         .with_group_state(names::text(state.phase()))
         .with_group_epoch(state.epoch())
-        .with_assignment_epoch(state.epoch())
+        .with_assignment_epoch(state.assignment_epoch)
         .with_assignor_name(names::text(state.assignor().name()))
         .with_members(members.collect())
 }

@@ -12,7 +12,7 @@ configs! {
     /// A group's effective configs.
     #[derive(Clone, Debug, PartialEq)]
     pub struct GroupConfig in GROUP_KEYS of "groups" {
-        /// Stored only; the assignment is computed whenever it changes.
+        /// The least time between two assignments of a KIP-848 group, while every partition has a consumer.
         consumer_assignment_interval: Duration =
             ("consumer.assignment.interval.ms", Int(at_least(0)), "1000")
             broker("group.consumer.assignment.interval.ms");

@@ -56,6 +56,8 @@ pub struct Migration {
 pub struct GroupConfig {
     pub classic: Limits,
     pub consumer: ConsumerLimits,
+    /// `consumer.assignment.interval.ms`.
+    pub assignment_interval: Duration,
     pub streams: StreamsLimits,
     pub migration: Migration,
     /// The same limits for share groups.
@@ -82,6 +84,7 @@ pub(super) fn config_of(
             interval: own.consumer_heartbeat_interval,
             members: configs.group_consumer_max_size,
         },
+        assignment_interval: own.consumer_assignment_interval,
         streams: StreamsLimits {
             session: own.streams_session_timeout,
             interval: own.streams_heartbeat_interval,

@@ -114,7 +114,8 @@ impl ConsumerState {
         if code != ErrorCode::NONE {
             return Reply::NotSynced(code);
         }
-        let epoch = self.epoch;
+        self.assign_if_due(now);
+        let epoch = self.assignment_epoch;
         let member = self.members.get_mut(&sync.caller.member).expect("checked above");
         let is_same_protocol = sync.protocol.1.as_ref().is_none_or(|name| *name == protocol_of(member));
         if !is_same_protocol || sync.protocol.0.as_ref().is_some_and(|kind| kind != CONSUMER) {
@@ -136,6 +137,7 @@ impl ConsumerState {
         if code != ErrorCode::NONE {
             return code;
         }
+        self.assign_if_due(now);
         let waits = |member: &ConsumerMember| {
             let target = self.target.get(&member.id);
             let is_busy =
@@ -143,7 +145,7 @@ impl ConsumerState {
             target.is_some_and(|target| target.iter().any(is_busy))
         };
         let member = &self.members[&caller.member];
-        let must_rejoin = member.epoch < self.epoch
+        let must_rejoin = member.epoch < self.assignment_epoch
             || member.progress == Progress::Revoking
             || (member.progress == Progress::Unreleased && !waits(member));
         self.members.get_mut(&caller.member).expect("checked above").touch(now);

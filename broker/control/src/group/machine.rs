@@ -66,6 +66,7 @@ impl Machine {
             Self::Consumer(state) => {
                 let mut replies = Vec::new();
                 state.limits.clone_from(&config.consumer);
+                state.assignment_interval = config.assignment_interval;
                 consumer_step(state, now, config, event, &mut replies);
                 if config.migration.downgrade
                     && let Some(classic) = state.downgraded(now, &config.classic)

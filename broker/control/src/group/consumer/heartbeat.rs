@@ -112,10 +112,15 @@ impl ConsumerState {
         let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
         let sends_assignment = is_full || member.assigned != before;
+        // An owner would otherwise learn of a delayed revocation a whole heartbeat interval later.
+        let mut interval = self.limits.interval;
+        if self.assignment_epoch != self.epoch && !member.assigned.is_empty() {
+            interval = interval.min(self.assignment_interval);
+        }
         HeartbeatReply {
             member: id.clone(),
             epoch: member.epoch,
-            interval: self.limits.interval,
+            interval,
             assignment: sends_assignment.then(|| member.assigned.clone()),
         }
     }

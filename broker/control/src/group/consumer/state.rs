@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, TopicId};
 use loggos_protocol::kafka::error_code::ErrorCode;
@@ -29,7 +29,11 @@ pub struct ConsumerState {
     pub members: Roster<ConsumerMember>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
-    /// The target assignment of this epoch.
+    /// The epoch of `target`. It follows the group's with a member's next request (KIP-1263).
+    pub assignment_epoch: i32,
+    pub(crate) assignment_interval: Duration,
+    /// When `target` was computed, unless it must be replaced at once.
+    assigned_at: Option<Instant>,
     pub target: BTreeMap<MemberId, PartitionSet>,
     /// Each partition's owner, until it confirms the revocation.
     pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
@@ -46,6 +50,9 @@ impl ConsumerState {
             epoch: epoch.max(INITIAL_EPOCH),
             members: Roster::default(),
             static_members: BTreeMap::new(),
+            assignment_epoch: epoch.max(INITIAL_EPOCH),
+            assignment_interval: Duration::ZERO,
+            assigned_at: None,
             target: BTreeMap::new(),
             owners: BTreeMap::new(),
             topics,
@@ -77,7 +84,7 @@ impl ConsumerState {
         self.members.values()
     }
 
-    /// A member's target assignment in this epoch.
+    /// A member's target assignment.
     pub fn target(&self, member: &MemberId) -> Option<&PartitionSet> {
         self.target.get(member)
     }
@@ -92,6 +99,7 @@ impl ConsumerState {
             |member: &ConsumerMember| member.epoch == self.epoch && member.progress == Progress::Stable;
         match (self.members.is_empty(), self.members.values().all(is_reconciled)) {
             (true, _) => "Empty",
+            _ if self.assignment_epoch != self.epoch => "Assigning",
             (false, true) => "Stable",
             (false, false) => "Reconciling",
         }
@@ -130,11 +138,39 @@ impl ConsumerState {
         true
     }
 
-    /// Bumps the group epoch and computes a new target assignment.
+    /// Bumps the group epoch, which calls for a new target assignment.
     pub(crate) fn bump_epoch(&mut self) {
         self.epoch = next_epoch(self.epoch);
         self.members.is_head_dirty = true;
-        let target = self.compute_target();
+        self.assigned_at = self.assigned_at.filter(|_| self.is_target_complete());
+    }
+
+    /// Whether each subscribed partition is assigned to a subscriber, so that only the balance can improve.
+    fn is_target_complete(&self) -> bool {
+        let (mut subscribed, mut assigned) = (BTreeSet::new(), 0);
+        for member in self.members.values() {
+            let topics = self.topics_of(member);
+            for (topic, _) in self.target.get(&member.id).into_iter().flatten() {
+                if !topics.contains(topic) {
+                    return false;
+                }
+                assigned += 1;
+            }
+            subscribed.extend(topics);
+        }
+        assigned > 0 && assigned == subscribed.iter().map(|topic| self.topics.partitions(*topic)).sum::<i32>()
+    }
+
+    pub(crate) fn assign_if_due(&mut self, now: Instant) {
+        let is_due = self.assigned_at.is_none_or(|at| now.duration_since(at) >= self.assignment_interval);
+        if self.assignment_epoch != self.epoch && is_due {
+            self.set_target(self.compute_target());
+            self.assigned_at = Some(now);
+        }
+    }
+
+    fn set_target(&mut self, target: BTreeMap<MemberId, PartitionSet>) {
+        self.assignment_epoch = self.epoch;
         for (id, assignment) in &target {
             if self.target.get(id) != Some(assignment) {
                 self.members.dirty.insert(id.clone());
@@ -192,18 +228,21 @@ impl ConsumerState {
 
     /// Recomputes the target assignment if it no longer matches the topics.
     pub(crate) fn refresh_target(&mut self) {
-        if self.compute_target() != self.target {
+        let target = self.compute_target();
+        if target != self.target {
             self.bump_epoch();
+            self.set_target(target);
         }
     }
 
     /// Moves a member towards its target assignment.
     pub fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&PartitionSet>) {
+        self.assign_if_due(now);
         let empty = PartitionSet::new();
         let target = self.target.get(id).unwrap_or(&empty);
         let Some(member) = self.members.get_mut(id) else { return };
         let owned_before: Vec<TopicIdPartition> = member.holds().copied().collect();
-        if !member.reconcile(now, (self.epoch, target), owned, &self.owners) {
+        if !member.reconcile(now, (self.assignment_epoch, target), owned, &self.owners) {
             return;
         }
         for topic_partition in owned_before {

@@ -1,6 +1,8 @@
 //! ConsumerGroupHeartbeat.
 
-use loggos_control::group::event::{ConsumerHeartbeat, Event};
+use std::time::Duration;
+
+use loggos_control::group::event::{Action, ConsumerHeartbeat, Event, Reply, RequestId};
 
 use super::group::*;
 
@@ -23,7 +25,7 @@ fn a_partition_is_given_only_after_its_owner_has_released_it() {
     );
     assert_eq!(
         group.request(Event::ConsumerHeartbeat, heartbeat("b", -1, &[])),
-        ["persist Consumer 4 +a -b", "#6 b epoch -1"]
+        ["persist Consumer 4 -b", "#6 b epoch -1"]
     );
 }
 
@@ -88,4 +90,32 @@ fn a_group_is_not_upgraded_if_its_assignor_s_data_would_be_lost() {
         group.request(Event::Sync, sync("a", 1, &[("a", assignment)]));
         assert_eq!(group.request(Event::ConsumerHeartbeat, heartbeat("b", 0, &[])), [outcome]);
     }
+}
+
+#[test]
+fn the_assignment_interval_delays_a_rebalance_and_an_owner_returns_after_it() {
+    let (mut group, mut actions) = (Group::consumer(heartbeat("a", 0, &[])), Vec::new());
+    group.config.assignment_interval = Duration::from_secs(1);
+    assert_eq!(group.admit(heartbeat("b", 0, &[])), ["persist Consumer 3 +b", "#1 b epoch 2 []"]);
+    assert_eq!(group.machine.phase(), "Assigning");
+    let event = Event::ConsumerHeartbeat(heartbeat("a", 2, &[0, 1]), RequestId(0));
+    group.machine.step(group.now, &group.config, event, &mut actions);
+    let [Action::Reply(_, Reply::ConsumerHeartbeat(Ok(reply)))] = &actions[..] else { panic!("{actions:?}") };
+    assert_eq!(reply.interval, group.config.assignment_interval);
+    group.after(reply.interval);
+    assert_eq!(
+        group.request(Event::ConsumerHeartbeat, heartbeat("a", 2, &[0, 1])),
+        ["persist Consumer 3 +a +b", "#2 a epoch 2 [0]"]
+    );
+}
+
+#[test]
+fn the_assignment_interval_delays_neither_a_free_partition_nor_an_unsubscribed_one() {
+    let mut group = Group::consumer(heartbeat("a", 0, &[]));
+    group.config.assignment_interval = Duration::from_secs(1);
+    group.admit(heartbeat("b", 0, &[]));
+    group.request(Event::ConsumerHeartbeat, heartbeat("a", -1, &[]));
+    assert_eq!(group.request(Event::ConsumerHeartbeat, heartbeat("b", 2, &[]))[1], "#3 b epoch 4 [0, 1]");
+    let unsubscribed = ConsumerHeartbeat { names: Some([].into()), ..heartbeat("b", 4, &[0, 1]) };
+    assert_eq!(group.request(Event::ConsumerHeartbeat, unsubscribed)[1], "#4 b epoch 4 []");
 }

@@ -34,6 +34,7 @@ impl Group {
                 initial_delay: Duration::ZERO,
             },
             consumer: ConsumerLimits { session: SESSION, interval: Duration::from_secs(5), members: 3 },
+            assignment_interval: Duration::ZERO,
             streams: Default::default(),
             share: Default::default(),
             migration: Migration { upgrade: true, downgrade: true },

@@ -86,6 +86,7 @@ pub fn config(partitions: i32) -> GroupConfig {
             initial_delay: Duration::ZERO,
         },
         consumer: ConsumerLimits { session: SESSION, interval: TICK, members: 64 },
+        assignment_interval: Duration::from_secs(1),
         streams: Default::default(),
         share: Default::default(),
         migration: Migration { upgrade: true, downgrade: true },

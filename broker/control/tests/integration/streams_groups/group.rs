@@ -46,6 +46,7 @@ impl Group {
             consumer: ConsumerLimits { session: SESSION, interval, members: 9 },
             streams: StreamsLimits { session: SESSION, interval, members: 9, ..StreamsLimits::default() },
             migration: Migration { upgrade: true, downgrade: true },
+            assignment_interval: Duration::ZERO,
             share: ConsumerLimits { session: SESSION, interval, members: 9 },
             topics: Arc::default(),
         };
