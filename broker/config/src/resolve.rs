@@ -105,6 +105,7 @@ impl TopicConfig {
         {
             config.confluent_value_schema_validation = true;
         }
+        config.segment_bytes = config.internal_segment_bytes.unwrap_or(config.segment_bytes);
         // Setting `flush.ms` alone means that interval, and not "at once".
         if is_set(flush_ms) && !is_set(flush_messages) {
             config.flush_messages = i64::MAX.unsigned_abs();
@@ -127,6 +128,8 @@ mod tests {
         let broker = BrokerConfig::from_startup(start).expect("valid");
         let topic = TopicConfig::new(&configs(&[("segment.bytes", "5000")]), &broker);
         assert_eq!((topic.retention_ms, topic.segment_bytes), (Some(7_200_000), 5000));
+        let both = configs(&[("segment.bytes", "5000"), ("internal.segment.bytes", "100")]);
+        assert_eq!(TopicConfig::new(&both, &broker).segment_bytes, 100);
         let cluster_default = configs(&[("log.retention.ms", "-1")]);
         let broker = BrokerConfig::new(ConfigSources { cluster_default, ..broker.sources });
         assert_eq!(TopicConfig::new(&Configs::new(), &broker).retention_ms, None);
@@ -180,6 +183,9 @@ mod tests {
     fn the_error_names_an_unknown_or_invalid_startup_config() {
         let error = |pair| BrokerConfig::from_startup(configs(&[pair])).err().expect("invalid").to_string();
         assert!(error(("num.partitions", "many")).contains("num.partitions"));
+        assert!(
+            error(("group.coordinator.rebalance.protocols", "classic,consumr")).contains("must be one of")
+        );
         assert!(error(("nonsense", "1")).contains("nonsense"));
         assert!(!error(("ssl.key.pasword", "hunter2")).contains("hunter2"));
     }

@@ -83,8 +83,9 @@ impl ConfigSources {
     fn with_override(&self, source: Source, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
         let mut all: Vec<_> = stored(source, overrides, key).into_iter().collect();
         all.extend(self.synonyms(key.synonyms));
-        if key.synonyms.iter().all(|synonym| synonym.default.is_none()) {
-            let value = key.default.unwrap_or_default().to_owned();
+        if key.synonyms.iter().all(|synonym| synonym.default.is_none())
+            && let Some(value) = key.default.map(str::to_owned)
+        {
             all.push(Synonym { source: Source::Default, name: None, value, unit: 1 });
         }
         all

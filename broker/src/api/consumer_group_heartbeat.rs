@@ -79,7 +79,7 @@ pub(super) async fn handle(
 /// Checks that `group.coordinator.rebalance.protocols` has a protocol.
 pub(super) fn check_enabled(context: &RequestContext, protocol: &str) -> Result<(), ErrorCode> {
     let configs = context.table.configs();
-    if configs.group_coordinator_rebalance_protocols.iter().any(|name| name.eq_ignore_ascii_case(protocol)) {
+    if configs.group_coordinator_rebalance_protocols.iter().any(|name| name == protocol) {
         return Ok(());
     }
     let (code, remedy) = (ErrorCode::UNSUPPORTED_VERSION, "add it to group.coordinator.rebalance.protocols");

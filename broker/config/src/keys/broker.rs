@@ -49,7 +49,7 @@ configs! {
             ("group.consumer.migration.policy", OneOfIgnoreCase(MigrationPolicy::NAMES), "bidirectional");
         /// Groups may use the protocols `consumer` and `streams` only if they are listed.
         group_coordinator_rebalance_protocols: Vec<String> =
-            ("group.coordinator.rebalance.protocols", List(&[]), "classic,consumer,streams").read_only();
+            ("group.coordinator.rebalance.protocols", List(PROTOCOLS), "classic,consumer,streams").read_only();
         /// How long an empty group waits for more members.
         group_initial_rebalance_delay: Duration = ("group.initial.rebalance.delay.ms", Int(at_least(0)), "0");
         /// The longest session timeout that a member may request.
@@ -195,6 +195,7 @@ configs! {
 
 /// The usual value of `authorizer.class.name`.
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const PROTOCOLS: &[&str] = &["consumer", "classic", "share", "streams"];
 const AUTHORIZERS: &[&str] = &["", "kafka.security.authorizer.AclAuthorizer", STANDARD_AUTHORIZER];
 
 choice! {

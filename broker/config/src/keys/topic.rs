@@ -60,6 +60,8 @@ configs! {
         /// Bytes of log per index entry.
         index_interval_bytes: u64 = ("index.interval.bytes", Int(at_least(0)), "4096")
             broker("log.index.interval.bytes").mirrored();
+        /// Overrides segment.bytes, for test suites written for Kafka 4. Described only if it is set.
+        internal_segment_bytes: Option<u64> = ("internal.segment.bytes", Int(at_least(14)));
         /// Leaders that throttle followers that are catching up: PARTITION:BROKER,… or *.
         leader_replication_throttled_replicas: ThrottledReplicas =
             ("leader.replication.throttled.replicas", Replicas, "");
