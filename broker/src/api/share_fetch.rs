@@ -47,15 +47,18 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (context, arrived) = (call.context.clone(), Instant::now());
     let deadline =
         arrived + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
-    let applied = apply(&context, &request);
+    let mut applied = apply(&context, &request);
     Ok(Progress::pending(async move {
+        if applied.as_ref().is_err_and(|failure| failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
+            // Clients would repeat the request at once, and another session may end meanwhile.
+            sleep_until(deadline).await;
+            if context.connection.presence.is_open() {
+                applied = apply(&context, &request);
+            }
+        }
         let (session, applied) = match applied {
             Ok(applied) => applied,
             Err(failure) => {
-                if failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
-                    // Clients repeat the request at once.
-                    sleep_until(deadline).await;
-                }
                 let (code, message) = code_and_message(Err(failure));
                 let response =
                     ShareFetchResponse::default().with_error_code(code).with_error_message(message);
