@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -93,14 +93,18 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-/// A partition without a leader is no error here. The last known eligible replicas are those whose data
-/// directory is awaited.
+/// A partition without a leader is no error here. As in Kafka, its last ISR is shown as eligible. The last
+/// known eligible replicas are that ISR and those whose data directory is awaited.
 fn partition(
     id: PartitionId,
     found: &PartitionView,
     view: &View,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let described = metadata::partition(id, found, view);
+    let mut described = metadata::partition(id, found, view);
+    let is_offline = found.leader == BrokerId::NONE;
+    let last_isr = if is_offline { std::mem::take(&mut described.isr_nodes) } else { Vec::new() };
+    let eligible = found.elr.replicas.iter().copied().map(names::broker).chain(last_isr.clone());
+    let last_known = last_isr.into_iter().chain(found.awaited.keys().copied().map(names::broker));
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(described.partition_index)
         .with_leader_id(described.leader_id)
@@ -108,6 +112,6 @@ fn partition(
         .with_replica_nodes(described.replica_nodes)
         .with_isr_nodes(described.isr_nodes)
         .with_offline_replicas(described.offline_replicas)
-        .with_eligible_leader_replicas(Some(found.elr.replicas.iter().copied().map(names::broker).collect()))
-        .with_last_known_elr(Some(found.awaited.keys().copied().map(names::broker).collect()))
+        .with_eligible_leader_replicas(Some(eligible.collect()))
+        .with_last_known_elr(Some(last_known.collect()))
 }

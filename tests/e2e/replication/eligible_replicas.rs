@@ -50,7 +50,7 @@ fn the_last_follower_to_leave_leads_with_every_committed_record() {
     brokers[0].kill();
     brokers[2].restart();
     eventually("a replica that lacks a record does not lead", || {
-        state(&brokers[2]) == (-1, vec![11], vec![12])
+        state(&brokers[2]) == (-1, vec![], vec![12, 11])
     });
     brokers[1].restart();
     eventually("the eligible one does", || state(&brokers[1]) == (12, vec![12, 13], vec![]));
