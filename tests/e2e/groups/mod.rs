@@ -14,3 +14,4 @@ mod streams_groups;
 mod takeover;
 #[cfg(feature = "librdkafka-tests")]
 mod third_party_clients;
+mod upgrade;

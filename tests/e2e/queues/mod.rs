@@ -19,5 +19,5 @@ mod sessions;
 mod share_consumer;
 mod tools;
 mod unattended;
-mod upgrade;
+pub mod upgrade;
 pub mod versions;

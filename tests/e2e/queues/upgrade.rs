@@ -48,7 +48,7 @@ fn assert_waits_for_broker_2(server: &Server) {
 }
 
 /// A combined server and a second broker, both of this binary.
-fn pair(binary: &Path, scratch: &Scratch) -> [Server; 2] {
+pub fn pair(binary: &Path, scratch: &Scratch) -> [Server; 2] {
     let start = |id: &str, flags: &[&str]| {
         let flags = [&STEADY[..], &["--broker-id", id], flags].concat();
         let mut server = Server::at(&scratch.path(id), Addresses::free(), Vec::new(), &flags);
