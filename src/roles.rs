@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_broker::api::LogLevels;
 use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
 use loggos_coordinator::config::descriptor_limit;
@@ -382,6 +383,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         configs,
         config_files: crate::settings::files(&options.set)?,
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
+        log_levels: Some(LogLevels { get: telemetry::levels, set: telemetry::set_level }),
     };
     let first = endpoints::listeners(&broker)?.swap_remove(0);
     let default = BrokerOptions::default().listen;

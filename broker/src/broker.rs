@@ -240,6 +240,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         transactions: Arc::clone(&transactions),
         listeners: listeners.clone(),
         dialer: dialer.clone(),
+        log_levels: options.log_levels,
     });
     tasks.spawn("departed-brokers", Arc::clone(&context.departed).follow(metadata.clone(), dialer.clone()));
     tasks.spawn("orphaned-transactions", crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions)));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_protocol::ids::BrokerId;
 use loggos_tier::store::{self, Store, StoreError};
 
+use crate::api::LogLevels;
 use crate::config::BrokerConfig;
 use crate::listeners::{self, ListenerError, ListenerSpec};
 
@@ -48,6 +49,8 @@ pub struct BrokerOptions {
     pub config_files: BTreeMap<String, PathBuf>,
     /// The timeout of its session in the ensemble.
     pub session_timeout: Duration,
+    /// Lets administrators change the log levels by request.
+    pub log_levels: Option<LogLevels>,
 }
 
 impl Default for BrokerOptions {
@@ -68,6 +71,7 @@ impl Default for BrokerOptions {
             configs: BTreeMap::new(),
             config_files: BTreeMap::new(),
             session_timeout: Duration::from_millis(600),
+            log_levels: None,
         }
     }
 }

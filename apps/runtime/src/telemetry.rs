@@ -1,11 +1,12 @@
 //! Logging to stderr. Started once, by the role or tool that runs.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use loggos_protocol::printable;
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::filter::{LevelFilter, ParseError};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::{EnvFilter, reload};
 
@@ -25,6 +26,8 @@ pub const TEXT: &str = "text";
 
 /// Replaces the filter of the running log.
 static SET_FILTER: OnceLock<Box<dyn Fn(EnvFilter) + Send + Sync>> = OnceLock::new();
+/// The directives of a server's filter.
+static DIRECTIVES: Mutex<String> = Mutex::new(String::new());
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
@@ -77,16 +80,62 @@ impl<'a> LogOptions<'a> {
 pub fn start_for_server(text: &str) -> Result<(), LogFilterError> {
     let options = LogOptions::parse(text)?;
     start(options.filter()?, options.json);
+    *directives() = options.directives.join(",");
     Ok(())
 }
 
 /// Applies another `--log` to the running log, which keeps its format.
 pub fn set_filter(text: &str) -> Result<(), LogFilterError> {
-    let filter = LogOptions::parse(text)?.filter()?;
+    apply(&LogOptions::parse(text)?, &mut directives())
+}
+
+fn directives() -> MutexGuard<'static, String> {
+    DIRECTIVES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn apply(options: &LogOptions<'_>, current: &mut String) -> Result<(), LogFilterError> {
+    let filter = options.filter()?;
     if let Some(set) = SET_FILTER.get() {
         set(filter);
     }
+    *current = options.directives.join(",");
     Ok(())
+}
+
+/// The target and level of a directive, unless it selects spans. The default level has an empty target.
+fn target_and_level(directive: &str) -> Option<(&str, LevelFilter)> {
+    match directive.split_once('=') {
+        _ if directive.contains(['[', ']']) => None,
+        Some((target, level)) => Some((target, level.parse().ok()?)),
+        None => Some(directive.parse().map_or((directive, LevelFilter::TRACE), |level| ("", level))),
+    }
+}
+
+/// The effective levels of these targets, and of those that the filter names.
+pub fn levels(targets: &[&str]) -> BTreeMap<String, LevelFilter> {
+    let current = directives();
+    let given = Vec::from_iter(current.split(','));
+    let filter = log_targets::filter(&given);
+    let named = given.iter().filter_map(|directive| Some(target_and_level(directive)?.0));
+    let levels = named.chain(targets.iter().copied()).map(|target| {
+        let parents =
+            filter.split(',').filter_map(target_and_level).filter(|(parent, _)| target.starts_with(parent));
+        let nearest = parents.max_by_key(|(parent, _)| parent.len());
+        (target.to_owned(), nearest.map_or(LevelFilter::OFF, |(_, level)| level))
+    });
+    levels.collect()
+}
+
+/// Sets or removes the level of one target in the running log.
+pub fn set_level(target: &str, level: Option<LevelFilter>) {
+    let mut current = directives();
+    let (before, added) = (current.clone(), level.map(|level| format!("{target}={level}")));
+    let others =
+        before.split(',').filter(|one| target_and_level(one).is_none_or(|(other, _)| other != target));
+    let directives = others.chain(added.as_deref().map(|added| added.trim_start_matches('='))).collect();
+    if let Err(error) = apply(&LogOptions { directives, json: false }, &mut current) {
+        tracing::error!(%error, "can't change a log level");
+    }
 }
 
 /// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another

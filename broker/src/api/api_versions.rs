@@ -13,8 +13,15 @@ use crate::features::{Feature, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSI
 
 /// The first version with features, and with the client's name.
 const FEATURES: i16 = 3;
-/// The feature by which clients and tools detect KIP-848's groups.
-const GROUP_VERSION: &str = "group.version";
+
+/// Kafka's features with their levels here, and what holds each back during a rolling upgrade.
+pub(super) const FEATURE_LEVELS: [(&str, i16, Option<Feature>); 5] = [
+    ("eligible.leader.replicas.version", 1, None),
+    ("group.version", 1, None),
+    (SHARE_VERSION, 2, Some(Feature::GroupTypes)),
+    (STREAMS_VERSION, 1, Some(Feature::GroupTypes)),
+    (TRANSACTION_VERSION, 2, Some(Feature::Transactions)),
+];
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
     let is_unnamed = request.client_software_name.is_empty() || request.client_software_version.is_empty();
@@ -39,12 +46,10 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     }
     let transactions = context.transactions.is_enabled();
     let groups = context.admin.is_offered(Feature::GroupTypes);
-    let features = [
-        (GROUP_VERSION, 1, true),
-        (SHARE_VERSION, 2, groups),
-        (STREAMS_VERSION, 1, groups),
-        (TRANSACTION_VERSION, 2, transactions),
-    ];
+    let features = FEATURE_LEVELS.map(|(name, level, gate)| match gate {
+        Some(Feature::Transactions) => (name, level, transactions),
+        _ => (name, level, gate.is_none() || groups),
+    });
     let supported = features.iter().map(|(name, level, _)| {
         SupportedFeatureKey::default()
             .with_name(names::text(name))

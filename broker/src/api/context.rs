@@ -55,6 +55,7 @@ pub struct Context {
     pub(crate) validation: Arc<super::Validation>,
     pub listeners: Vec<ListenerSpec>,
     pub dialer: Dialer,
+    pub log_levels: Option<super::LogLevels>,
 }
 
 impl Context {

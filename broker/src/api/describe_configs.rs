@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{LocalEndpoint, RequestContext, names, no_topic};
+use super::{LocalEndpoint, RequestContext, broker_loggers, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfig, ConfigSources, Configs, GROUP_KEYS, IGNORED_KEYS, Key, LISTENER_KEYS,
     OPTION_KEYS, STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive,
@@ -31,6 +31,8 @@ pub(super) const GROUP: i8 = 32;
 
 /// The config type of a secret.
 const PASSWORD: i8 = 9;
+/// The config source of a log level.
+const LOGGER_SOURCE: i8 = 6;
 
 pub(super) fn guard(
     request: &mut DescribeConfigsRequest,
@@ -54,20 +56,27 @@ pub(super) async fn handle(
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        let entries = match resource.resource_type {
-            CLIENT_METRICS => {
-                super::telemetry::describe(context, &resource.resource_name).await.map(of_subscription)
+        let name = &resource.resource_name;
+        let described =
+            |entries: Vec<ConfigEntry>| entries.into_iter().map(|entry| entry.result(&request)).collect();
+        let configs: Result<Vec<_>, _> = match resource.resource_type {
+            BROKER_LOGGER => {
+                broker_loggers::describe(context, name).map(|all| all.into_iter().map(of_logger).collect())
             }
-            _ => describe(context, resource),
+            CLIENT_METRICS => {
+                super::telemetry::describe(context, name).await.map(of_subscription).map(described)
+            }
+            _ => describe(context, resource).map(described),
         };
-        results.push(match entries {
-            Ok(entries) => {
-                let is_requested = |entry: &ConfigEntry| match &resource.configuration_keys {
-                    Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == entry.name),
-                    _ => true,
-                };
-                let configs = entries.into_iter().filter(is_requested).map(|entry| entry.result(&request));
-                result.with_configs(configs.collect())
+        results.push(match configs {
+            Ok(mut configs) => {
+                if let Some(requested) =
+                    resource.configuration_keys.as_ref().filter(|names| !names.is_empty())
+                {
+                    configs.retain(|config| requested.contains(&config.name));
+                    configs.shrink_to_fit();
+                }
+                result.with_configs(configs)
             }
             Err(error) => {
                 result.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
@@ -124,7 +133,7 @@ fn describe(
             let prefixed = of_prefixed(&brokers.sources().cluster_default, Source::ClusterDefault);
             Ok(entries.filter(|entry| !entry.synonyms.is_empty()).chain(prefixed).collect())
         }
-        BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => invalid(format!(
+        BROKER if name.parse() != Ok(context.me.raw()) => invalid(format!(
             "Unexpected broker id, expected {} or empty string, but received {name}",
             context.me
         )),
@@ -162,10 +171,17 @@ fn describe(
 /// The error message for resource types that have no configs here.
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
-        BROKER_LOGGER => "A broker's log levels are set by its option --log.".to_owned(),
+        BROKER_LOGGER => "Use IncrementalAlterConfigs for log levels.".to_owned(),
         CLIENT_METRICS => "Use IncrementalAlterConfigs for client metrics subscriptions.".to_owned(),
         other => format!("Unsupported resource type: {other}"),
     }
+}
+
+fn of_logger((logger, level): (String, &str)) -> DescribeConfigsResourceResult {
+    DescribeConfigsResourceResult::default()
+        .with_name(logger.into())
+        .with_value(Some(names::text(level)))
+        .with_config_source(LOGGER_SOURCE)
 }
 
 fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
@@ -196,7 +212,7 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
             all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
         ConfigEntry { name: key.name.to_owned(), key, value, read_only: false, synonyms }
     });
-    entries.collect()
+    entries.filter(|entry| entry.value.is_some()).collect()
 }
 
 /// The listener configs that this broker was started with, with and without a listener's prefix.
@@ -308,6 +324,7 @@ pub(super) fn config_owner(resource_type: i8, name: &str) -> String {
         GROUP => format!("group {name}"),
         BROKER if name.is_empty() => "all brokers".to_owned(),
         BROKER => format!("broker {name}"),
+        BROKER_LOGGER => format!("the loggers of broker {name}"),
         other => format!("{name} (resource type {other})"),
     }
 }

@@ -11,7 +11,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::audit::{Audited, failure};
 use super::describe_configs::{
-    BROKER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
+    BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
 };
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{Context, RequestContext, code_and_message, group_configs, invalid_request};
@@ -89,6 +89,9 @@ async fn alter(
     let changes: Vec<_> = resource.configs.iter().map(change).collect::<Result<_, _>>()?;
     if resource.resource_type == CLIENT_METRICS {
         return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
+    }
+    if resource.resource_type == BROKER_LOGGER {
+        return super::broker_loggers::alter(context, &resource.resource_name, &changes, validate_only);
     }
     let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
     let of = entity.of();

@@ -40,8 +40,8 @@ pub(super) async fn handle(
         ConfigResource::default().with_resource_type(kind).with_resource_name(names::text(name))
     };
     let mut resources = Vec::new();
-    if types.contains(&BROKER) {
-        resources.extend(view.brokers.keys().map(|id| resource(BROKER, &id.to_string())));
+    for kind in [BROKER, BROKER_LOGGER].into_iter().filter(|kind| types.contains(kind)) {
+        resources.extend(view.brokers.keys().map(|id| resource(kind, &id.to_string())));
     }
     if types.contains(&TOPIC) {
         resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));

@@ -16,6 +16,7 @@ mod alter_share_group_offsets;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod audit;
+mod broker_loggers;
 mod call;
 mod client_quotas;
 mod cold_lookups;
@@ -97,6 +98,7 @@ mod telemetry;
 mod throttling;
 mod transactional;
 mod txn_offset_commit;
+mod update_features;
 mod write_txn_markers;
 
 use std::sync::Arc;
@@ -109,6 +111,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use crate::controller::AdminError;
 
 pub use addresses::LocalEndpoint;
+pub use broker_loggers::LogLevels;
 use call::{Call, EarlyExit};
 pub use call::{Outcome, PendingOutcome, Progress, begin};
 pub use connection::Connection;
@@ -170,6 +173,7 @@ table::api_keys! {
     DescribeUserScramCredentialsRequest: describe_user_scram_credentials(guard, async handle) throttled;
     AlterUserScramCredentialsRequest: alter_user_scram_credentials(guard, async handle) throttled audited;
     DescribeQuorumRequest: describe_quorum(guard, async handle);
+    UpdateFeaturesRequest: update_features(guard, async handle) throttled audited;
     DescribeClusterRequest: describe_cluster(guard, async handle) throttled;
     DescribeProducersRequest: describe_producers(guard, sync handle) throttled;
     DescribeTransactionsRequest: describe_transactions(guard, async handle) throttled;

@@ -62,6 +62,7 @@ fn needs(key: ApiKey, version: i16) -> &'static str {
         | ElectLeaders
         | AlterPartitionReassignments
         | AlterUserScramCredentials
+        | UpdateFeatures
         | WriteTxnMarkers => "alter cluster",
         DescribeClientQuotas | ListConfigResources => "describe-configs cluster",
         AlterClientQuotas => "alter-configs cluster",
@@ -316,6 +317,7 @@ fn send_request<'a>(
         ApiKey::GetTelemetrySubscriptions => {
             to.send(GetTelemetrySubscriptionsRequest::default().with_client_instance_id(id.raw()))
         }
+        ApiKey::UpdateFeatures => to.send(UpdateFeaturesRequest::default()),
         ApiKey::ListGroups => to.send(ListGroupsRequest::default()),
         ApiKey::ListTransactions => to.send(ListTransactionsRequest::default()),
         ApiKey::DescribeAcls => to.send(DescribeAclsRequest::default()),

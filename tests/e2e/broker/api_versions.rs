@@ -427,6 +427,11 @@ fn groups(client: &mut Client, id: [u8; 16]) {
             assert_eq!(response.groups[1].error_code, code, "DescribeGroups {version}");
         },
     );
+    let at_once = loggos_harness::brokers::group_configs_request(
+        "assigned",
+        &[("consumer.assignment.interval.ms", "0")],
+    );
+    assert_eq!(client.call(1, &at_once).responses[0].error_code, 0);
     client.sweep::<ConsumerGroupHeartbeatRequest>(
         |version| {
             ConsumerGroupHeartbeatRequest::default()
@@ -592,6 +597,7 @@ fn logins(client: &mut Client, server: &Server) {
 }
 
 fn tools(client: &mut Client, server: &Server) {
+    super::cluster_admin::sweep(client);
     client.sweep::<DescribeQuorumRequest>(
         |_| describe_quorum(),
         |version, response| {

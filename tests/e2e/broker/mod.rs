@@ -4,6 +4,7 @@ mod advertised_addresses;
 mod api_versions;
 mod bad_batches;
 mod bad_input;
+mod cluster_admin;
 mod configs;
 mod coordinator_outage;
 mod describe_requests;

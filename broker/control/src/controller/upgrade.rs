@@ -86,7 +86,9 @@ impl Admin {
         self.is_finalized(feature) || live_broker_without(&self.metadata.view(), feature.name()).is_none()
     }
 
-    async fn check_support(&self, view: &View, feature: Feature) -> Result<(), FeatureError> {
+    /// Checks the brokers as [`Admin::require`] does, and finalizes nothing.
+    #[boxed]
+    pub async fn check_support(&self, view: &View, feature: Feature) -> Result<(), FeatureError> {
         let lacking = self.broker_without(view, feature.name()).await?;
         lacking.map_or(Ok(()), |broker| Err(FeatureError::Unsupported { feature, broker }))
     }
