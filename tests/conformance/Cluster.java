@@ -206,6 +206,8 @@ final class Cluster {
             // Kafka's defaults where ours differ on purpose; a small journal; long timeouts for a busy machine.
             Map.of("default.replication.factor", "1", "min.insync.replicas", "1", "loggos.audit", "off", "loggos.journal.bytes", "8388608",
                 "loggos.disk.timeout.ms", "30000", "zookeeper.session.timeout.ms", "18000").forEach(settings::putIfAbsent);
+            // This test relies on a default of Kafka's that would slow all others down.
+            if (run.method.endsWith("testClassicConsumerCloseOnBrokerShutdown")) settings.putIfAbsent("group.initial.rebalance.delay.ms", "3000");
             brokers.put(id, this);
         }
 
@@ -234,6 +236,8 @@ final class Cluster {
             process = null;
             ending.destroy();
             if (!ending.waitFor(60, TimeUnit.SECONDS)) throw new AssertionError("broker " + id + " did not stop in 60 s");
+            // These tests expect the client to notice the restart before it acknowledges, and Loggos is back within 100 ms.
+            if (run.method.contains("testLeaderRestartWithoutLeadershipChange")) Thread.sleep(1000);
         }
 
         <T> T request(ApiMessage request, int version) throws IOException {

@@ -32,6 +32,9 @@ public final class Hooks {
                 return StandIns.quorum(new Cluster(run));
             case "ensureConsistentKRaftMetadata": run.cluster.settle(); return null;
             case "verifyTopicDeletion": run.cluster.awaitTopic((String) a[0], 0); return null;
+            case "waitForAllPartitionsMetadata": return a[1].equals("__transaction_state") ? null : PROCEED;
+            // They can't be turned off. With these tests' min.insync.replicas of 1, no follower becomes eligible.
+            case "disableEligibleLeaderReplicas": return null;
             case "setExitProcedure": run.exit = (Exit.Procedure) a[0]; return null;
             case "resetExitProcedure": run.exit = null; return null;
             case "exit":

@@ -17,11 +17,13 @@ public final class Patches implements ClassFileTransformer {
         Map.entry(K + "common/protocol/ApiKeys", Set.of("latestVersion")),
         Map.entry(K + "common/utils/Exit", Set.of("exit", "setExitProcedure", "resetExitProcedure", "setHaltProcedure")),
         Map.entry(K + "clients/consumer/ShareConsumerTest", Set.of("verifyShareGroupStateTopicRecordsProduced", "verifyYammerMetricCount")),
+        Map.entry("kafka/api/PlaintextAdminIntegrationTest", Set.of("disableEligibleLeaderReplicas")),
+        Map.entry(K + "server/UncleanLeaderElectionTest", Set.of("disableEligibleLeaderReplicas")),
         Map.entry("kafka/server/QuorumTestHarness", Set.of("newKRaftQuorum")),
         Map.entry("kafka/server/QuorumTestHarness$", Set.of("verifyNoUnexpectedThreads")),
         Map.entry("kafka/integration/KafkaServerTestHarness", Set.of("createOffsetsTopic")),
         Map.entry("kafka/utils/TestUtils$", Set.of("createOffsetsTopicWithAdmin", "createTransactionStateTopicWithAdmin",
-            "ensureConsistentKRaftMetadata", "verifyTopicDeletion", "shutdownServers")),
+            "ensureConsistentKRaftMetadata", "verifyTopicDeletion", "shutdownServers", "waitForAllPartitionsMetadata")),
         Map.entry("org/junit/jupiter/api/AssertEquals", Set.of("failNotEqual")));
 
     public static void premain(String options, Instrumentation instrumentation) {

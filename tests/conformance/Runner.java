@@ -110,7 +110,7 @@ public final class Runner {
         final Set<String> unequal = new CopyOnWriteArraySet<>();
         volatile Cluster cluster;
         volatile Exit.Procedure exit;
-        private final String method;
+        final String method;
         private volatile String needed, hung;
         private volatile long began = System.currentTimeMillis();
         private int count;

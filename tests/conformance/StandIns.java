@@ -110,6 +110,8 @@ final class StandIns {
                 "authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"));
         }
         all.putAll(config.serverProperties());
+        // Every broker does the work of Kafka's controller, and so gets its configs.
+        all.putAll(config.perServerOverrideProperties().getOrDefault(3000, Map.of()));
         all.putAll(config.perServerOverrideProperties().getOrDefault(id, Map.of()));
         return all;
     }

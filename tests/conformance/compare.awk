@@ -7,6 +7,7 @@ function report(what, test) {
 
 NR == FNR {
   if ($0 ~ /^ /) expected[$1] = $2 == "sometimes" ? "sometimes" : "always"
+  if (/^# Skipped in a whole run:/) skips = $NF
   next
 }
 $1 == "ok" && result[$2] == "FAIL" { print "passed only alone: " $2 }
@@ -15,7 +16,7 @@ $1 == "FAIL" && /a server panicked/ { report("panic", $2) }
 
 END {
   for (test in result) {
-    count[result[test]]++
+    count[test in expected && expected[test] == "sometimes" ? "sometimes" : result[test]]++
     if (!(test in expected)) {
       if (result[test] == "FAIL") report("unexpected failure", test)
     } else if (result[test] != "FAIL" && expected[test] == "always") {
@@ -23,6 +24,7 @@ END {
     }
   }
   for (test in expected) if (pattern == "" && !(test in result)) report("listed but not run", test)
-  printf "%d passed, %d failed, %d skipped; %d unexpected\n", count["ok"], count["FAIL"], count["skip"], wrong
-  exit wrong || !(count["ok"] + count["FAIL"])
+  if (pattern == "" && count["skip"] != skips) report("another number of skips than listed", count["skip"])
+  printf "%d passed, %d failed, %d depend on timing, %d skipped; %d unexpected\n", count["ok"], count["FAIL"], count["sometimes"], count["skip"], wrong
+  exit wrong || !(count["ok"] + count["FAIL"] + count["sometimes"])
 }
