@@ -376,3 +376,37 @@ fn a_registry_user_takes_locks_until_it_is_deleted() {
         });
     }
 }
+
+#[test]
+fn a_revocation_list_is_reloaded_and_ends_open_connections() {
+    if !have("openssl") {
+        return;
+    }
+    let lists = Scratch::new();
+    add_authority(&lists, "other");
+    let file = lists.path("lists.pem").display().to_string();
+    let publish = |dir: &Scratch, user: &str, revocation: &str| {
+        dir.write(
+            "ca.cnf",
+            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=2\n",
+        );
+        let ca = format!("openssl ca -config ca.cnf -cert {user}.ca -keyfile key");
+        shell(
+            dir,
+            &format!("touch index; {ca} {revocation}; {ca} -gencrl -out {file}.new; mv {file}.new {file}"),
+        );
+    };
+    publish(&lists, "other", "-updatedb");
+    let site = Site::start(&format!("--set ssl.crl.location={file}"));
+    let (Fixture { dir, server }, security) = (&site.fixture, site.tls(Some("first")));
+    let bystander = site.open(Credential::Certificate, "ann");
+    assert!(site.kafka(&security).is_none(), "its authority has no list");
+    publish(dir, "first", "-updatedb");
+    server.signal(Signal::HUP);
+    eventually("the list is read", || site.kafka(&security).is_some());
+    let open = site.kafka(&security).expect("it is not revoked");
+    publish(dir, "first", "-revoke first.pem");
+    server.signal(Signal::HUP);
+    eventually("its connection ends", || !site.is_served(&open));
+    assert!(site.kafka(&security).is_none() && site.is_served(&bystander.kafka));
+}

@@ -13,6 +13,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::parse_x509_certificate;
 use x509_parser::prelude::{X509Name, X509Version};
 
+use super::revocation::RevocationLists;
 use super::stand_in::{Algorithms, StandIn, readable};
 use crate::keystore::root_store;
 
@@ -29,6 +30,7 @@ pub struct ClientVerifier {
     trusted: Vec<CertificateDer<'static>>,
     /// The truststore's setting and file.
     truststore: Option<String>,
+    revocations: Option<Arc<RevocationLists>>,
     hints: Vec<DistinguishedName>,
     is_mandatory: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -54,10 +56,17 @@ impl ClientVerifier {
             foreign,
             trusted: trusted.to_vec(),
             truststore,
+            revocations: None,
             hints,
             is_mandatory,
             algorithms: rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms,
         }
+    }
+
+    /// Also checks the chains of the truststore's authorities against these lists.
+    #[must_use]
+    pub fn with_revocations(self, revocations: Option<Arc<RevocationLists>>) -> Self {
+        Self { revocations, ..self }
     }
 
     /// Whether the truststore, without the cluster's authority, accepts a chain at `now`.
@@ -68,6 +77,30 @@ impl ClientVerifier {
     }
 
     fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        anchors: &[TrustAnchor<'_>],
+        now: UnixTime,
+    ) -> Result<(), webpki::Error> {
+        self.verify_path(leaf, intermediates, anchors, now)?;
+        let Some(lists) = &self.revocations else { return Ok(()) };
+        // The cluster's authority publishes no lists.
+        if self.verify_path(leaf, intermediates, &self.anchors[..self.foreign], now).is_err() {
+            return Ok(());
+        }
+        let mut chain = std::iter::once(&leaf[..]).chain(intermediates.iter().map(|one| &one[..]));
+        chain.try_for_each(|certificate| match lists.check(certificate, now) {
+            Err(webpki::Error::UnknownRevocationStatus)
+                if self.trusted.iter().any(|one| one[..] == *certificate) =>
+            {
+                Ok(())
+            }
+            status => status,
+        })
+    }
+
+    fn verify_path(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -205,6 +238,11 @@ impl CertificateRejection {
                 "its certificate is from an unknown authority",
                 "add that authority, which needs CA:TRUE, or the certificate itself to the truststore, \
                  and let the client send its whole chain",
+            ),
+            Cause::CertRevoked => ("its certificate or an issuer's is revoked", "issue it a new one"),
+            Cause::UnknownRevocationStatus => (
+                "an issuer of its certificate has no current revocation list",
+                "put that issuer's latest list into the file of ssl.crl.location",
             ),
             Cause::CertExpired { .. } => {
                 ("its certificate or an issuer's has expired", "renew it, or check this server's clock")

@@ -5,13 +5,16 @@
 //! | file | job |
 //! |---|---|
 //! | `client`, `server` | the check of a client's certificate; of a server's |
+//! | `revocation` | revocation lists |
 //! | `stand_in` | lets webpki validate a certificate whose form it rejects |
 
 mod client;
+mod revocation;
 mod server;
 mod stand_in;
 
 pub use self::client::{CertificateRejection, ClientVerifier};
+pub use self::revocation::RevocationLists;
 pub(crate) use self::server::ServerVerifier;
 
 #[cfg(test)]

@@ -69,6 +69,8 @@ configs! {
         /// Whether clients present certificates.
         ssl_client_auth: ClientAuth = ("ssl.client.auth", OneOfIgnoreCase(ClientAuth::NAMES), "requested")
             .read_only();
+        /// A PEM or DER file with the revocation lists of the truststore's authorities.
+        ssl_crl_location: Option<String> = ("ssl.crl.location", Text).read_only();
         /// TLS versions; older ones are ignored.
         ssl_enabled_protocols: Vec<String> = ("ssl.enabled.protocols", List(&[]), "TLSv1.2,TLSv1.3")
             .read_only();

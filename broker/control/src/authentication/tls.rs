@@ -1,12 +1,13 @@
 //! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change,
 //! with the cluster's authority beside them. Open connections keep the certificate that they began with.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use loggos_trust::Credentials;
 use loggos_trust::keystore::{FileWatch, KeyPair, KeyStore, StoreError, TrustStore};
-use loggos_trust::verifier::ClientVerifier;
+use loggos_trust::verifier::{ClientVerifier, RevocationLists};
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -43,6 +44,7 @@ pub(super) struct Tls {
     pub has_keystore: bool,
     /// Its setting and file.
     truststore: Option<String>,
+    crl_file: Option<PathBuf>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     client_auth: ClientAuth,
     current: Mutex<Loaded>,
@@ -54,6 +56,7 @@ pub(super) struct Tls {
 struct Loaded {
     pair: Option<KeyPair>,
     trusted: Vec<CertificateDer<'static>>,
+    revocations: Option<Arc<RevocationLists>>,
     /// Of `trusted` alone.
     verifier: Option<Arc<ClientVerifier>>,
     /// Built on demand, for `credentials`.
@@ -77,13 +80,16 @@ impl Tls {
         let (keystore, truststore) = stores(&configs.start, listener)?;
         let files =
             keystore.iter().flat_map(KeyStore::files).chain(truststore.iter().flat_map(TrustStore::files));
-        let files = FileWatch::new(files.chain(configs.files()).collect());
+        let config = Scope::new(&configs.start, listener).config();
+        let crl_file = config.ssl_crl_location.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
+        let files = FileWatch::new(files.chain(crl_file.clone()).chain(configs.files()).collect());
         let tls = Self {
             listener: listener.to_owned(),
             configs: Arc::clone(configs),
             has_keystore: keystore.is_some(),
             truststore: truststore.map(|store| store.to_string()),
-            builder: builder(&Scope::new(&configs.start, listener).config())?,
+            crl_file,
+            builder: builder(&config)?,
             client_auth,
             current: Mutex::default(),
             reloads: Mutex::new(Reloads { files, failure: None }),
@@ -107,7 +113,7 @@ impl Tls {
         verifier.is_some_and(|verifier| verifier.truststore_accepts(chain, UnixTime::now()))
     }
 
-    /// Notifies of each change of the truststore's certificates.
+    /// Notifies of each change of the truststore's certificates or of the revocation lists.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -137,17 +143,15 @@ impl Tls {
         }
         let builder = match self.client_auth {
             ClientAuth::None => self.builder.clone().with_no_client_auth(),
-            _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, &loaded.trusted)),
+            _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, loaded)),
         };
         Some(builder.with_cert_resolver(certificates))
     }
 
-    fn verifier(
-        &self,
-        own: &[CertificateDer<'_>],
-        trusted: &[CertificateDer<'static>],
-    ) -> Arc<ClientVerifier> {
-        Arc::new(ClientVerifier::new(own, trusted, self.truststore.clone(), self.requires_certificate()))
+    fn verifier(&self, own: &[CertificateDer<'_>], loaded: &Loaded) -> Arc<ClientVerifier> {
+        let verifier =
+            ClientVerifier::new(own, &loaded.trusted, self.truststore.clone(), self.requires_certificate());
+        Arc::new(verifier.with_revocations(loaded.revocations.clone()))
     }
 
     /// Takes each store that is usable, so that a broken keystore does not keep a removed authority trusted.
@@ -156,7 +160,8 @@ impl Tls {
         let keys =
             keystore.map_or(Ok(()), |store| store.load(SystemTime::now()).map(|pair| self.set_pair(pair)));
         let trust = truststore.map_or(Ok(()), |store| store.certificates().map(|all| self.set_trusted(all)));
-        keys.and(trust)
+        let lists = self.crl_file.as_deref().map(RevocationLists::read).transpose();
+        keys.and(trust).and(lists.map(|lists| self.set_revocations(lists.map(Arc::new))))
     }
 
     fn set_pair(&self, pair: KeyPair) {
@@ -167,12 +172,25 @@ impl Tls {
     }
 
     fn set_trusted(&self, trusted: Vec<CertificateDer<'static>>) {
-        let (verifier, mut current) = (self.verifier(&[], &trusted), self.current.lock());
+        let mut current = self.current.lock();
         if current.trusted != trusted {
-            // A new config also drops the TLS sessions that clients could resume.
-            (current.trusted, current.verifier, current.config) = (trusted, Some(verifier), None);
-            self.changes.send_replace(());
+            current.trusted = trusted;
+            self.renew_verifier(&mut current);
         }
+    }
+
+    fn set_revocations(&self, revocations: Option<Arc<RevocationLists>>) {
+        let mut current = self.current.lock();
+        if current.revocations != revocations {
+            current.revocations = revocations;
+            self.renew_verifier(&mut current);
+        }
+    }
+
+    fn renew_verifier(&self, current: &mut Loaded) {
+        // A new config also drops the TLS sessions that clients could resume.
+        (current.verifier, current.config) = (Some(self.verifier(&[], current)), None);
+        self.changes.send_replace(());
     }
 
     /// Reads the stores again if their files have changed, and reports the certificate's remaining time.
