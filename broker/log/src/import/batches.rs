@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC, records};
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{Disk, DiskFile};
 
@@ -18,6 +18,8 @@ use crate::segment::LOG_SUFFIX;
 
 /// The bytes that are read at once start small, for probes, and double up to the second.
 const READ_BYTES: Range<usize> = 8 << 10..512 << 10;
+/// Smaller batches are read faster than they are skipped.
+const SKIPPED_BYTES_MIN: usize = 128 << 10;
 /// Offset, length, checksum or leader epoch, and magic: all message formats begin so.
 const PREFIX_LEN: usize = 17;
 
@@ -128,6 +130,24 @@ impl Reader {
     /// Passes a batch without reading its records; `None` at the end and at anything invalid.
     pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, ImportError> {
         Ok(self.header_at(self.position)?.inspect(|header| self.pass(header)))
+    }
+
+    /// Whether offsets are missing between two of its batches. Corruption is left to the first fetch.
+    pub(super) fn has_gaps(mut self) -> Result<bool, ImportError> {
+        // Kafka's cleaner drops records without a key, so it has not written a segment that has one.
+        let first = self.batch_at(0)?.and_then(|batch| records(&batch).ok()?.next()?.ok());
+        if first.is_some_and(|record| record.key.is_none()) {
+            return Ok(false);
+        }
+        while let (expected, Some(header)) = (self.offset, self.skip()?) {
+            if header.base_offset != expected {
+                return Ok(true);
+            }
+            if header.total_len() >= SKIPPED_BYTES_MIN {
+                self.read_bytes = HEADER_LEN;
+            }
+        }
+        Ok(false)
     }
 
     const fn pass(&mut self, header: &BatchHeader) {

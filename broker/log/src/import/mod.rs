@@ -34,7 +34,7 @@ use crate::segment::INDEX_SUFFIX;
 use crate::{LogId, replica_dir};
 pub use batches::Batches;
 pub use error::ImportError;
-pub use partition::{Imported, ImportedTransaction};
+pub use partition::{Imported, ImportedTransaction, estimate};
 pub use source::{KafkaLogDir, KafkaPartition, list};
 
 /// The broker's identity, in the form that names no incarnation.

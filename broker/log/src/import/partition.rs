@@ -139,6 +139,18 @@ pub(super) fn write(
     Ok((record, imported))
 }
 
+/// The bytes of a partition that an import can link, and those that it must copy. Writes nothing.
+///
+/// # Errors
+/// Those that its import would have in reading.
+pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Result<(u64, u64), ImportError> {
+    let (segments, mut linked) = (survey::survey(disk, source, now)?.segments, 0);
+    for (at, segment) in segments.iter().enumerate() {
+        linked += linked_part(segment, at + 1 == segments.len(), source).map_or(0, |part| part.len);
+    }
+    Ok((linked, segments.iter().map(|segment| segment.outline.len).sum::<u64>() - linked))
+}
+
 /// Continues where Kafka's cleaner has stopped, or starts over if that is in the active segment.
 fn progress(survey: &Survey, first_dirty: Offset) -> Progress {
     let is_valid = survey.segments.last().is_some_and(|active| first_dirty <= active.outline.base);

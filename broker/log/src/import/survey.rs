@@ -118,7 +118,10 @@ impl Surveyor<'_> {
                 Some(epoch) => epoch == header.leader_epoch,
                 None => header.last_offset() < self.source.log_start,
             };
-            if next.is_some_and(|next| next != outline.end) || !seen.iter().all(is_known) {
+            if next.is_some_and(|next| next != outline.end)
+                || !seen.iter().all(is_known)
+                || Reader::open(self.disk, file, next, false)?.has_gaps()?
+            {
                 return Ok(None);
             }
             survey.segments.push(Surveyed { file: file.clone(), outline, has_gaps: false });

@@ -44,6 +44,15 @@ pub fn data(rng: &mut SmallRng, options: BatchOptions) -> Batch {
 impl Kafka {
     /// Three segments after a clean shutdown. With `has_gaps`, batches without a producer are removed.
     pub fn new(seed: u64, has_gaps: bool) -> Self {
+        let kafka = Self::without(seed, &|_| has_gaps);
+        if has_gaps {
+            kafka.checkpoint("cleaner-offset", kafka.bases[2]);
+        }
+        kafka
+    }
+
+    /// The same without a trace of the cleaner, which has removed those at some positions in a segment.
+    pub fn without(seed: u64, is_removed: &dyn Fn(usize) -> bool) -> Self {
         let (mut rng, disk) = (SmallRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
         disk.create_dir_all(&Path::new(KAFKA).join("t-0")).unwrap();
         let mut kafka = Self {
@@ -56,7 +65,7 @@ impl Kafka {
         let mut epochs = vec![(3, 0)];
         for _ in 0..3 {
             let (base, first) = (kafka.end, kafka.batches.len());
-            for _ in 0..SEGMENT_BATCHES {
+            for at in 0..SEGMENT_BATCHES {
                 let mut batch = kafka.next_batch(&mut rng);
                 if kafka.end > Offset::ZERO && rng.random_bool(0.03) {
                     epochs.push((epochs[epochs.len() - 1].0 + 2, kafka.end.raw()));
@@ -64,7 +73,7 @@ impl Kafka {
                 batch.header.base_offset = kafka.end;
                 batch.header.leader_epoch = LeaderEpoch::new(epochs[epochs.len() - 1].0);
                 kafka.end = batch.header.next_offset();
-                if !has_gaps || batch.header.has_producer() || kafka.bases.len() == 2 {
+                if !is_removed(at) || batch.header.has_producer() || kafka.bases.len() == 2 {
                     kafka.producers.appended(&batch, NOW);
                     kafka.batches.push(batch);
                 }
@@ -79,9 +88,6 @@ impl Kafka {
         kafka.put(".kafka_cleanshutdown", b"");
         kafka.checkpoint("replication-offset", kafka.end);
         kafka.checkpoint("recovery-point-offset", kafka.end);
-        if has_gaps {
-            kafka.checkpoint("cleaner-offset", kafka.bases[2]);
-        }
         kafka
     }
 

@@ -141,7 +141,7 @@ fn a_log_reads_the_same_from_indexes_and_from_a_scan() {
 }
 
 #[test]
-fn neither_a_clean_import_nor_its_start_reads_the_segments() {
+fn a_clean_import_leaves_corruption_to_the_first_fetch() {
     let kafka = Kafka::new(1, false);
     kafka
         .disk
@@ -149,6 +149,15 @@ fn neither_a_clean_import_nor_its_start_reads_the_segments() {
     assert_eq!(run(&kafka.disk).unwrap().copied_bytes, 0);
     let (_dir, log) = open(&kafka.disk);
     assert!(!log.needs_repair() && matches!(read(&log), Err(LogError::Corrupt { .. })));
+}
+
+#[test]
+fn a_gap_anywhere_in_a_topic_that_is_no_longer_compacted_is_no_corruption() {
+    for at in (2..50).step_by(6) {
+        let kafka = Kafka::without(at as u64, &|position| (at..at + 3).contains(&position));
+        run(&kafka.disk).unwrap();
+        assert!(records(&open(&kafka.disk).1) == kafka.batches, "{at}");
+    }
 }
 
 #[test]
