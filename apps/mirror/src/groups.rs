@@ -3,11 +3,14 @@
 //! Nothing is retried here: the next pass starts over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Once;
 
 use loggos_boxed::boxed;
 use loggos_client::admin::BrokerAdmin;
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId, Offset, TopicPartition};
+
+use crate::group_plan::{COPIED_PREFIX, GroupPlan};
 
 /// The errors with which a group that has members rejects a commit from outside.
 const HAS_MEMBERS: [ErrorCode; 3] =
@@ -75,8 +78,8 @@ impl Groups {
         }
     }
 
-    /// Copies a group's offsets to `target`, never beyond a copy's end and never backwards. `copies` has the
-    /// name and the end of each source partition's copy.
+    /// Copies a group's offsets to `target`, never beyond a copy's end. `copies` has the name and the end of
+    /// each source partition's copy.
     #[boxed]
     pub async fn mirror(
         &self,
@@ -84,22 +87,38 @@ impl Groups {
         target: &Self,
         copies: &BTreeMap<TopicPartition, (TopicPartition, Offset)>,
     ) -> Result<GroupCopy, ClientError> {
-        let mut offsets = CommittedOffsets::new();
-        for (source_tp, OffsetAndMetadata { offset, metadata }) in self.committed(group).await? {
-            if let Some((copy, end)) = copies.get(&source_tp) {
-                offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(*end), metadata });
-            }
-        }
-        if offsets.is_empty() {
+        // The source is read last, so that another mirror's newer commit is not taken for a reset.
+        let known = target.committed(group).await;
+        let mut source = self.committed(group).await?;
+        source.retain(|source_tp, _| copies.contains_key(source_tp));
+        if source.is_empty() {
             return Ok(GroupCopy::NoOffsets);
         }
-        let known = target.committed(group).await?;
-        offsets.retain(|copy, new| known.get(copy).is_none_or(|known| known.offset < new.offset));
-        if !target.commit_unless_active(group, &offsets).await? {
+        let (known, mut offsets) = (known?, CommittedOffsets::new());
+        for (source_tp, OffsetAndMetadata { offset, metadata }) in source {
+            let (copy, end) = &copies[&source_tp];
+            let end = known.get(copy).map_or(*end, |known| known.offset.max(*end));
+            offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(end), metadata });
+        }
+        let plan = GroupPlan::new(&offsets, &known, &target.copied(group).await?);
+        target.record(group, &plan.intents).await?;
+        if !target.commit_unless_active(group, &plan.offsets).await? {
             return Ok(GroupCopy::HasMembers);
         }
-        let is_known = offsets.keys().all(|copy| known.contains_key(copy));
+        target.record(group, &plan.settled).await?;
+        let is_known = plan.offsets.keys().all(|copy| known.contains_key(copy));
         Ok(if is_known { GroupCopy::Updated } else { GroupCopy::Added })
+    }
+
+    /// The record of what was copied to this cluster for a group.
+    #[boxed]
+    pub async fn copied(&self, group: &str) -> Result<CommittedOffsets, ClientError> {
+        unless_denied(self.committed(&format!("{COPIED_PREFIX}{group}")).await)
+    }
+
+    #[boxed]
+    pub async fn record(&self, group: &str, records: &CommittedOffsets) -> Result<(), ClientError> {
+        unless_denied(self.commit(&format!("{COPIED_PREFIX}{group}"), records).await)
     }
 
     /// Fails if a group that was copied to this cluster has no offsets any more.
@@ -113,5 +132,21 @@ impl Groups {
             });
         }
         Ok(())
+    }
+}
+
+/// The users of earlier versions' mirrors have no right to the records.
+fn unless_denied<T: Default>(outcome: Result<T, ClientError>) -> Result<T, ClientError> {
+    static WARNING: Once = Once::new();
+    match outcome {
+        Err(error) if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "resets of groups are not mirrored without Read on the groups {COPIED_PREFIX}*"
+                );
+            });
+            Ok(T::default())
+        }
+        outcome => outcome,
     }
 }

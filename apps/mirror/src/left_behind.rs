@@ -37,7 +37,7 @@ pub async fn warn(source: &str, spec: &Spec) {
     if !found.is_empty() {
         tracing::warn!(source, "left behind: {}; `loggos migrate` moves access too", found.join(", "));
     }
-    let groups = groups.unwrap_or_default().iter().filter(|group| *group != ORIGINS_GROUP).count();
+    let groups = groups.unwrap_or_default().iter().filter(|group| !group.starts_with(ORIGINS_GROUP)).count();
     if groups > 0 && spec.groups.is_none() {
         tracing::warn!(
             source,

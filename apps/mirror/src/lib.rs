@@ -10,6 +10,7 @@
 //! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
 //! | `copier`, `shape` (pure), `writer` | fetches batches, fits them to the target, and writes them |
 //! | `groups`, `left_behind` | offsets of consumer groups; what no mirror copies |
+//! | `reconcile`, `group_plan` (pure) | which side has changed a copied value; a group's commits |
 //! | `report` (pure), `status`, `error` | progress and trouble |
 //!
 //! It is an ordinary Kafka client of both clusters.
@@ -17,12 +18,14 @@
 mod compare;
 mod copier;
 mod error;
+mod group_plan;
 mod groups;
 mod left_behind;
 mod offsets;
 mod origin;
 mod partition;
 mod plan;
+mod reconcile;
 mod recreated;
 mod report;
 mod session;
@@ -50,9 +53,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::error::MirrorError;
+pub use self::group_plan::GroupPlan;
 pub use self::groups::{GroupCopy, Groups};
 pub use self::offsets::list_offsets;
+pub use self::origin::Origin;
 pub use self::plan::{Selection, SelectionError, whole};
+pub use self::reconcile::{Changed, Copied, reconcile};
 use self::recreated::OnRecreated;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
 pub use self::settings::{

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recreated::TopicIds;
 
-/// Where a partition has come from: kept as the metadata of its offset in [`ORIGINS_GROUP`]. Version 0.1.0
+/// Where a partition has come from: kept as the metadata of its offset in `ORIGINS_GROUP`. Version 0.1.0
 /// writes only the first two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {

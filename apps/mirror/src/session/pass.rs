@@ -376,7 +376,9 @@ impl Session<'_> {
         let (from, to) = (Groups::of(&self.from), Groups::of(&self.to));
         let mut groups = from.list().await?;
         groups.retain(|group| {
-            pattern.is_match(group) && group != ORIGINS_GROUP && source.member_group.as_ref() != Some(group)
+            pattern.is_match(group)
+                && !group.starts_with(ORIGINS_GROUP)
+                && source.member_group.as_ref() != Some(group)
         });
         let mut ends = BTreeMap::new();
         for (source_tp, copy) in &self.copies {

@@ -90,8 +90,9 @@ pub fn connect_group(acls: &[Acl]) -> Option<String> {
 /// The group to put into a user's file, if its ACLs allow exactly one.
 pub fn only_group(acls: &[Acl]) -> Option<String> {
     let allowed = acls.iter().filter(|acl| acl.entry.permission == Permission::Allow).map(|acl| &acl.pattern);
-    let mut groups = allowed
-        .filter(|pattern| pattern.resource_type == ResourceType::Group && pattern.name != ORIGINS_GROUP);
+    let mut groups = allowed.filter(|pattern| {
+        pattern.resource_type == ResourceType::Group && !pattern.name.starts_with(ORIGINS_GROUP)
+    });
     let first =
         groups.next().filter(|group| group.pattern_type == PatternType::Literal && group.name != WILDCARD)?;
     groups.all(|group| group == first).then(|| first.name.clone())
@@ -148,7 +149,7 @@ impl Grants {
         }
         if !self.mirror_to.is_empty() {
             allow(All, Topic, &self.mirror_to);
-            allow(Read, Group, &[ORIGINS_GROUP.to_owned()]);
+            allow(Read, Group, &[ORIGINS_GROUP.to_owned(), format!("{ORIGINS_GROUP}.*")]);
         }
         if let Some(id) = &self.streams {
             let own = [format!("{id}-*")];
