@@ -2,9 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::acl::Acl;
+use loggos_mirror::{Changed, Copied, reconcile};
+use loggos_protocol::acl::{Acl, Permission, ResourceType};
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 
+use crate::model::Names;
+
+/// What was copied of each ACL and quota, by its name. An ACL has an empty value.
+pub type Records = BTreeMap<String, Copied<String>>;
 pub type Quotas = BTreeMap<(ClientEntity, QuotaType), f64>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,21 +26,110 @@ impl Access {
         Self { acls: &self.acls - &other.acls, quotas }
     }
 
-    /// What the source has deleted since `before`, and the target still has. The target's own entries stay.
-    pub fn deleted(before: &Self, source: &Self, target: &Self) -> Self {
-        let mut quotas = before.quotas.clone();
-        quotas
-            .retain(|key, value| !source.quotas.contains_key(key) && target.quotas.get(key) == Some(&*value));
-        Self { acls: &(&before.acls - &source.acls) & &target.acls, quotas }
+    fn values(&self) -> BTreeMap<String, String> {
+        let quotas = self.quotas.iter().map(|(key, value)| (quota_name(key), value.to_string()));
+        self.acls.iter().map(|acl| (acl_name(acl), String::new())).chain(quotas).collect()
+    }
+
+    fn only(&self, is_kept: impl Fn(&str) -> bool) -> Self {
+        let mut kept = self.clone();
+        kept.acls.retain(|acl| is_kept(&acl_name(acl)));
+        kept.quotas.retain(|key, _| is_kept(&quota_name(key)));
+        kept
     }
 
     /// A line for each entry.
     pub fn lines(&self) -> impl Iterator<Item = String> {
-        let acls = self.acls.iter().map(|acl| format!("ACL {acl}"));
+        let acls = self.acls.iter().map(acl_name);
         let quotas = self.quotas.iter();
         acls.chain(
             quotas.map(|((entity, quota), value)| format!("quota {}={value} of {entity}", quota.key())),
         )
+    }
+}
+
+fn acl_name(acl: &Acl) -> String {
+    format!("ACL {acl}")
+}
+
+fn quota_name((entity, quota): &(ClientEntity, QuotaType)) -> String {
+    format!("quota {} of {entity}", quota.key())
+}
+
+/// All topics of a move, whatever one step selects.
+#[derive(Debug, Default)]
+pub struct Progress {
+    pub promoted: Names,
+    pub awaiting: Names,
+}
+
+#[derive(Debug, Default)]
+pub struct AccessPlan {
+    /// The records to store before the changes, and after them.
+    pub intents: Records,
+    pub settled: Records,
+    pub added: Access,
+    pub deleted: Access,
+    /// What differs because the new cluster has changed it, or has taken over its topics.
+    pub kept: Vec<String>,
+    /// Restrictions in the old cluster that may be meant for the topics there, or as a fence.
+    pub ambiguous: Vec<String>,
+}
+
+impl AccessPlan {
+    /// Takes all ACLs of both clusters, and changes those that are selected.
+    pub fn new(
+        source: &Access,
+        target: &Access,
+        records: &Records,
+        progress: &Progress,
+        is_selected: &dyn Fn(&Acl) -> bool,
+    ) -> Self {
+        let (here, there, mut plan) = (source.values(), target.values(), Self::default());
+        let acls: BTreeMap<_, _> = source.acls.union(&target.acls).map(|acl| (acl_name(acl), acl)).collect();
+        for name in BTreeSet::from_iter(here.keys().chain(there.keys()).chain(records.keys())) {
+            let (acl, wanted) = (acls.get(name).copied(), here.get(name));
+            if acl.is_some_and(|acl| !is_selected(acl)) {
+                continue;
+            }
+            let (copied, settled) =
+                (records.get(name).cloned().unwrap_or_default(), Copied::settled(wanted.cloned()));
+            let serves = |topics| acl.is_some_and(|acl| serves(acl, topics, target));
+            let grants =
+                acl.is_some_and(|acl| (acl.entry.permission == Permission::Allow) == wanted.is_some());
+            match reconcile(wanted, there.get(name), &copied) {
+                (Changed::Neither, _) if copied == settled => {}
+                (Changed::Neither, _) => drop(plan.settled.insert(name.clone(), settled)),
+                (Changed::Target, _) if wanted.is_none() => {}
+                (Changed::Target | Changed::Both, _) => plan.kept.push(name.clone()),
+                (Changed::Source, intent) => match (serves(&progress.promoted), serves(&progress.awaiting)) {
+                    (true, false) => plan.kept.push(name.clone()),
+                    (true, true) if !grants => plan.ambiguous.push(name.clone()),
+                    _ => {
+                        plan.intents.insert(name.clone(), intent);
+                        plan.settled.insert(name.clone(), settled);
+                    }
+                },
+            }
+        }
+        plan.added = source.only(|name| plan.intents.contains_key(name));
+        plan.deleted = target.only(|name| plan.intents.contains_key(name) && !here.contains_key(name));
+        plan
+    }
+}
+
+/// Whether an ACL concerns one of `topics`. One for a group or transactional id goes with its user's topics.
+fn serves(acl: &Acl, topics: &Names, target: &Access) -> bool {
+    let names_one = |acl: &Acl| {
+        acl.pattern.resource_type == ResourceType::Topic
+            && topics.iter().any(|topic| acl.pattern.matches(topic.as_str()))
+    };
+    match acl.pattern.resource_type {
+        _ if topics.is_empty() => false,
+        ResourceType::Group | ResourceType::TransactionalId => {
+            target.acls.iter().any(|other| other.entry.principal == acl.entry.principal && names_one(other))
+        }
+        _ => names_one(acl),
     }
 }
 
@@ -45,17 +139,41 @@ mod tests {
 
     use super::*;
 
-    fn access(users: &[&str]) -> Access {
-        let acl = |user: &&str| Acl::allow(user, Operation::Alter, ResourcePattern::cluster());
+    /// For each name, an ACL on that topic and a quota of that user.
+    fn access(names: &[&str]) -> Access {
+        let acl = |name: &&str| {
+            Acl::allow("User:a", Operation::Read, ResourcePattern::parse(ResourceType::Topic, name))
+        };
         let quota = |user: &&str| ((ClientEntity::user(user), QuotaType::Produce), 1.0);
-        Access { acls: users.iter().map(acl).collect(), quotas: users.iter().map(quota).collect() }
+        Access { acls: names.iter().map(acl).collect(), quotas: names.iter().map(quota).collect() }
+    }
+
+    fn plan(copied: &Access, source: &Access, target: &Access) -> AccessPlan {
+        let first =
+            AccessPlan::new(copied, &Access::default(), &Records::new(), &Progress::default(), &|_| true);
+        let progress = Progress { promoted: ["moved".into()].into(), awaiting: ["more".into()].into() };
+        AccessPlan::new(source, target, &first.settled, &progress, &|_| true)
     }
 
     #[test]
-    fn deletions_follow_and_the_targets_own_entries_stay() {
-        let (before, source) = (access(&["kept", "revoked"]), access(&["kept", "added"]));
-        let target = access(&["kept", "revoked", "own"]);
-        assert_eq!(source.without(&target), access(&["added"]));
-        assert_eq!(Access::deleted(&before, &source, &target), access(&["revoked"]));
+    fn the_sources_changes_follow_and_the_targets_stay() {
+        let (copied, source) = (access(&["same", "revoked", "taken"]), access(&["same", "added", "taken"]));
+        let plan = plan(&copied, &source, &access(&["same", "revoked", "own"]));
+        assert_eq!(
+            (plan.added, plan.deleted, plan.kept.len()),
+            (access(&["added"]), access(&["revoked"]), 2)
+        );
+    }
+
+    #[test]
+    fn a_fence_in_the_old_cluster_takes_no_right_from_what_has_moved() {
+        let mut copied = access(&["moved", "more", "mo*"]);
+        let group = ResourcePattern::parse(ResourceType::Group, "g");
+        copied.acls.insert(Acl::allow("User:a", Operation::Read, group));
+        let plan = plan(&copied, &Access::default(), &copied);
+        assert_eq!(
+            (plan.deleted.acls, plan.kept.len(), plan.ambiguous.len()),
+            (access(&["more"]).acls, 1, 2)
+        );
     }
 }

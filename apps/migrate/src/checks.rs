@@ -1,6 +1,5 @@
 //! The conditions for opening a topic, on snapshots of both clusters. Pure.
 
-use loggos_client::group_admin::CommittedOffsets;
 use loggos_mirror::{config_differences, is_safer, plan_topic};
 use loggos_protocol::ids::{GroupId, Offset, TopicName};
 
@@ -25,6 +24,7 @@ pub fn conflicts(survey: &Survey) -> Vec<Finding> {
     for (name, original) in &survey.old.topics {
         let Some(copy) = survey.new.topics.get(name) else { continue };
         match survey.phase(name) {
+            _ if survey.is_recreated(name) => findings.push(Finding::Recreated(name.clone())),
             Phase::Open => findings.push(Finding::Conflict(name.clone())),
             Phase::Returning => findings.push(Finding::Returning(name.clone())),
             Phase::Promoted => findings.extend(stranded(original, &survey.cutovers[name])),
@@ -100,29 +100,18 @@ pub fn changes(before: &Snapshot, after: &Snapshot) -> Vec<Finding> {
     written.chain(committed.map(|(id, _)| Finding::Committing(id.clone()))).collect()
 }
 
-/// The offsets to commit in the target. A group that has moved first has read further there, and is never
-/// rewound.
-pub fn offsets_to_commit(group: &Group, copy: Option<&Group>) -> CommittedOffsets {
-    let mut offsets = group.offsets.clone();
-    offsets.retain(|partition, wanted| {
-        let found = copy.and_then(|copy| copy.offsets.get(partition));
-        found.is_none_or(|found| found.offset <= wanted.offset && *found != *wanted)
-    });
-    offsets
-}
-
-/// The groups that have read further in the target than in the source.
-pub fn groups_ahead<'a>(source: &'a Groups, target: &'a Groups) -> impl Iterator<Item = &'a GroupId> {
-    let is_ahead = |(id, group): &(&GroupId, &Group)| {
+/// The groups that have other offsets in the target than in the source.
+pub fn groups_moved<'a>(source: &'a Groups, target: &'a Groups) -> impl Iterator<Item = &'a GroupId> {
+    let has_moved = |(id, group): &(&GroupId, &Group)| {
         group.offsets.iter().any(|(partition, here)| {
             let there = target.get(*id).and_then(|copy| copy.offsets.get(partition));
-            there.is_some_and(|there| there.offset > here.offset)
+            there.is_some_and(|there| there.offset != here.offset)
         })
     };
-    source.iter().filter(is_ahead).map(|(id, _)| id)
+    source.iter().filter(has_moved).map(|(id, _)| id)
 }
 
-/// Where the target's partitions, ends, configs and group offsets aren't the source's.
+/// Where the target's partitions, ends and configs aren't the source's, and group offsets are missing.
 pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, original) in &source.topics {
@@ -140,15 +129,13 @@ pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
     }
     for (id, group) in &source.groups {
         let copy = target.groups.get(id);
-        let behind = group.offsets.iter().find(|(partition, wanted)| {
-            copy.and_then(|copy| copy.offsets.get(*partition))
-                .is_none_or(|found| found.offset < wanted.offset)
-        });
-        findings.extend(behind.map(|(partition, wanted)| Finding::GroupBehind {
-            group: id.clone(),
-            partition: partition.clone(),
-            offset: wanted.offset,
-        }));
+        if !group
+            .offsets
+            .keys()
+            .all(|partition| copy.is_some_and(|copy| copy.offsets.contains_key(partition)))
+        {
+            findings.push(Finding::GroupEvicted(id.clone()));
+        }
     }
     findings
 }
@@ -192,10 +179,10 @@ mod tests {
         assert!(matches!(found(snapshot(9, FOREVER, 5))[..], [Finding::End { .. }]));
         assert!(!found(snapshot(11, FOREVER, 5))[0].is_transient());
         assert!(matches!(found(snapshot(10, ("retention.ms", "1"), 5))[..], [Finding::Config { .. }]));
-        assert!(matches!(found(snapshot(10, FOREVER, 4))[..], [Finding::GroupBehind { .. }]));
-        let group = |committed| snapshot(10, FOREVER, committed).groups.into_values().next().expect("one");
-        assert!(offsets_to_commit(&group(5), Some(&group(7))).is_empty());
-        assert_eq!(offsets_to_commit(&group(5), Some(&group(4))), group(5).offsets);
+        assert!(matches!(
+            found(Snapshot { groups: Groups::new(), ..source.clone() })[..],
+            [Finding::GroupEvicted(_)]
+        ));
     }
 
     #[test]
@@ -214,7 +201,7 @@ mod tests {
             let cutover =
                 stage.map(|stage| Cutover { stage, topic_id: copy.id.to_string(), ends: copy.ends() });
             let cutovers = cutover.map(|cutover| (partition().topic, cutover)).into_iter().collect();
-            Survey { old: snapshot(old_end, FOREVER, 5), new, cutovers }
+            Survey { old: snapshot(old_end, FOREVER, 5), new, cutovers, ..Survey::default() }
         };
         let phase = |append, stage| survey(10, append, stage).phase(&partition().topic);
         assert_eq!(phase(CLOSED, Some(Stage::Promoted)), Phase::Copying);

@@ -3,21 +3,19 @@
 use std::time::Duration;
 
 use clap::Args;
-use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::admin::{ConfigChange, ConfigOwner};
 use loggos_mirror::KEEPS_TIMES;
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::instant;
 use tokio::time::{Instant, sleep};
 
-use crate::access::Access;
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
 use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, SCHEMAS, Snapshot, Stage};
 use crate::output::{self, count};
-use crate::side::{IN_FLIGHT, Side};
-use crate::{checks, plan, state};
+use crate::side::Side;
+use crate::{checks, offsets, plan, state};
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -50,6 +48,7 @@ pub struct Verified {
 pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Result<(), MigrateError> {
     const NOT_PROMOTED: &str = "no topic was promoted";
     let survey = migration.survey(Direction::Forward).await?;
+    plan::print_orphans(&survey);
     let mut conflicts = checks::conflicts(&survey);
     // A failover is waited out below.
     conflicts.retain(|finding| !finding.is_transient());
@@ -65,12 +64,17 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
     }
     // A copy that can't be described may be open already, and must not be written.
     require_none(NOT_PROMOTED, checks::unreadable(&survey.new).collect())?;
-    require_none(NOT_PROMOTED, Vec::from_iter(migration.copy_access(&mut Access::default()).await.err()))?;
+    let copy_access = async || {
+        require_none(NOT_PROMOTED, migration.copy_access().await.unwrap_or_else(|error| vec![error]))
+    };
+    copy_access().await?;
     migration.move_in_again(&survey).await?;
     let (verified, left_behind) = tokio::try_join!(
         settle(migration, Direction::Forward, &topics, options, NOT_PROMOTED),
         plan::left_behind(migration, &survey)
     )?;
+    // A right may have been revoked during the wait.
+    copy_access().await?;
     state::store(&migration.new, &migration.old_cluster_id, Stage::Promoted, &verified.target).await?;
     migration.new.set_config(&topics, APPEND_OFFSETS, OPEN).await?;
     output::line(format_args!("opened {} in the new cluster", count(topics.len(), "topic")));
@@ -145,12 +149,7 @@ async fn attempt(
 
     let (records, differing) = migration.compare(direction, &source, &target).await;
     check(differing)?;
-    let commits = stream::iter(&source.groups).map(|(id, group)| {
-        let offsets = checks::offsets_to_commit(group, target.groups.get(id));
-        // A group that has members keeps its offsets, which the verification then reports.
-        async move { to.retrying(|| to.groups.commit_unless_active(id.as_str(), &offsets)).await.map(drop) }
-    });
-    commits.buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+    check(offsets::copy((from, to), &source, &target).await?)?;
     let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
     let absent = checks::absent(topics, &target, to.name);
     let is_config = |finding: &Finding| matches!(finding, Finding::Config { .. });
@@ -166,8 +165,8 @@ async fn attempt(
         count(records, "sampled record"),
         count(last.groups.len(), "group")
     ));
-    let heading = format!("groups that have read further in {} and keep their offsets there", to.name);
-    output::section(&heading, checks::groups_ahead(&last.groups, &target.groups));
+    let heading = format!("groups whose offsets were changed in {}, and stay so", to.name);
+    output::section(&heading, checks::groups_moved(&last.groups, &target.groups));
     Ok(Verified { source: last, target })
 }
 

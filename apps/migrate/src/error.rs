@@ -23,6 +23,14 @@ pub enum MigrateError {
     NoTopic(&'static str),
     #[error("{cluster}: {source}")]
     Client { cluster: &'static str, source: Box<ClientError> },
+    #[error("{0}; if it is lost, `loggos migrate failover` opens the copies without it")]
+    SourceDown(#[source] Box<Self>),
+    #[error("the copies have come from several clusters; choose those of one with --topics")]
+    SeveralSources,
+    #[error("the old cluster still serves these topics; `loggos migrate promote` loses nothing")]
+    SourceIsUp,
+    #[error("no topic was opened; repeat with --yes to go on without what is missing")]
+    Unconfirmed,
     #[error(transparent)]
     Mirror(#[from] MirrorError),
     #[error("another `loggos migrate reverse` writes these topics; stop it first")]

@@ -25,11 +25,20 @@ pub enum Finding {
     End { partition: TopicPartition, original: Offset, copy: Offset },
     #[error("the copy of topic {topic} lacks the config {name}={value}; set it, or pass --ignore-configs")]
     Config { topic: TopicName, name: String, value: String },
+    #[error("the offsets of group {0} can't be copied while it has members in the other cluster")]
+    GroupActive(GroupId),
+    #[error("the copied offsets of group {0} are gone; check loggos.group.offsets.max")]
+    GroupEvicted(GroupId),
     #[error(
-        "group {group} has not reached offset {offset} in the copy of {partition}; its offsets can't be set while \
-         it has members there"
+        "topic {0} was deleted and created again in the old cluster; delete its copy in the new one and repeat \
+         this step, or leave it out with --exclude"
     )]
-    GroupBehind { group: GroupId, partition: TopicPartition, offset: Offset },
+    Recreated(TopicName),
+    #[error(
+        "{0} has changed in the old cluster, and concerns promoted topics too; make that change in the new \
+         cluster, or pass --skip acls"
+    )]
+    Ambiguous(String),
     #[error("{0} and its copy differ at offset {1}")]
     Differs(TopicPartition, Offset),
     #[error(
@@ -66,7 +75,8 @@ impl Finding {
             | Self::HasMembers(_)
             | Self::Unreadable(..)
             | Self::Missing(..)
-            | Self::GroupBehind { .. } => true,
+            | Self::GroupActive(_)
+            | Self::GroupEvicted(_) => true,
             _ => false,
         }
     }

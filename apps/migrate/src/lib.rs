@@ -8,18 +8,22 @@
 //! | `finding`, `error` | what a step reports; why it ends |
 //! | `side`, `groups` | batched requests to one cluster |
 //! | `state` | what is stored in the new cluster: promotions, and the lease of `reverse` |
+//! | `access_log`, `offsets` | the record of copied ACLs and quotas; group offsets at a cutover |
 //! | `migration` | both clusters, and what the steps share |
-//! | `plan`, `start`, `cutover`, `reverse` | the steps; `plan` also has `status` |
+//! | `plan`, `start`, `cutover`, `failover`, `reverse` | the steps; `plan` also has `status` |
 //! | `output` | progress and findings on stdout |
 
 mod access;
+mod access_log;
 mod checks;
 mod cutover;
 mod error;
+mod failover;
 mod finding;
 mod groups;
 mod migration;
 mod model;
+mod offsets;
 mod output;
 mod plan;
 mod reverse;
@@ -61,6 +65,14 @@ pub enum Step {
         #[command(flatten)]
         cutover: CutoverOptions,
     },
+    /// If the old cluster is lost: show what the copies lack, and with --yes open them
+    Failover {
+        #[command(flatten)]
+        options: Options,
+        /// Accept the loss of all that was not copied
+        #[arg(long)]
+        yes: bool,
+    },
     /// Go back: copy what was written since the promotion to the old cluster, verify, and close the topics in
     /// the new one
     Reverse {
@@ -97,6 +109,7 @@ pub fn run(step: &Step) -> ExitCode {
     | Step::Status(options)
     | Step::Start { options, .. }
     | Step::Promote { options, .. }
+    | Step::Failover { options, .. }
     | Step::Reverse { options, .. }) = step;
     if let Err(error) = telemetry::start_for_server(&options.log) {
         return Failure::usage(error).report();
@@ -106,8 +119,12 @@ pub fn run(step: &Step) -> ExitCode {
 }
 
 async fn perform(step: &Step, options: &MigrationOptions) -> Result<(), MigrateError> {
-    let migration = Migration::connect(options).await?;
+    let migration = match step {
+        Step::Failover { .. } => Migration::new(options)?,
+        _ => Migration::new(options)?.connect().await?,
+    };
     match step {
+        Step::Failover { yes, .. } => failover::failover(&migration, *yes).await,
         Step::Plan(_) => plan::plan(&migration).await,
         Step::Status(_) => plan::status(&migration).await,
         Step::Start { once, .. } => start::start(&migration, *once).await,

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
 use loggos_client::ClientError;
 use loggos_mirror::{Report, RouteOptions, Selection, Spec, TopicState, whole};
-use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
+use loggos_protocol::acl::{Acl, PatternType, Permission, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::signals;
@@ -15,16 +15,17 @@ use regex::Regex;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at};
 
-use crate::access::Access;
+use crate::access::{Access, AccessPlan, Progress};
 use crate::error::MigrateError;
 use crate::finding::Finding;
 use crate::model::{Names, Phase, Snapshot, Survey};
 use crate::samples::{self, Tolerance};
 use crate::side::{IN_FLIGHT, Side};
-use crate::{groups, output, state};
+use crate::{access_log, groups, output, state};
 
 /// A broker config that only Loggos has.
 const LOGGOS_CONFIG: &str = "loggos.expose";
+const BOTH: &str = "acls,quotas";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
@@ -63,7 +64,8 @@ pub struct Migration<'a> {
 }
 
 impl<'a> Migration<'a> {
-    pub async fn connect(options: &'a MigrationOptions) -> Result<Self, MigrateError> {
+    /// Contacts neither cluster, and so lacks the old one's id.
+    pub fn new(options: &'a MigrationOptions) -> Result<Self, MigrateError> {
         let from = client_config::read(options.route.from_config.as_deref())?;
         if options.route.from.is_none() && from.bootstrap().is_none() {
             return Err(MigrateError::NoSourceAddress);
@@ -73,14 +75,20 @@ impl<'a> Migration<'a> {
         let groups = whole("groups", &options.groups)?;
         let old = Side::new("the old cluster", Target::new(&from, options.route.from.as_deref()));
         let new = Side::new("the new cluster", Target::new(&to, options.route.to.as_deref()));
-        let (old_cluster_id, new_cluster_id) = tokio::try_join!(cluster_id(&old), cluster_id(&new))?;
-        if old_cluster_id == new_cluster_id && shares_brokers(&old, &new) {
+        Ok(Self { options, old, new, old_cluster_id: String::new(), selection, groups })
+    }
+
+    pub async fn connect(self) -> Result<Self, MigrateError> {
+        let (old, new) = (&self.old, &self.new);
+        let old_id = async { cluster_id(old).await.map_err(|error| MigrateError::SourceDown(error.into())) };
+        let (old_cluster_id, new_cluster_id) = tokio::try_join!(old_id, cluster_id(new))?;
+        if old_cluster_id == new_cluster_id && shares_brokers(old, new) {
             return Err(MigrateError::SameCluster);
         }
         if new.broker_configs().await.is_some_and(|configs| !configs.contains_key(LOGGOS_CONFIG)) {
             return Err(MigrateError::TargetIsNotLoggos);
         }
-        Ok(Self { options, old, new, old_cluster_id, selection, groups })
+        Ok(Self { old_cluster_id, ..self })
     }
 
     pub const fn has_target_config(&self) -> bool {
@@ -120,7 +128,9 @@ impl<'a> Migration<'a> {
         if direction == Direction::Forward {
             new.unreadable.retain(|topic, _| old.topics.contains_key(topic));
         }
-        Ok(Survey { old, new, cutovers })
+        let mut origins = state::origins(&self.new, &new).await?;
+        origins.retain(|_, origin| origin.came_from(&self.old_cluster_id));
+        Ok(Survey { old, new, cutovers, origins })
     }
 
     /// These topics of one cluster, with their groups.
@@ -235,10 +245,15 @@ impl<'a> Migration<'a> {
 
     /// The ACLs and quotas of one cluster that aren't skipped, or of topics and groups outside the selection.
     pub async fn access(&self, side: &Side) -> Result<Access, Finding> {
+        let mut access = self.all_access(side).await?;
+        access.acls.retain(|acl| self.concerns(acl));
+        Ok(access)
+    }
+
+    async fn all_access(&self, side: &Side) -> Result<Access, Finding> {
         let mut access = Access::default();
         if !self.options.skip.contains(&Skip::Acls) {
-            let acls = side.acls().await.map_err(access_finding("acls"))?;
-            access.acls = acls.into_iter().filter(|acl| self.concerns(acl)).collect();
+            access.acls.extend(side.acls().await.map_err(access_finding("acls"))?);
         }
         if !self.options.skip.contains(&Skip::Quotas) {
             access.quotas = side.quotas().await.map_err(access_finding("quotas"))?;
@@ -255,20 +270,64 @@ impl<'a> Migration<'a> {
         }
     }
 
-    /// Copies ACLs and quotas to the new cluster, and deletes there what the old one has lost since `seen`.
-    pub async fn copy_access(&self, seen: &mut Access) -> Result<(), Finding> {
-        let source = self.access(&self.old).await?;
-        if source == Access::default() && *seen == source {
-            return Ok(());
+    /// The changes that the old cluster's ACLs and quotas have had since they were copied.
+    pub async fn plan_access(&self) -> Result<AccessPlan, Finding> {
+        let read = self.new.retrying(|| access_log::read(&self.new, &self.old_cluster_id));
+        let mut records = read.await.map_err(access_finding(BOTH))?;
+        records.retain(|name, _| {
+            !self.options.skip.contains(if name.starts_with("ACL") { &Skip::Acls } else { &Skip::Quotas })
+        });
+        // The source is read last, so that another step's newer copy is not undone.
+        let target = self.all_access(&self.new).await;
+        let source = self.all_access(&self.old).await?;
+        if source == Access::default() && records.is_empty() {
+            return Ok(AccessPlan::default());
         }
-        let target = self.access(&self.new).await?;
-        let (added, deleted) = (source.without(&target), Access::deleted(seen, &source, &target));
-        self.new.change_acls(&added, &deleted).await.map_err(access_finding("acls"))?;
-        self.new.change_quotas(&added, &deleted).await.map_err(access_finding("quotas"))?;
+        let denies_network = |acl: &&Acl| {
+            acl.entry.permission == Permission::Deny && acl.entry.host.contains('/') && self.concerns(acl)
+        };
+        if let Some(acl) = source.acls.iter().find(denies_network) {
+            return Err(Finding::Access {
+                what: "acls",
+                error: format!("'{acl}' names a network, and Loggos matches only single addresses"),
+            });
+        }
+        let target = target?;
+        let plan = |progress: &Progress| {
+            AccessPlan::new(&source, &target, &records, progress, &|acl| self.concerns(acl))
+        };
+        match plan(&Progress::default()) {
+            unchanged if unchanged.intents.is_empty() => Ok(unchanged),
+            _ => Ok(plan(&self.progress().await.map_err(access_finding("acls"))?)),
+        }
+    }
+
+    async fn progress(&self) -> Result<Progress, MigrateError> {
+        let old = self.old.retrying(|| self.old.admin.cluster().refresh_all()).await?;
+        let new = self.new.topics(&|_| true).await?;
+        let cutovers = state::read(&self.new, &self.old_cluster_id).await?;
+        // A stored promotion expires, and the original may have been deleted since.
+        let moved = new.topics.iter().filter(|(name, copy)| {
+            !Phase::of(Some(copy), cutovers.get(*name)).awaits_promotion()
+                && (cutovers.contains_key(*name) || old.topics.contains_key(*name))
+        });
+        let unreadable = new.unreadable.keys().filter(|name| cutovers.contains_key(*name));
+        let promoted: Names = moved.map(|(name, _)| name).chain(unreadable).cloned().collect();
+        let awaiting = old.topics.iter().filter(|(name, topic)| !topic.internal && !promoted.contains(*name));
+        Ok(Progress { awaiting: awaiting.map(|(name, _)| name.clone()).collect(), promoted })
+    }
+
+    /// Makes those changes in the new cluster, and returns the ones that somebody must decide.
+    pub async fn copy_access(&self) -> Result<Vec<Finding>, Finding> {
+        let AccessPlan { intents, settled, added, deleted, ambiguous, .. } = self.plan_access().await?;
+        let (new, cluster) = (&self.new, self.old_cluster_id.as_str());
+        new.retrying(|| access_log::append(new, cluster, &intents)).await.map_err(access_finding(BOTH))?;
+        new.change_acls(&added, &deleted).await.map_err(access_finding("acls"))?;
+        new.change_quotas(&added, &deleted).await.map_err(access_finding("quotas"))?;
+        new.retrying(|| access_log::append(new, cluster, &settled)).await.map_err(access_finding(BOTH))?;
         output::section("copied", added.lines());
         output::section("deleted, as in the old cluster", deleted.lines());
-        *seen = source;
-        Ok(())
+        Ok(ambiguous.into_iter().map(Finding::Ambiguous).collect())
     }
 }
 
@@ -304,7 +363,7 @@ fn access_finding(what: &'static str) -> impl Fn(MigrateError) -> Finding {
     move |error| Finding::Access { what, error: error.to_string() }
 }
 
-async fn cluster_id(side: &Side) -> Result<String, MigrateError> {
+pub async fn cluster_id(side: &Side) -> Result<String, MigrateError> {
     let metadata = side.admin.cluster().refresh_all().await.map_err(|error| side.error(error))?;
     Ok(metadata.cluster_id.clone().unwrap_or_default())
 }

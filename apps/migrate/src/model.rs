@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::admin::ConfigValue;
 use loggos_client::group_admin::CommittedOffsets;
+use loggos_mirror::Origin;
 pub use loggos_mirror::{APPEND_OFFSETS, ASSIGNED as OPEN, GIVEN as CLOSED};
 use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 pub use loggos_schema_registry::{TOPIC as SCHEMAS, WRITABLE as SCHEMAS_WRITABLE};
 use serde::{Deserialize, Serialize};
+
+/// The topic that records the copied ACLs and quotas. It never moves.
+pub const ACCESS_LOG: &str = "__loggos_migrate";
 
 pub type Names = BTreeSet<TopicName>;
 
@@ -148,9 +152,24 @@ pub struct Survey {
     pub old: Snapshot,
     pub new: Snapshot,
     pub cutovers: BTreeMap<TopicName, Cutover>,
+    /// Of the closed copies that have come from the old cluster.
+    pub origins: BTreeMap<TopicName, Origin>,
 }
 
 impl Survey {
+    /// The closed copies whose originals were deleted.
+    pub fn orphans(&self) -> impl Iterator<Item = &TopicName> {
+        self.origins
+            .keys()
+            .filter(|name| !self.old.topics.contains_key(*name) && !self.old.unreadable.contains_key(*name))
+    }
+
+    /// Whether the copy is of an earlier topic by that name.
+    pub fn is_recreated(&self, name: &TopicName) -> bool {
+        let copied = self.origins.get(name).and_then(|origin| origin.ids.source.as_ref());
+        copied.zip(self.old.topics.get(name)).is_some_and(|(copied, now)| *copied != now.id.to_string())
+    }
+
     pub fn phase(&self, topic: &TopicName) -> Phase {
         Phase::of(self.new.topics.get(topic), self.cutovers.get(topic))
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use loggos_client::ClientError;
-use loggos_mirror::plan_topic;
+use loggos_mirror::{GroupPlan, plan_topic};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::CreateTopicsRequest;
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -58,7 +58,7 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
     match migration.access(&migration.old).await {
         Ok(access) if access.lines().next().is_some() => {
             comes.extend(access.lines());
-            blockers.extend(migration.access(&migration.new).await.err());
+            blockers.extend(migration.plan_access().await.err());
         }
         outcome => blockers.extend(outcome.err()),
     }
@@ -83,13 +83,15 @@ pub async fn status(migration: &Migration<'_>) -> Result<(), MigrateError> {
         [name.to_string(), phase.name().to_owned(), cell(lag), cell(back)]
     });
     output::rows(["TOPIC", "PHASE", "LAG", "LAG BACK"], rows);
+    print_orphans(&survey);
     let awaiting = survey.old_topics(Phase::awaits_promotion);
     let (source, target) = tokio::try_join!(
         migration.snapshot(&migration.old, &awaiting),
         migration.snapshot(&migration.new, &awaiting)
     )?;
     if !source.groups.is_empty() {
-        let rows = source.groups.iter().map(|(id, group)| {
+        let mut rows = Vec::new();
+        for (id, group) in &source.groups {
             let copy = target.groups.get(id);
             let members = match (group.has_members, copy.is_some_and(|copy| copy.has_members)) {
                 (true, true) => "in both clusters",
@@ -97,14 +99,24 @@ pub async fn status(migration: &Migration<'_>) -> Result<(), MigrateError> {
                 (false, true) => "in the new cluster",
                 (false, false) => "none",
             };
-            [id.to_string(), members.to_owned(), checks::offsets_to_commit(group, copy).len().to_string()]
-        });
-        output::rows(["GROUP", "MEMBERS", "PARTITIONS BEHIND"], rows);
+            let copied = migration.new.retrying(|| migration.new.groups.copied(id.as_str())).await?;
+            let due =
+                GroupPlan::new(&group.offsets, &copy.cloned().unwrap_or_default().offsets, &copied).offsets;
+            rows.push([id.to_string(), members.to_owned(), due.len().to_string()]);
+        }
+        output::rows(["GROUP", "MEMBERS", "PARTITIONS BEHIND"], rows.into_iter());
     }
     output::section("must end before promote", checks::in_use(&source, false));
     let mut findings = checks::conflicts(&survey);
     findings.retain(|finding| !matches!(finding, Finding::Returning(_)));
     require_none("the move needs attention", findings)
+}
+
+/// They are not deleted, because each may be the last copy of its records.
+pub fn print_orphans(survey: &Survey) {
+    let heading =
+        "deleted in the old cluster; delete the copy too, or open it with `loggos migrate failover`";
+    output::section(heading, survey.orphans());
 }
 
 /// Has the new cluster check the names, configs and permissions of the topics that it lacks.
@@ -196,7 +208,8 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
         "broker configs that were set at run time, which new topics don't inherit",
         dynamic.map(|(key, _)| key).collect(),
     );
-    let mut warnings = Vec::new();
+    let kept = migration.plan_access().await.unwrap_or_default().kept.into_iter();
+    let mut warnings = Vec::from_iter(kept.map(|name| format!("{name} differs, and no longer follows")));
     if let (Ok(source), Ok(target)) = tokio::join!(migration.access(old), migration.access(new)) {
         let own = target.without(&source);
         let principals = own.acls.into_iter().map(|acl| acl.entry.principal);

@@ -3,7 +3,6 @@
 use loggos_mirror::{GAP_HEADER, KEEPS_TIMES};
 use loggos_protocol::ids::TopicName;
 
-use crate::checks;
 use crate::cutover::{CutoverOptions, settle};
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
@@ -13,6 +12,7 @@ use crate::model::{
 };
 use crate::output::{self, count};
 use crate::state::{self, Lease};
+use crate::{checks, offsets};
 
 const NOT_RETURNED: &str = "no topic has returned";
 
@@ -78,6 +78,9 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     }
     require_none(NOT_RETURNED, findings)?;
     require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
+    let turning =
+        migration.snapshot(&migration.old, &survey.old_topics(|phase| phase == Phase::Promoted)).await?;
+    offsets::turn_around(migration.sides(Direction::Back), &turning).await?;
     state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
     // Apache Kafka would replace or reject the records' times. The cutover restores these configs.
     for (name, value) in KEEPS_TIMES {
@@ -107,6 +110,7 @@ async fn finish(
     }
     // The mirror has closed them if the old cluster is Loggos too.
     old.set_config(&to_change(&verified.target, topics, APPEND_OFFSETS, OPEN), APPEND_OFFSETS, OPEN).await?;
+    offsets::turn_around((old, new), &verified.source).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
     let has_fillers = |topic: &Topic| topic.config(APPEND_OFFSETS).is_none() && topic.is_compacted();
     output::section(

@@ -16,7 +16,7 @@ use loggos_runtime::client_config::Target;
 
 use crate::access::{Access, Quotas};
 use crate::error::MigrateError;
-use crate::model::{Names, Offsets, Snapshot, Topic};
+use crate::model::{ACCESS_LOG, Names, Offsets, Snapshot, Topic};
 use crate::samples::{Sample, digest};
 
 /// The most requests that wait for their responses.
@@ -74,7 +74,7 @@ impl Side {
             .broker(controller.or(metadata.brokers.keys().next().copied()).unwrap_or(BrokerId::NONE)))
     }
 
-    fn consumer(&self, isolation: Isolation) -> SimpleConsumer {
+    pub fn consumer(&self, isolation: Isolation) -> SimpleConsumer {
         let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };
         SimpleConsumer::with_cluster(self.admin.cluster().clone(), config)
     }
@@ -82,8 +82,11 @@ impl Side {
     /// The topics that `is_chosen`, without groups.
     pub async fn topics(&self, is_chosen: &dyn Fn(&TopicName) -> bool) -> Result<Snapshot, MigrateError> {
         let metadata = self.retrying(|| self.admin.cluster().refresh_all()).await?;
-        let chosen: Vec<_> =
-            metadata.topics.iter().filter(|(name, topic)| !topic.internal && is_chosen(name)).collect();
+        let chosen: Vec<_> = metadata
+            .topics
+            .iter()
+            .filter(|(name, topic)| !topic.internal && name.as_str() != ACCESS_LOG && is_chosen(name))
+            .collect();
         let names: Names = chosen.iter().map(|(name, _)| (*name).clone()).collect();
         let partitions_of = |name: &TopicName| -> Vec<TopicPartition> {
             metadata.topics[name].partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect()

@@ -5,7 +5,6 @@ use std::time::Duration;
 use loggos_mirror::{Report, TopicState};
 use tokio::time::sleep;
 
-use crate::access::Access;
 use crate::error::{MigrateError, require_none};
 use crate::migration::{Direction, Migration, Until, problems};
 use crate::model::Phase;
@@ -27,20 +26,23 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
     }
     plan::left_behind(migration, &survey).await?.print();
     output::section("needs attention; the other topics are copied", conflicts);
-    let mut seen = Access::default();
-    require_none("nothing was copied", Vec::from_iter(migration.copy_access(&mut seen).await.err()))?;
+    plan::print_orphans(&survey);
+    let failed = |finding| MigrateError::Findings { outcome: "nothing was copied", findings: vec![finding] };
+    let mut failure = migration.copy_access().await.map_err(failed)?;
+    output::section("needs attention", &failure);
     output::line(format_args!("copying {}", output::count(awaiting.len(), "topic")));
     migration.move_in_again(&survey).await?;
-    let selection = migration.selection_without(&survey.old_topics(|phase| !phase.awaits_promotion()))?;
+    let mut excluded = survey.old_topics(|phase| !phase.awaits_promotion());
+    excluded.extend(awaiting.into_iter().filter(|topic| survey.is_recreated(topic)));
+    let selection = migration.selection_without(&excluded)?;
     let all_promoted = |report: &Report| {
         !report.topics.is_empty() && report.topics.values().all(|topic| topic.state == TopicState::Opened)
     };
     let until = if once { Until::AllCopied } else { Until::Signal(&all_promoted) };
-    let mut failure = None;
     let follow_access = async {
         loop {
             sleep(ACCESS_INTERVAL).await;
-            let now = migration.copy_access(&mut seen).await.err();
+            let now = migration.copy_access().await.unwrap_or_else(|error| vec![error]);
             if now != failure {
                 output::section("will be retried", &now);
             }

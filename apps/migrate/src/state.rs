@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
+use loggos_mirror::Origin;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_runtime::ORIGINS_GROUP;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -43,6 +45,17 @@ pub async fn read(new: &Side, cluster: &str) -> Result<BTreeMap<TopicName, Cutov
         }
     }
     Ok(cutovers)
+}
+
+/// Where the closed topics among `copies` have come from.
+pub async fn origins(new: &Side, copies: &Snapshot) -> Result<BTreeMap<TopicName, Origin>, MigrateError> {
+    let stored = new.retrying(|| new.groups.committed(ORIGINS_GROUP)).await?.into_iter();
+    let origins = stored.filter_map(|(partition, committed)| {
+        let (copy, origin) = (copies.topics.get(&partition.topic)?, Origin::parse(&committed.metadata)?);
+        (copy.is_closed() && origin.ids.target == Some(copy.id.to_string()))
+            .then_some((partition.topic, origin))
+    });
+    Ok(origins.collect())
 }
 
 /// Stores that `topics`, as the new cluster has them, have reached `stage` at these ends.

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{DEADLINE, Server, eventually, loggos, root};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, loggos, root};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -221,6 +221,54 @@ fn acls_and_quotas_follow_into_a_secured_cluster_and_passwords_are_named() {
     assert!(list("acl").contains("mover"));
     start.signal(Signal::TERM);
     start.ends(0, &["resumes"]);
+}
+
+#[test]
+fn resets_and_revocations_follow_until_the_promotion_and_a_lost_cluster_fails_over() {
+    let (mut here, there) = (Server::start(&STEADY), Server::start(&STEADY));
+    let it = Move::new(here.bootstrap(), &there);
+    let (old, new) = (&it.old, &it.new);
+    for topic in ["orders", "bills", "retired", "again"] {
+        it.change(old, &format!("topic create {topic}"));
+        it.produce(old, topic, "a:1\nb:2\nc:3\n");
+    }
+    let acl = |cluster: &str, verb: &str, user: &str| {
+        it.change(cluster, &format!("acl {verb} {user} write topic orders"))
+    };
+    let users = ["former", "fenced", "expelled"];
+    users.iter().for_each(|user| acl(old, "allow", user));
+    commit(old, "orders", 3);
+    commit(old, "bills", 3);
+    it.run("start --once", 0, &[]);
+    commit(old, "orders", 2);
+    acl(old, "delete allow", "former");
+    it.run("promote --topics orders", 0, &[]);
+    assert_eq!(committed(new, "orders"), Offset::Offset(2));
+
+    acl(old, "delete allow", "fenced");
+    acl(new, "delete allow", "expelled");
+    for line in ["topic delete retired", "topic delete again", "topic create again"] {
+        it.change(old, line);
+    }
+    it.run(
+        "start --once",
+        1,
+        &["deleted in the old cluster", "retired", "topic again was deleted and created"],
+    );
+    let acls = Move::tool(new, "acl list");
+    assert_eq!(users.map(|user| acls.contains(user)), [false, true, false]);
+    commit(new, "orders", 1);
+    it.run("reverse --topics orders", 0, &[]);
+    assert_eq!(committed(old, "orders"), Offset::Offset(1));
+    it.change(old, "group delete readers");
+    it.run("promote --topics bills", 0, &["deleted the offset of group readers"]);
+
+    it.run("failover --topics again --yes", 1, &["still serves"]);
+    assert_eq!(here.stop(), Some(0));
+    it.run("failover", 1, &["retired-0", "--yes"]);
+    it.run("failover --topics retired --yes", 0, &["opened 1 topic"]);
+    it.produce(new, "retired", "d:4\n");
+    assert_eq!(records(new, "retired").len(), 4);
 }
 
 /// The values that `Counting.java` has committed, each a count and a number.
