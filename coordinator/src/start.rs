@@ -114,10 +114,11 @@ impl Coordinator {
             options.client_listen = bound("--coordinator-listen", clients, options.client_listen)?;
         }
         options.peer_listen = bound("--peer-listen", &peers, options.peer_listen)?;
-        let bulk = bind_bulk(&options)?;
+        let shares_port = options.bulk_listen == Some(options.peer_listen);
+        let bulk = (!shares_port).then(|| bind_bulk(&options)).transpose()?;
         let listening = Listening {
             peer: options.peer_listen,
-            bulk: bound("--bulk-listen", &bulk, options.peer_listen)?,
+            bulk: bound("--bulk-listen", bulk.as_ref().unwrap_or(&peers), options.peer_listen)?,
             client: clients.as_ref().map(|_| options.client_listen),
             zone: options.zone.clone(),
         };
@@ -125,7 +126,8 @@ impl Coordinator {
         let exchange = Arc::new(prepare_exchange(trust, &options, file.get(), clients.is_none()).await?);
         let state = RwLock::new(ListenerState::joining(&info, seed.clone().map(Seed::into_parts)));
         let shared = Arc::new(Shared { state, exchange: Arc::clone(&exchange), log: ClientLog::default() });
-        let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).into();
+        let listeners = std::iter::once(peers).chain(bulk);
+        let tasks = listeners.map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).collect();
         let peer_listeners = PeerListeners { shared, tasks };
         let capacity = Capacity::of_process(options.connections_max);
         let joining = async {
