@@ -41,7 +41,8 @@ pub(crate) fn form(
     let addresses: Vec<_> =
         voters.iter().map(|voter| format!("{}:{}", voter.host, port.unwrap_or(voter.port))).collect();
     if voters.iter().any(|voter| ["", "0.0.0.0", "[::]"].contains(&voter.host.as_str())) {
-        translator.reject(origin, "name each server as the others reach it, the same on all of them");
+        translator
+            .reject(origin, "name each server as the others reach it, the same on all, or give --servers");
     } else if voters.len().is_multiple_of(2) {
         translator.reject(origin, "name 1, 3, 5 or 7 servers; others can --join");
     } else if has_ids && voters.iter().all(|voter| voter.id != own) {

@@ -94,6 +94,7 @@ pub struct Translation {
     pub findings: Vec<Finding>,
     /// Whether the settings describe a ZooKeeper server or a KRaft controller, without a broker.
     pub is_coordinator_only: bool,
+    pub has_kafkas_file: bool,
     /// All directories in which Kafka or ZooKeeper keeps data.
     pub directories: Vec<(Origin, String)>,
 }

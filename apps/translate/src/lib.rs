@@ -25,8 +25,10 @@ use std::path::Path;
 use loggos_trust::client::properties::{PropertiesError, java_entries};
 
 pub use finding::{Finding, Origin, Outcome, Translation};
+pub use kafka::table::{Verdict, restriction};
 use translator::Translator;
-pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role, UNRESOLVED};
+pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role, SHARED_ZOOKEEPER, UNRESOLVED};
+pub use zookeeper::MAX_BUFFER_BYTES;
 
 /// Parses a file of Kafka or ZooKeeper. `None` if it is meant as TOML, whose keys are `toml_keys`.
 ///
@@ -82,6 +84,7 @@ pub fn translate(input: &Input<'_>) -> Translation {
         let is_controller = kafka::translate(&mut Translator::new(input, &mut translation), kafkas);
         translation.is_coordinator_only = is_controller;
     }
+    translation.has_kafkas_file = kafkas.is_some();
     translation.findings.sort_by(|a, b| a.origin.cmp(&b.origin));
     translation
 }

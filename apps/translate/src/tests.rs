@@ -172,16 +172,18 @@ fn security_that_cannot_be_honoured_is_an_error() {
         "autorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "Authorizer.Class.Name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "principal.builder.class=com.example.Builder",
-        "sasl.kerberos.service.name=kafka",
-        "sasl.enabled.mechanisms=PLAIN,GSSAPI",
-        "sasl.server.callback.handler.class=com.example.Handler",
-        "ssl.engine.factory.class=com.example.Engine",
+        &format!("{SASL}sasl.kerberos.service.name=kafka"),
+        &format!("{SASL}sasl.enabled.mechanisms=PLAIN,GSSAPI"),
+        &format!(
+            "{SASL}sasl.enabled.mechanisms=PLAIN\nsasl.server.callback.handler.class=com.example.Handler"
+        ),
+        "listeners=SSL://:1\nssl.engine.factory.class=com.example.Engine",
         "create.topic.policy.class.name=com.example.Policy",
         "delegation.token.secret.key=hunter2",
         "confluent.authorizer.access.rule.providers=CONFLUENT",
         "zookeeper.set.acl=true",
         "zookeeper.ssl.client.enable=true",
-        "config.providers=file\nssl.key.password=${file:/a:b}",
+        "listeners=SSL://:1\nconfig.providers=file\nssl.key.password=${file:/a:b}",
         "controller.listener.names=C\nlistener.security.protocol.map=C:SSL",
         // Kafka's default mechanism is GSSAPI.
         SASL,
@@ -278,6 +280,66 @@ fn myid_or_a_variable_selects_the_servers_own_line() {
     );
     let confluent = "ZOOKEEPER_SERVER_ID=2\nZOOKEEPER_CLIENT_PORT=2182\nZOOKEEPER_SERVERS=a:2888:3888;b:2889:3889;c:2888:3888";
     assert_eq!(applied(&[], &format!("{common}\n{confluent}")), expected);
+}
+
+#[test]
+fn placeholders_are_resolved_first_and_matter_only_where_they_are_used() {
+    let class = |name| {
+        format!(
+            "config.providers.{name}.class=org.apache.kafka.common.config.provider.{name}ConfigProvider\n"
+        )
+    };
+    let text = ["File", "Directory", "EnvVar"].map(class).concat()
+        + "config.providers=File,Directory,EnvVar\nnode.id=${File:/f:id}\nbroker.rack=${Directory:/d:rack}\n\
+           log.dirs=${EnvVar:VOLUME}/${File:/f:id}\nlistener.name.controller.ssl.key.password=${vault:a}";
+    let files = [("server.properties", text.as_str()), ("/f", "id=4"), ("/d/rack", "east\n")];
+    assert_eq!(applied(&files, "VOLUME=/v")[..3], ["--broker-id 4", "--data-dir /v/4", "--rack east"]);
+    let unset = translated(&files, "");
+    assert!(unset.option("data-dir").is_none() && unset.problems().concat().contains("VOLUME is not set"));
+}
+
+#[test]
+fn revocation_checks_of_the_jvm_need_lists() {
+    let files =
+        [("a.properties", "listeners=SSL://:1\nssl.client.auth=required"), ("/s", "ocsp.enable=true")];
+    for variable in ["KAFKA_OPTS", "JDK_JAVA_OPTIONS"] {
+        let own = format!("{variable}=-Dcom.sun.net.ssl.checkRevocation=true");
+        assert!(translated(&files, &own).has_errors());
+        assert!(!translated(&files, &format!("{own}\nset ssl.crl.location=/c")).has_errors());
+    }
+    assert!(translated(&files, "KAFKA_OPTS=-Djava.security.properties=/s").has_errors());
+}
+
+#[test]
+fn what_kafka_ignores_or_would_stall_producers_is_not_applied() {
+    let text = "sasl.enabled.mechanisms=GSSAPI\nsasl.kerberos.service.name=k\nssl.enabled.mechanisms=PLAIN\n\
+                log.flush.interval.ms=60000\nzookeeper.connect=localhost:2181/kafka";
+    assert_eq!(applied(&server(text), ""), ["listeners=PLAINTEXT://:9092"]);
+    for shared in ["zookeeper.connect=zoo:2181", "zookeeper.connect=localhost:1,localhost:2"] {
+        assert!(
+            translated(&server(shared), "").has_errors()
+                && !translated(&server(shared), "--servers=a,b,c").has_errors()
+        );
+    }
+}
+
+#[test]
+fn voters_with_access_control_open_only_the_controllers_port() {
+    let text = "node.id=1\ncontroller.quorum.voters=1@a:3,2@b:3,3@c:3\ncontroller.listener.names=C\n\
+                listeners=SSL://:1,C://:3";
+    let expected =
+        ["--bulk-listen 0.0.0.0:3", "--coordinator-listen 127.0.0.1:2182", "--peer-listen 0.0.0.0:3"];
+    assert_eq!(applied(&server(text), "")[1..4], expected);
+}
+
+#[test]
+fn a_zookeeper_container_keeps_its_name_and_its_limit() {
+    let own =
+        "ZOO_MY_ID=1\nZOO_SERVERS=0.0.0.0:1:2,b:1:2,c:1:2\nHOSTNAME=a\nJVMFLAGS=-Djute.maxbuffer=0x400000";
+    assert_eq!(
+        applied(&[], own)[1..],
+        ["--jute-maxbuffer 4194304", "--peer-listen 0.0.0.0:1", "--servers a:1,b:1,c:1"]
+    );
 }
 
 proptest! {

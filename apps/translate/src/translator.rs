@@ -12,6 +12,10 @@ use crate::finding::{Finding, Origin, Outcome, Translation};
 /// The text of the one error that can end without a change of the settings.
 pub const UNRESOLVED: &str = "the name has no address";
 
+/// The text of the error that concerns only a server without data.
+pub const SHARED_ZOOKEEPER: &str = "this ZooKeeper is not used, so each broker would become a cluster of its own; give \
+    all the same --servers, or --coordinator with a path that Kafka doesn't use; for a single broker, remove it";
+
 /// The options that a translation sets or depends on.
 pub const OPTIONS: &[&str] = &[
     "advertise",
@@ -25,6 +29,7 @@ pub const OPTIONS: &[&str] = &[
     "data-dir",
     "enforce-quota",
     "join",
+    "jute-maxbuffer",
     "listen",
     "peer-listen",
     "rack",

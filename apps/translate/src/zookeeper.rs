@@ -4,6 +4,7 @@
 //! Keys are compared by their letters and digits, so that `tickTime` is `ZOO_TICK_TIME`.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use loggos_trust::client::properties::java_entries;
@@ -21,9 +22,13 @@ const OPTIONS: [(&str, &str, Option<i32>); 5] = [
     ("reconfigEnabled", "reconfig-enabled", None),
     ("znode.container.checkIntervalMs", "unused-check-ms", Some(1)),
 ];
+pub(crate) const MAX_BUFFER: &str = "jute.maxbuffer";
+/// From ZooKeeper's default, which brokers need, to the largest entry of the coordinator's log.
+pub const MAX_BUFFER_BYTES: RangeInclusive<usize> = 0xf_ffff..=8 << 20;
 const SUPER_DIGEST: &str = "DigestAuthenticationProvider.superDigest";
 /// The other keys that are translated.
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
+    MAX_BUFFER,
     "clientPort",
     "clientPortAddress",
     "dataDir",
@@ -238,6 +243,9 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
         };
         value.into_iter().for_each(|value| keys.translator.option(&setting.origin, flag, value));
     }
+    if let Some(setting) = keys.take(MAX_BUFFER) {
+        max_buffer(keys.translator, &setting);
+    }
     if let Some(setting) = keys.take(SUPER_DIGEST) {
         keys.translator.option(&setting.origin, "super-digest", &setting.value);
     }
@@ -262,6 +270,20 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
         } else {
             unknown::report(translator, origin, &spellings[&key], names());
         }
+    }
+}
+
+/// Java reads the number in hexadecimal too, and ignores anything else.
+pub(crate) fn max_buffer(translator: &mut Translator<'_>, Setting { origin, value }: &Setting) {
+    let parsed = value.strip_prefix("0x").map_or_else(|| value.parse(), |hex| usize::from_str_radix(hex, 16));
+    let Ok(bytes) = parsed else {
+        return translator
+            .warn(origin, format!("'{value}' is no number, and is ignored; give --jute-maxbuffer"));
+    };
+    let (least, most) = MAX_BUFFER_BYTES.into_inner();
+    translator.option(origin, "jute-maxbuffer", bytes.clamp(least, most));
+    if !MAX_BUFFER_BYTES.contains(&bytes) {
+        translator.warn(origin, format!("the limit of requests must be from {least} to {most} bytes"));
     }
 }
 
@@ -327,10 +349,18 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
     if ensemble::is_given(translator, first) {
         return client;
     }
+    // Containers write their own line so, and the others know them by their host names.
+    let wildcard = own.filter(|(_, server)| server.host == "0.0.0.0");
+    let has_names = servers.values().any(|(_, server)| server.host.contains(char::is_alphabetic));
+    let own_name = wildcard.filter(|_| has_names).and_then(|(origin, _)| {
+        let name = translator.input.variables.get("HOSTNAME")?.clone();
+        translator.warn(origin, format!("the ensemble forms only if the others name this server {name}"));
+        Some(name)
+    });
     let voters = servers.iter().filter(|(_, (_, server))| !server.is_observer);
-    let voters = voters.map(|(id, (_, server))| Voter {
-        id: Some(*id),
-        host: server.host.clone(),
+    let voters = voters.map(|(number, (_, server))| Voter {
+        id: Some(*number),
+        host: own_name.clone().filter(|_| id == Some(*number)).unwrap_or(server.host.clone()),
         port: server.ports[0],
     });
     ensemble::form(translator, first, voters.collect(), id);

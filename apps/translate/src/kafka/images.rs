@@ -61,7 +61,7 @@ pub(super) fn add_variables(translator: &mut Translator<'_>) {
         {
             translator.no_effect(&setting.origin, "it is for the JVM or Kafka's scripts");
         } else if CLIENTS.contains(&name.as_str()) {
-            translator.no_effect(&setting.origin, super::CLIENTS);
+            translator.no_effect(&setting.origin, super::table::CLIENTS);
         } else if let Some(key) = find(&SECRET_FILES) {
             let reference = if is_file_reference(&setting.origin) { "@" } else { "" };
             setting.value = format!("{reference}{SECRETS}{}", setting.value);

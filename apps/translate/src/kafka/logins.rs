@@ -8,11 +8,10 @@ use loggos_trust::jaas::{self, LoginModule};
 
 use super::images::BITNAMI;
 use super::listeners::{Listener, Listeners};
+use super::table::{NO_KERBEROS, Verdict};
 use crate::finding::Origin;
-use crate::translator::{Setting, Translator, system_properties};
+use crate::translator::{Setting, Translator};
 
-pub(super) const NO_KERBEROS: &str =
-    "Loggos has no Kerberos; use SCRAM, OAUTHBEARER or certificates, and remove this";
 const ENABLED: &str = "sasl.enabled.mechanisms";
 const JAAS: &str = "sasl.jaas.config";
 const CLIENT_AUTH: &str = "ssl.client.auth";
@@ -23,16 +22,14 @@ const MODULES: [&str; 3] = [
     "org.apache.kafka.common.security.scram.ScramLoginModule",
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule",
 ];
-/// The variables from which a JVM takes options.
-const JVM_OPTIONS: [&str; 4] =
-    ["JAVA_TOOL_OPTIONS", "EXTRA_ARGS", "KAFKA_JVM_PERFORMANCE_OPTS", "KAFKA_OPTS"];
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
-pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners) {
+pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners, jaas: Option<Setting>) {
     let is_bitnami = translator.input.variables.keys().any(|name| name.starts_with(BITNAMI));
+    drop_unused(translator, listeners);
     mechanisms(translator, listeners, is_bitnami);
     inline_modules(translator, listeners);
-    jaas_file(translator, listeners);
+    jaas_file(translator, listeners, jaas);
     bitnami_users(translator, listeners);
     exclude_scram_users(translator, listeners);
     if listeners.clients.iter().any(Listener::has_tls) && value(translator, CLIENT_AUTH).is_none() {
@@ -41,15 +38,38 @@ pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners) 
         translator.add(CLIENT_AUTH, Setting { origin: Origin::Default(CLIENT_AUTH), value });
     }
     super_users(translator, listeners);
+    let decides = ["authorizer.class.name", "allow.everyone.if.no.acl.found"];
+    if (listeners.is_controller_secured || listeners.is_any_secured() && translator.given("secure").is_some())
+        && decides.iter().all(|key| value(translator, key).is_none())
+    {
+        let text = "Kafka enforced no ACLs, and --secure does; create them, or give --set \
+                    allow.everyone.if.no.acl.found=true";
+        translator.warn(&Origin::Default(decides[0]), text);
+    }
+}
+
+/// Kafka reads no `ssl.*` and `sasl.*` for plain listeners, and Kerberos' settings only for GSSAPI, which is
+/// refused by itself.
+fn drop_unused(translator: &mut Translator<'_>, listeners: &Listeners) {
+    let has_sasl = listeners.clients.iter().any(Listener::has_sasl);
+    let is_unused = |key: &String, setting: &mut Setting| match Verdict::of_broker_key(key) {
+        Verdict::Harmless(_) => false,
+        _ if key.starts_with("sasl.kerberos.") => true,
+        _ if key.starts_with("sasl.") && !has_sasl && setting.value.contains("GSSAPI") => true,
+        _ => (key.starts_with("sasl.") || key.starts_with("ssl.")) && !listeners.is_any_secured(),
+    };
+    for (_, setting) in translator.settings.extract_if(.., is_unused).collect::<Vec<_>>() {
+        translator.warn(&setting.origin, "no listener uses it, so it is ignored, as by Kafka");
+    }
 }
 
 /// A config's effective value.
-fn value(translator: &Translator<'_>, key: &str) -> Option<String> {
+pub(super) fn value(translator: &Translator<'_>, key: &str) -> Option<String> {
     let theirs = translator.settings.get(key).map(|setting| &setting.value);
     translator.input.given.configs.get(key).or(theirs).filter(|value| !value.is_empty()).cloned()
 }
 
-fn listener_value(translator: &Translator<'_>, listener: &Listener, key: &str) -> Option<String> {
+pub(super) fn listener_value(translator: &Translator<'_>, listener: &Listener, key: &str) -> Option<String> {
     value(translator, &(listener.prefix() + key)).or_else(|| value(translator, key))
 }
 
@@ -119,15 +139,8 @@ fn module(translator: &mut Translator<'_>, origin: &Origin, text: &str) -> Optio
 }
 
 /// Takes the users for PLAIN from the file that `java.security.auth.login.config` names.
-fn jaas_file(translator: &mut Translator<'_>, listeners: &Listeners) {
-    let variables = translator.input.variables;
-    let path_in = |name: &str| {
-        let properties = system_properties(variables.get(name)?);
-        let (_, path) = properties.filter(|(name, _)| *name == "java.security.auth.login.config").last()?;
-        Some((Origin::Variable(name.to_owned()), path.trim_start_matches('=').to_owned()))
-    };
-    let Some((origin, path)) = JVM_OPTIONS.into_iter().rev().find_map(path_in) else { return };
-    translator.translation.findings.retain(|finding| finding.origin != origin);
+fn jaas_file(translator: &mut Translator<'_>, listeners: &Listeners, named: Option<Setting>) {
+    let Some(Setting { origin, value: path }) = named else { return };
     if !listeners.clients.iter().any(Listener::has_sasl) {
         return translator.warn(&origin, "no listener has SASL, so its JAAS file is ignored, as by Kafka");
     }

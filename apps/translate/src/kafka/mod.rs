@@ -3,20 +3,26 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `images` | variables as keys |
+//! | `providers`, `jvm` | placeholders; the JVM's properties |
+//! | `table` | whether a key is honoured, harmless or refused |
 //! | `listeners` | the listeners of clients and of the controller |
 //! | `quorum` | roles, voters and ZooKeeper |
 //! | `logins` | SASL mechanisms, JAAS, and defaults that are stricter in Kafka |
 
 mod images;
+mod jvm;
 mod listeners;
 mod logins;
+mod providers;
 mod quorum;
+pub(crate) mod table;
 
 use loggos_config::keys::broker::authorizer_class_name;
-use loggos_config::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, UpdateMode, broker_key, scope};
+use loggos_config::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, broker_key};
 
 pub(crate) use self::images::is_controller_image;
 use self::listeners::Listeners;
+use self::table::Verdict;
 use crate::translator::{File, Role, Setting, Translator};
 use crate::unknown;
 
@@ -31,42 +37,6 @@ const OPTION_NAMES: &[&str] = &[
     "log.dir",
     "port",
     "process.roles",
-];
-const CLIENTS: &str = "it is a setting of clients, which a broker ignores";
-const NO_USER: &str = "servers need no user";
-const REPORTERS: &str = "metrics are served on the HTTP port";
-/// The settings of Kafka's plug-ins for tiered storage.
-const PLUG_IN_PREFIXES: [&str; 4] =
-    ["remote.log.metadata.", "remote.log.storage.manager.", "rlmm.config.", "rsm.config."];
-/// Keys that look like security or need no warning, each with the reason. A final dot makes it a prefix.
-const WITHOUT_EFFECT: &[(&str, &str)] = &[
-    ("api.key", CLIENTS),
-    ("api.secret", CLIENTS),
-    ("bootstrap.", CLIENTS),
-    ("broker", CLIENTS),
-    ("brokers", CLIENTS),
-    ("confluent.license.", "Loggos needs no license key"),
-    ("confluent.metrics.", REPORTERS),
-    ("confluent.support.", REPORTERS),
-    ("controller.password", NO_USER),
-    ("controller.user", NO_USER),
-    ("cruise.control.metrics.", REPORTERS),
-    ("enable.kraft", "process.roles decides"),
-    ("inter.broker.password", NO_USER),
-    ("inter.broker.user", NO_USER),
-    ("metadata.log.dir", "the coordinator keeps the metadata in the data directory"),
-    ("password", CLIENTS),
-    ("password.encoder.", "no password is set dynamically"),
-    ("sasl.mechanism", CLIENTS),
-    ("sasl.mechanism.controller.protocol", NO_USER),
-    ("sasl.mechanisms", CLIENTS),
-    ("sasl.password", CLIENTS),
-    ("sasl.username", CLIENTS),
-    ("security.protocol", CLIENTS),
-    ("ssl.ca.", CLIENTS),
-    ("ssl.secure.random.implementation", "random numbers come from the system"),
-    ("username", CLIENTS),
-    ("zookeeper.connection.timeout.ms", "a broker keeps trying"),
 ];
 
 fn names() -> impl Iterator<Item = &'static str> {
@@ -86,6 +56,7 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
             .for_each(|entry| translator.add(&entry.key, Setting::of_entry(&file.path, entry)));
     }
     images::add_variables(translator);
+    let unresolved = providers::resolve(translator);
     let roles = quorum::roles(translator);
     let has_broker = roles.is_broker && translator.input.role != Role::Coordinator;
     let id = identity(translator, has_broker);
@@ -93,24 +64,20 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
     let listeners = listeners::translate(translator, file.is_some(), has_broker);
     quorum::translate(translator, roles, id, &listeners);
     if has_broker {
-        logins::translate(translator, &listeners);
+        let jaas = jvm::properties(translator).remove("java.security.auth.login.config");
+        logins::translate(translator, &listeners, jaas);
+        jvm::translate(translator, &listeners);
     }
-    let has_providers = translator.take("config.providers").inspect(|providers| {
-        translator.warn(&providers.origin, "there are no config providers; --set reads @FILE and env:NAME");
-    });
+    // Then nobody waits for the flush, and the interval bounds a loss as in Kafka.
+    if logins::value(translator, "loggos.expose").is_some_and(|expose| expose == "appended")
+        && let Some(interval) = translator.take("log.flush.interval.ms")
+    {
+        translator.config(&interval.origin, "log.flush.interval.ms", interval.value);
+    }
     for (key, setting) in std::mem::take(&mut translator.settings) {
-        if has_providers.is_some() && key.starts_with("config.providers.") {
-            translator.no_effect(&setting.origin, "there are no config providers");
-        } else if has_providers.is_some()
-            && setting.value.contains("${")
-            && !translator.input.given.configs.contains_key(&key)
-        {
-            // Taken literally, the placeholder would be a password.
-            translator.reject(&setting.origin, format!("give --set {key}=@FILE or --set {key}=env:NAME"));
-        } else {
-            config(translator, &key, &setting, &listeners, has_broker);
-        }
+        config(translator, &key, &setting, &listeners, has_broker);
     }
+    unresolved.report(translator);
     !has_broker
 }
 
@@ -139,6 +106,10 @@ fn identity(translator: &mut Translator<'_>, has_broker: bool) -> Option<i32> {
 }
 
 fn directories(translator: &mut Translator<'_>) {
+    if let Some(Setting { origin, value }) = translator.take("metadata.log.dir") {
+        translator.no_effect(&origin, "the coordinator keeps the metadata in the data directory");
+        translator.translation.directories.push((origin, value));
+    }
     let Some(setting) = translator.take_first(&["log.dirs", "log.dir"]) else { return };
     let Some(first) = setting.items().next() else {
         return translator.reject(&setting.origin, "it names no directory");
@@ -164,30 +135,16 @@ fn config(
     if scoped.is_some_and(|(name, _)| listeners.is_controller(name)) {
         return translator.no_effect(origin, "the ensemble takes the place of the controller listener");
     }
-    let matches = |name: &str| name == key || name.ends_with('.') && key.starts_with(name);
-    if let Some((_, why)) = WITHOUT_EFFECT.iter().find(|(name, _)| matches(name)) {
-        return translator.no_effect(origin, why);
-    }
-    if key.contains("sasl.kerberos.") || key.contains(".gssapi.") {
-        return translator.reject(origin, logins::NO_KERBEROS);
-    }
     if key == "remote.log.storage.system.enable" && !setting.is_false() && translator.given("tier").is_none()
     {
         return translator.warn(origin, "Loggos takes no storage plug-in; name the bucket with --tier URL");
     }
-    if key == "remote.log.storage.system.enable"
-        || PLUG_IN_PREFIXES.iter().any(|start| key.starts_with(start))
-    {
-        return translator.no_effect(origin, "--tier takes the place of the plug-ins for tiered storage");
-    }
-    if key == "create.topics" {
-        return translator
-            .warn(origin, "only the image's start script creates topics; run `loggos topic create`");
-    }
-    // Kafka's keys are case-sensitive, so it has ignored one with capitals.
-    let known = broker_key(key).or_else(|| Some(scope::split(key)?.1)).filter(|_| key == key.to_lowercase());
-    let Some(known) = known.filter(|known| !matches!(known.update_mode, UpdateMode::ByOption(_))) else {
-        return unknown::report(translator, origin, key, names());
+    let known = match Verdict::of_broker_key(key) {
+        Verdict::Honoured(known) => known,
+        Verdict::Harmless(why) => return translator.no_effect(origin, why),
+        Verdict::LeftBehind(why) => return translator.warn(origin, why),
+        Verdict::Refused(why) => return translator.reject(origin, why),
+        Verdict::Unknown => return unknown::report(translator, origin, key, names()),
     };
     let value = match value {
         "kafka.security.auth.SimpleAclAuthorizer" => loggos_config::STANDARD_AUTHORIZER,
@@ -220,11 +177,6 @@ fn config(
         Ok(_) => {
             let escape = if value.starts_with('@') && !images::is_file_reference(origin) { "@" } else { "" };
             translator.config(origin, key, format!("{escape}{value}"));
-            if key == "log.flush.interval.ms" {
-                let text = "records are acknowledged and exposed only after their flush, so they may wait this \
-                            long; remove it, or set loggos.expose=appended";
-                translator.warn(origin, text);
-            }
         }
     }
 }

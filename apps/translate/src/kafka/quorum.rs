@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 
 use super::listeners::Listeners;
 use crate::ensemble::{self, Voter};
-use crate::translator::{Setting, Translator, host_and_port};
+use crate::translator::{SHARED_ZOOKEEPER, Setting, Translator, host_and_port};
 
 /// Where a broker that is no controller finds the coordinators, on the voters' hosts.
 const COORDINATOR_PORT: u16 = 2181;
+/// Not the default address, which a server with peers on other machines opens to them.
+const PRIVATE_COORDINATOR: &str = "127.0.0.1:2182";
 
 #[derive(Clone, Copy)]
 pub(super) struct Roles {
@@ -59,32 +61,46 @@ pub(super) fn translate(
         addresses.dedup();
         return translator.option(origin, "coordinator", addresses.join(","));
     }
-    let is_local = |voter: &Voter| {
-        ["localhost", "[::1]"].contains(&voter.host.as_str()) || voter.host.starts_with("127.")
-    };
-    let spans_machines = !voters.iter().all(is_local);
+    let spans_machines = !voters.iter().all(|voter| is_local(&voter.host));
     let is_standalone = voters.len() == 1;
     if is_standalone {
         translator.no_effect(origin, "the ensemble has one server");
     } else {
         ensemble::form(translator, origin, voters, id);
     }
-    // A single combined server with access control has no reason to expose its registry.
-    if is_standalone && (!spans_machines || roles.is_broker && has_access_control(translator, listeners)) {
+    // A combined server with access control has no reason to expose its registry.
+    let is_private = roles.is_broker && has_access_control(translator, listeners);
+    if is_standalone && (!spans_machines || is_private) {
         return;
+    }
+    let stays_local = spans_machines
+        && is_private
+        && translator.given("secure").or(translator.given("coordinator-listen")).is_none();
+    if stays_local {
+        translator.option(origin, "coordinator-listen", PRIVATE_COORDINATOR);
+        let text = "the registry stays on loopback; brokers that are no voters need --secure or \
+                    --coordinator-listen here";
+        translator.warn(origin, text);
     }
     let Some(own) = &listeners.controller else { return };
     let Some(address) = translator.listen_address(&listeners.origin, &own.host, own.port) else { return };
     if !is_standalone {
         translator.option(&listeners.origin, "peer-listen", address);
     }
-    if spans_machines {
+    if stays_local && translator.given("peer-listen").or(translator.given("bulk-listen")).is_none() {
+        translator.option(&listeners.origin, "bulk-listen", address);
+    }
+    if spans_machines && !stays_local {
         translator.option(
             &listeners.origin,
             "coordinator-listen",
             SocketAddr::new(address.ip(), COORDINATOR_PORT),
         );
     }
+}
+
+fn is_local(host: &str) -> bool {
+    ["localhost", "[::1]"].contains(&host) || host.starts_with("127.")
 }
 
 fn has_access_control(translator: &Translator<'_>, listeners: &Listeners) -> bool {
@@ -107,8 +123,12 @@ fn voters(setting: &Setting) -> Option<Vec<Voter>> {
 /// Kafka's ZooKeeper is not used, since a broker that registered there would join Kafka's cluster.
 fn zookeeper(translator: &mut Translator<'_>) {
     if let Some(connect) = translator.take("zookeeper.connect") {
+        let servers = connect.value.split('/').next().unwrap_or_default();
+        let is_own =
+            !servers.contains(',') && is_local(host_and_port(servers).map_or(servers, |(host, _)| host));
         match ["coordinator", "servers", "join"].into_iter().find(|flag| translator.given(flag).is_some()) {
             Some(flag) => translator.no_effect(&connect.origin, format!("--{flag} is given")),
+            None if !is_own => translator.reject(&connect.origin, SHARED_ZOOKEEPER),
             None => translator.warn(
                 &connect.origin,
                 "this ZooKeeper is not used, and the server coordinates itself; brokers of one cluster need \
