@@ -272,7 +272,8 @@ pub struct EnsembleOptions {
     )]
     pub peer_listen: SocketAddr,
 
-    /// Where the other servers connect to catch up; empty takes the port 1000 above that of --peer-listen
+    /// Where the other servers connect to catch up, which may be --peer-listen; empty takes the port 1000
+    /// above that
     #[arg(
         long,
         env = "LOGGOS_BULK_LISTEN",
@@ -350,6 +351,11 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_CONNECTIONS_PER_ADDRESS", value_name = "N", default_value_t = 0)]
     pub connections_per_address: usize,
 
+    /// The largest request to the coordinator, as ZooKeeper's jute.maxbuffer, up to 8388608; the same on all
+    /// servers and brokers
+    #[arg(long, env = "LOGGOS_JUTE_MAXBUFFER", value_name = "BYTES", default_value_t = 1_048_575)]
+    pub jute_maxbuffer: usize,
+
     /// How often the coordinator removes unused containers and nodes past their time to live, in milliseconds
     #[arg(long, env = "LOGGOS_UNUSED_CHECK_MS", value_name = "MS", default_value_t = 60_000)]
     pub unused_check_ms: u64,
@@ -408,6 +414,8 @@ pub struct Origins {
     pub locations: BTreeMap<String, String>,
     /// Settings of Kafka or ZooKeeper that don't apply as they did there.
     pub warnings: Vec<String>,
+    /// The directories that `server.properties` names, if that is the file.
+    pub kafkas_directories: Option<Vec<PathBuf>>,
 }
 
 impl Origins {

@@ -1,6 +1,7 @@
 //! `loggos config check`: what each key of Kafka or ZooKeeper becomes, and whether a server would start.
 
 use std::io::Write;
+use std::path::Path;
 use std::sync::Arc;
 
 use loggos_broker::BrokerError;
@@ -10,17 +11,20 @@ use loggos_broker::listeners::{ListenerSpec, Protocol};
 use loggos_broker::security::authorizer::{Policy, SuperUsersError};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
-use loggos_translate::Translation;
+use loggos_translate::{Outcome, SHARED_ZOOKEEPER, Translation};
 
 use crate::config::ServeOptions;
 use crate::error::StartError;
-use crate::{foreign_data, roles};
+use crate::{cli, foreign_data, roles};
 
 pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Failure> {
     let mut lines: Vec<_> = translation.findings.iter().map(|finding| finding.with_level()).collect();
     let mut errors = Vec::new();
     if !translation.has_errors() {
-        errors.extend(foreign_data::check(&options.common.data_dir).err().map(StartError::from));
+        // The translation has reported what is in Kafka's own directory.
+        if translation.option("data-dir").is_none() || foreign_data::is_ours(&options.common.data_dir) {
+            errors.extend(roles::check_data(&options.common).err());
+        }
         errors.extend(check_broker(options).err());
     }
     let annotated = errors.iter().map(|error| options.common.origins.annotate(&error.to_string()));
@@ -34,6 +38,31 @@ pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Fail
     let mut out = terminal::stdout();
     let written = lines.iter().try_for_each(|line| writeln!(out, "{line}"));
     if is_valid { Ok(written?) } else { Err(Failure::Reported(2)) }
+}
+
+/// The same check for `loggos import kafka --config`.
+pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure> {
+    let words = ["loggos", "config", "check", "--"].map(std::ffi::OsString::from);
+    let (options, translation) = match cli::parse(words.into_iter().chain([file.into()])) {
+        Ok(cli::Command::Check(options, translation)) if translation.has_kafkas_file => {
+            (options, translation)
+        }
+        Err(cli::Exit::Options(error)) => return Err(Failure::usage(error)),
+        Err(cli::Exit::Usage(error)) => return Err(Failure::usage(error)),
+        _ => return Err(Failure::Usage(format!("--config: {} has no settings of Kafka", file.display()))),
+    };
+    let refused = translation
+        .findings
+        .iter()
+        .filter(|finding| matches!(&finding.outcome, Outcome::Error(text) if text != SHARED_ZOOKEEPER));
+    let mut errors: Vec<_> = refused.map(ToString::to_string).collect();
+    errors.extend(
+        check_broker(&options).err().map(|error| options.common.origins.annotate(&error.to_string())),
+    );
+    Ok(loggos_import::kafka::Settings {
+        directories: options.common.origins.kafkas_directories.unwrap_or_default(),
+        errors,
+    })
 }
 
 /// Reads the configs and stores as a starting broker does.

@@ -65,6 +65,8 @@ pub enum StartError {
     ForeignData(#[from] crate::foreign_data::ForeignData),
     #[error(transparent)]
     Imported(#[from] loggos_import::kafka::StartRefusal),
+    #[error("--jute-maxbuffer: expected 1048575 to 8388608 bytes, found {0}")]
+    MaxBuffer(usize),
     #[error(transparent)]
     Http(#[from] http::HttpError),
     #[error(transparent)]

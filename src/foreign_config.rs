@@ -8,7 +8,9 @@ use std::path::Path;
 
 use clap::ArgMatches;
 use loggos_runtime::config_file::ReadError;
-use loggos_translate::{Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Role, Translation};
+use loggos_translate::{
+    Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Role, SHARED_ZOOKEEPER, Translation,
+};
 use toml::{Table, Value};
 
 use crate::config::{self, OptionsError, Origins, RoleOptions};
@@ -38,9 +40,11 @@ pub fn merge<O: RoleOptions>(
     path: Option<&Path>,
     role: Role,
 ) -> Result<(O, Translation), OptionsError> {
-    let mut file = None;
+    let (mut file, mut is_empty) = (None, false);
     if let Some(path) = path {
         let bytes = std::fs::read(path).map_err(|error| ReadError::Io(path.to_owned(), error))?;
+        is_empty = bytes.trim_ascii().is_empty()
+            && path.extension().is_some_and(|kind| kind == "properties" || kind == "cfg");
         let table = Table::try_from(&options).map_err(OptionsError::Merge)?;
         let keys: Vec<&str> = table.keys().map(String::as_str).collect();
         file = loggos_translate::parse(path, &bytes, &keys)
@@ -61,7 +65,15 @@ pub fn merge<O: RoleOptions>(
     let input =
         Input { role, file: file.as_ref(), variables: &variables, given: &given, machine: &ThisMachine };
     let mut translation = loggos_translate::translate(&input);
-    fit_to_data(&mut translation, &own_dir);
+    fit_to_data(&mut translation, &own_dir, role);
+    if let Some(path) = path.filter(|_| role == Role::Either && is_empty) {
+        let origin = Origin::Variable(path.display().to_string());
+        translation
+            .findings
+            .push(Finding { origin, outcome: Outcome::Error("the file is empty".to_owned()) });
+    }
+    let directories = translation.directories.iter().map(|(_, dir)| dir.into());
+    origins.kafkas_directories = translation.has_kafkas_file.then(|| directories.collect());
 
     for Finding { origin, outcome } in &translation.findings {
         let name = match outcome {
@@ -118,7 +130,7 @@ fn given(table: &Table, matches: &ArgMatches, origins: &Origins) -> Result<Given
 }
 
 /// A data directory that is in use keeps its meaning, and one of Kafka or ZooKeeper is reported.
-fn fit_to_data(translation: &mut Translation, own_dir: &Path) {
+fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
     let of_variable = |translation: &Translation, flag| {
         let option = translation.option(flag).filter(|(origin, _)| matches!(origin, Origin::Variable(_)));
         option.map(|(_, value)| value.to_owned())
@@ -144,10 +156,18 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path) {
         translation.overrule("coordinator", "the data directory holds a coordination server");
     }
     if foreign_data::is_ours(&dir) {
+        // Its cluster exists, or the import's own check decides.
+        for Finding { outcome, .. } in &mut translation.findings {
+            if matches!(outcome, Outcome::Error(text) if text == SHARED_ZOOKEEPER) {
+                *outcome = Outcome::Warning(SHARED_ZOOKEEPER.to_owned());
+            }
+        }
         return;
     }
     for (origin, theirs) in translation.directories.clone() {
         let outcome = match foreign_data::recognise(theirs.as_ref()) {
+            // The settings are checked before the data is moved.
+            Some(foreign) if is_theirs && role == Role::Either => Outcome::Warning(foreign.to_string()),
             Some(foreign) if is_theirs => Outcome::Error(foreign.to_string()),
             Some(foreign) if Path::new(&theirs) != dir => {
                 Outcome::Warning(format!("this server starts empty: {foreign}"))

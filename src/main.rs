@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         cli::Command::Migrate(step) => loggos_migrate::run(&step),
         cli::Command::Load(options) => loggos_load::run(&options),
         cli::Command::Agent(options) => loggos_agent::run(&options),
-        cli::Command::Import(import) => loggos_import::run(&import),
+        cli::Command::Import(import) => loggos_import::run(&import, config_check::for_import),
         cli::Command::Generate(artifact) => exit::code(generate::run(&artifact, cli::definition())),
         cli::Command::Check(options, translation) => exit::code(config_check::run(&options, &translation)),
         cli::Command::Print(text) => {

@@ -47,11 +47,22 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
     if !external && !options.coordinator_config.is_empty() {
         return Err(StartError::ConfigWithoutCoordinator);
     }
-    foreign_data::check(&options.common.data_dir)?;
+    check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
     let (builder, running) = (thread_pool(options.common.threads, true)?, reload::Options::of(&options));
     run_until_signal(builder, running, started, start_server(options, broker_options))
+}
+
+/// Refuses the data of Kafka or ZooKeeper, and an outdated import of it.
+pub fn check_data(CommonOptions { data_dir: dir, origins, .. }: &CommonOptions) -> Result<(), StartError> {
+    foreign_data::check(dir)?;
+    let configured = origins.kafkas_directories.as_deref().unwrap_or_default();
+    let is_first = !dir.join(data_dir::ADDRESSES_FILE).exists();
+    for warning in loggos_import::fingerprint::check(dir, configured, is_first)? {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
 }
 
 fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
@@ -165,6 +176,8 @@ fn check_imported(
         has_sasl: listeners.iter().filter_map(|listener| listener.protocol).any(|one| one.has_sasl()),
         is_exposed: listeners.iter().any(|listener| !listener.listen.ip().is_loopback()),
         is_founding_alone: is_alone && is_new,
+        is_first: is_new,
+        has_kafkas_file: options.common.origins.kafkas_directories.is_some(),
     };
     for warning in loggos_import::kafka::check_start(dir, start)? {
         tracing::warn!("{warning}");
@@ -176,7 +189,7 @@ fn check_imported(
 pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
     start_logging(&options.common)?;
-    foreign_data::check(&options.common.data_dir)?;
+    check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     let common = &options.common;
     let starting = async {
@@ -382,6 +395,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         tier_url: options.tier.clone(),
         configs,
         config_files: crate::settings::files(&options.set)?,
+        registry_request_bytes_max: Some(options.ensemble.jute_maxbuffer),
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
         log_levels: Some(LogLevels { get: telemetry::levels, set: telemetry::set_level }),
     };
@@ -414,7 +428,11 @@ fn coordinator_options(
         "" => None,
         text => Some(text.parse().map_err(|_| StartError::BulkListen(text.to_owned()))?),
     };
+    if !loggos_translate::MAX_BUFFER_BYTES.contains(&ensemble.jute_maxbuffer) {
+        return Err(StartError::MaxBuffer(ensemble.jute_maxbuffer));
+    }
     Ok(CoordinatorOptions {
+        frame_limit: ensemble.jute_maxbuffer,
         data_dir: data_dir.join("coordinator"),
         client_listen: ensemble.coordinator_listen,
         peer_listen: ensemble.peer_listen,

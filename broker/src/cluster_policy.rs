@@ -32,6 +32,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
         RegistrySecurity::of_server(trust, !is_standalone).map_err(BrokerError::RegistrySecurity)?;
     let mut session = SessionOptions::new(options.session_timeout, security);
     session.is_broker = true;
+    session.request_bytes_max = options.registry_request_bytes_max.unwrap_or(session.request_bytes_max);
     session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
     let registry = Registry::connect_with(&options.coordinator, session).await?;
     if is_standalone && has_secret {

@@ -51,6 +51,8 @@ pub struct BrokerOptions {
     pub session_timeout: Duration,
     /// Lets administrators change the log levels by request.
     pub log_levels: Option<LogLevels>,
+    /// The ensemble's `jute.maxbuffer`, if it is known.
+    pub registry_request_bytes_max: Option<usize>,
 }
 
 impl Default for BrokerOptions {
@@ -72,6 +74,7 @@ impl Default for BrokerOptions {
             config_files: BTreeMap::new(),
             session_timeout: Duration::from_millis(600),
             log_levels: None,
+            registry_request_bytes_max: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `loggos import`: turns the files of a stopped Kafka or ZooKeeper into a data directory. The originals are
 //! only read.
 
+pub mod fingerprint;
 pub mod kafka;
 pub mod seed;
 pub mod staging;
@@ -20,9 +21,9 @@ pub enum Command {
     Zookeeper(zookeeper::Options),
 }
 
-pub fn run(command: &Command) -> ExitCode {
+pub fn run(command: &Command, read_settings: kafka::ReadSettings) -> ExitCode {
     exit::code(match command {
-        Command::Kafka(options) => kafka::run(options),
+        Command::Kafka(options) => kafka::run(options, read_settings),
         Command::Zookeeper(options) => zookeeper::run(options),
     })
 }

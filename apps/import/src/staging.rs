@@ -9,12 +9,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_runtime::data_dir::{FORMAT_FILE, IMPORT_IN_PROGRESS};
+use loggos_runtime::data_dir::{ADDRESSES_FILE, FORMAT_FILE, IMPORT_IN_PROGRESS};
 use loggos_storage::disk::{Disk, FsDisk, OpenMode};
 
 const LOCK: &str = "lock";
 /// A directory with only these counts as empty.
 const IGNORED: [&str; 3] = [LOCK, FORMAT_FILE, "lost+found"];
+const KAFKAS_FILE: &str = "meta.properties";
 /// All that an import may write.
 const PARTS: [&str; 2] = ["broker", "coordinator"];
 
@@ -24,7 +25,9 @@ pub enum StagingError {
     NotEmpty { dir: PathBuf, name: String },
     #[error("--data-dir: {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    #[error("--data-dir: {} is inside {}, which must stay unchanged", .dir.display(), .original.display())]
+    #[error(
+        "--data-dir: {} is inside {}, which must stay unchanged; for an in-place import, name one of Kafka's \
+         log.dirs itself", .dir.display(), .original.display())]
     InsideOriginal { dir: PathBuf, original: PathBuf },
     #[error("--data-dir: can't write {}: {}", .0.display(), .1)]
     Io(PathBuf, #[source] io::Error),
@@ -43,21 +46,32 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Begins to write `target`, which must be missing or empty, and outside the directories `originals`.
+    /// Begins to write `target`, which must pass [`check`](Self::check).
     pub fn begin(target: &Path, originals: &[PathBuf]) -> Result<Self, StagingError> {
+        Self::begin_on(Arc::new(FsDisk), Self::check(target, originals)?)
+    }
+
+    /// Resolves `target`. It must be a log directory among the `originals`, or else missing or empty, and
+    /// outside them. Writes nothing.
+    pub fn check(target: &Path, originals: &[PathBuf]) -> Result<PathBuf, StagingError> {
         let dir = resolve(target).map_err(|error| StagingError::Io(target.to_owned(), error))?;
-        let contains = |original: &&PathBuf| resolve(original).is_ok_and(|path| dir.starts_with(path));
-        match originals.iter().find(contains) {
-            Some(original) => Err(StagingError::InsideOriginal { dir, original: original.clone() }),
-            None => Self::begin_on(Arc::new(FsDisk), dir),
+        let originals: Vec<_> = originals.iter().filter_map(|original| resolve(original).ok()).collect();
+        if dir.join(KAFKAS_FILE).exists() {
+            if !originals.contains(&dir) {
+                return Err(StagingError::NotEmpty { dir, name: KAFKAS_FILE.to_owned() });
+            }
+        } else if let Some(original) = originals.into_iter().find(|original| dir.starts_with(original)) {
+            return Err(StagingError::InsideOriginal { dir, original });
         }
+        if dir.exists() {
+            check_empty(&FsDisk, &dir)?;
+        }
+        Ok(dir)
     }
 
     fn begin_on(disk: Arc<dyn Disk>, target: PathBuf) -> Result<Self, StagingError> {
         let failed = |error| StagingError::Io(target.clone(), error);
         let root = if disk.exists(&target).map_err(failed)? {
-            // Checked before the lock too, so that a refused directory gets no lock file.
-            check_empty(&*disk, &target)?;
             target.clone()
         } else {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
@@ -133,12 +147,14 @@ impl Drop for Staging {
     }
 }
 
-/// Accepts an empty directory, and one with only the remains of an import.
+/// Accepts an empty directory, and one with only the remains of an import or the files of Kafka.
 fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), StagingError> {
     let entries = disk.list(dir).map_err(|error| StagingError::Io(dir.to_owned(), error))?;
     let is_unfinished = entries.iter().any(|entry| entry.name == IMPORT_IN_PROGRESS);
     let is_leftover = |name: &str| is_unfinished && (name == IMPORT_IN_PROGRESS || PARTS.contains(&name));
-    let mut names = entries.into_iter().map(|entry| entry.name);
+    let is_kafkas = entries.iter().any(|entry| entry.name == KAFKAS_FILE);
+    let is_ours = |name: &str| name == ADDRESSES_FILE || PARTS.contains(&name);
+    let mut names = entries.into_iter().map(|entry| entry.name).filter(|name| !is_kafkas || is_ours(name));
     match names.find(|name| !IGNORED.contains(&name.as_str()) && !is_leftover(name)) {
         Some(name) => Err(StagingError::NotEmpty { dir: dir.to_owned(), name }),
         None => Ok(()),

@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, MetadataRequest};
 
 use crate::support::scratch::{Running, Scratch, records};
+use crate::support::tree_client::{OPEN, connect, runtime};
 
 /// The ports that no setting of Kafka names.
 const PORTS: &str = "--http-listen 127.0.0.1:0 --coordinator-listen 127.0.0.1:0";
@@ -155,7 +156,11 @@ fn three_voters_form_a_cluster_and_one_of_them_runs_no_broker() {
              controller.quorum.voters={} log.retention.hours=1000",
             voters.join(",")
         );
-        node.start_variables("KAFKA_", &settings, "--bulk-listen 127.0.0.1:0")
+        node.start_variables(
+            "KAFKA_",
+            &settings,
+            if id == 7 { "--bulk-listen {c}" } else { "--bulk-listen 127.0.0.1:0" },
+        )
     };
     let servers: Vec<_> = (7..).zip(&nodes).map(start).collect();
     // These requests wait for a third broker with the producer's, and then race it to create the topic.
@@ -204,6 +209,7 @@ fn zoo_cfg_and_myid_form_an_ensemble() {
             + &lines
             + rest;
         node.dir.write("zoo.cfg", text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+        node.dir.write("java.env", "JVMFLAGS=-Djute.maxbuffer=4000000");
         node.dir.write("myid", format!("{id}\r\n"));
         node.dir.start("coordinator --config zoo.cfg --http-listen 127.0.0.1:0")
     };
@@ -211,6 +217,10 @@ fn zoo_cfg_and_myid_form_an_ensemble() {
     eventually("all are up", || servers.iter().all(|server| server.log().contains(" is up")));
     eventually("two follow", || {
         nodes.iter().filter(|node| four_letter(node.addresses[0], "srvr").contains("follower")).count() == 2
+    });
+    runtime().block_on(async {
+        let (client, data) = (connect(&nodes[0].addresses[0].to_string()).await, vec![7; 1_500_000]);
+        client.create("/large", &data, &OPEN).await.expect("it is within jute.maxbuffer");
     });
 }
 

@@ -229,6 +229,47 @@ fn a_broker_goes_on_with_its_transactions_and_leaves_the_originals_alone() {
 }
 
 #[test]
+fn the_guide_works_in_place_and_a_rehearsal_does_not_start() {
+    let scratch = Scratch::new();
+    let mut kafka = single_broker(&scratch);
+    kafka.metadata.metadata(4, &[&[2], &compact(TOPIC), &compact("flush.ms"), &compact("600000")]);
+    kafka.metadata.metadata(27, &[&8i32.to_be_bytes(), &[0; 17], &[1, 1]]);
+    kafka.metadata.metadata(29, &[&8i32.to_be_bytes()]);
+    kafka.metadata.write(&scratch.path("m"), METADATA, 0);
+    let address = loggos_harness::free_address();
+    let settings = format!("node.id=7\nlog.dirs=a,b\nmetadata.log.dir=m\nlisteners=PLAINTEXT://{address}");
+    scratch.write("server.properties", &settings);
+    scratch.write("ranger.properties", format!("{settings}\nauthorizer.class.name=Ranger"));
+    let lock = fs::File::create(scratch.path("b/.lock")).expect("a file");
+    fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).expect("Kafka's lock");
+    let import = "import kafka --config server.properties --data-dir";
+    scratch.run("config check server.properties", 0, &["loggos import kafka"]);
+    scratch.run(&format!("{import} new --dry-run"), 0, &["Space needed", "flush.ms=600000"]);
+    scratch.run(
+        "import kafka --config ranger.properties --data-dir a/b --dry-run",
+        1,
+        &["Ranger", "in-place"],
+    );
+    assert!(!scratch.path("new").exists());
+    drop(lock);
+
+    scratch.ok(&format!("{import} new"));
+    kafka.records.append(b"k", b"later", None, clock::now());
+    kafka.records.write(&scratch.path("a"), TOPIC, 0);
+    let serve = "serve --config server.properties --coordinator-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 \
+                 --http-listen 127.0.0.1:0";
+    scratch.run(&format!("{serve} --data-dir new"), 2, &["has changed since the import"]);
+    scratch.ok(&format!("{import} a"));
+    scratch.run(&format!("{import} a"), 1, &["is not empty"]);
+    let server = scratch.start(serve);
+    eventually("it is up", || server.log().contains(" is up"));
+    scratch.produce(&format!("{TOPIC} --bootstrap {address}"), "new\n");
+    let consume = format!("consume {TOPIC} --from 6 --stop-at-end --isolation-level read_uncommitted");
+    scratch.run(&format!("{consume} --bootstrap {address}"), 0, &["later\nnew"]);
+    assert!(!server.log().contains("log.retention.ms is -1"));
+}
+
+#[test]
 fn imported_schemas_keep_their_ids_and_are_adopted() {
     let (scratch, mut metadata, mut schemas) = (Scratch::new(), Log::default(), Log::default());
     metadata.metadata(27, &[&7i32.to_be_bytes(), &[0; 17], &[1, 1]]);
@@ -317,8 +358,6 @@ fn a_cluster_is_imported_machine_by_machine() {
     scratch.run("import kafka kafka1 s1 s2 s3 --data-dir new1", 0, &["--servers"]);
     scratch.ok("import kafka kafka2 s1 s3 --data-dir new2");
     scratch.ok("import kafka kafka1 kafka2 kafka3 --broker-id 3 --data-dir new3");
-    kafka.metadata.write(&scratch.path("kafka1"), METADATA, 0);
-    scratch.run("import kafka kafka1 s1 s2 s3 --data-dir new", 1, &["summarize and import again"]);
     let ports = "--listen 127.0.0.1:0 --coordinator-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --http-listen 127.0.0.1:0";
     scratch.run(&format!("serve --data-dir new2 {ports}"), 2, &["the same --servers"]);
 
@@ -334,6 +373,8 @@ fn a_cluster_is_imported_machine_by_machine() {
     });
     assert_eq!(servers[1].stop(), Some(0));
     assert_eq!(values(&records(&servers[0].bootstrap(), TOPIC, 2))[..2], ["old", "prepared"]);
+    kafka.metadata.write(&scratch.path("kafka1"), METADATA, 0);
+    scratch.run("import kafka kafka1 s1 s2 s3 --data-dir new", 1, &["summarize and import again"]);
 }
 
 #[test]

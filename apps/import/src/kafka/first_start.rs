@@ -25,6 +25,10 @@ pub(super) struct Findings {
     pub first_broker: Option<BrokerId>,
     /// The topics with segments that the default retention would delete at once.
     pub old_topics: Vec<String>,
+    /// False in the imports of earlier versions, whose records an upgrade must not begin to delete.
+    pub trusts_kafkas_file: bool,
+    /// Kafka's dynamic configs that restrict logins. An empty value is a secret.
+    pub restrictions: Configs,
 }
 
 /// How a server is being started.
@@ -39,6 +43,9 @@ pub struct Start<'a> {
     pub is_exposed: bool,
     /// Whether it is about to form an ensemble by itself.
     pub is_founding_alone: bool,
+    pub is_first: bool,
+    /// Whether it has a `server.properties`, in which no retention means Kafka's default.
+    pub has_kafkas_file: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -55,12 +62,23 @@ pub enum StartRefusal {
          to all, or start broker {0} first and give --join or --coordinator here"
     )]
     Alone(BrokerId),
+    #[error(
+        "{} has changed since the import, which lacks what was written there: import again, or remove {} to go \
+         on without that", changed.display(), file.display()
+    )]
+    Outdated { changed: PathBuf, file: PathBuf },
+    #[error("Kafka restricted logins by dynamic configs, which are static here: give --set for {0}")]
+    Restrictions(String),
 }
 
 impl Findings {
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
         fs::write(data_dir.join(FILE), serde_json::to_vec_pretty(self)?)
     }
+}
+
+pub fn is_imported(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
 }
 
 /// Checks the start of a server on `data_dir`, and returns warnings. Without a configured retention, it
@@ -73,6 +91,14 @@ pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, Sta
     };
     if let Some(first) = findings.first_broker.filter(|_| start.is_founding_alone) {
         return Err(StartRefusal::Alone(first));
+    }
+    let dropped = findings.restrictions.iter().filter(|(key, value)| {
+        let general = loggos_translate::restriction(key).and_then(|name| start.configs.get(name));
+        start.configs.get(*key).or(general).is_none_or(|set| !value.is_empty() && set != *value)
+    });
+    let dropped: Vec<_> = dropped.map(|(key, value)| format!("{key}={value}")).collect();
+    if start.is_first && !dropped.is_empty() {
+        return Err(StartRefusal::Restrictions(listed(&dropped)));
     }
     let has_authorizer = start.configs.get(authorizer_class_name.name).is_some_and(|name| !name.is_empty());
     let unenforced = [
@@ -90,12 +116,13 @@ pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, Sta
             warnings.push(refusal.to_string());
         }
     }
-    let has_retention = retention_ms.synonyms.iter().any(|key| start.configs.contains_key(key.name));
+    let has_retention = start.has_kafkas_file && findings.trusts_kafkas_file
+        || retention_ms.synonyms.iter().any(|key| start.configs.contains_key(key.name));
     if !findings.old_topics.is_empty() && !has_retention {
         start.configs.insert("log.retention.ms".to_owned(), "-1".to_owned());
         warnings.push(format!(
-            "log.retention.ms is -1, because the default of 7 days would delete imported records of {}: start with \
-             --config server.properties, or --set log.retention.hours=…",
+            "log.retention.ms is -1, because the default of 7 days would delete imported records of {}: set \
+             log.retention.hours",
             listed(&findings.old_topics)
         ));
     }
@@ -114,8 +141,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("broker")).unwrap();
         findings.write(dir.path()).unwrap();
-        let mut start =
-            Start { configs, is_secure: false, has_sasl: false, is_exposed: true, is_founding_alone: true };
+        let mut start = Start {
+            configs,
+            is_secure: false,
+            has_sasl: false,
+            is_exposed: true,
+            is_founding_alone: true,
+            is_first: true,
+            has_kafkas_file: false,
+        };
         change(&mut start);
         check_start(dir.path(), start).map(|warnings| warnings.len())
     }
@@ -132,6 +166,16 @@ mod tests {
         configs.insert("authorizer.class.name".to_owned(), "any".to_owned());
         assert!(matches!(check(&both, &mut configs, |_| {}), Err(StartRefusal::Open { .. })));
         assert_eq!(check(&both, &mut configs, |start| start.has_sasl = true).unwrap(), 0);
+    }
+
+    #[test]
+    fn a_dynamic_restriction_must_become_static() {
+        let auth = |prefix: &str, value: &str| {
+            Configs::from([(format!("{prefix}ssl.client.auth"), value.to_owned())])
+        };
+        let found = Findings { restrictions: auth("listener.name.a.", "required"), ..Findings::default() };
+        assert!(matches!(check(&found, &mut auth("", "none"), |_| {}), Err(StartRefusal::Restrictions(_))));
+        assert!(check(&found, &mut auth("", "required"), |_| {}).is_ok());
     }
 
     #[test]

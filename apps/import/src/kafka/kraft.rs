@@ -15,8 +15,8 @@ use loggos_protocol::registry::{access, path};
 use super::metadata::{Metadata, Partition, Topic};
 use super::reader::{DecodeError, Decoded, Reader};
 
-/// The level of `metadata.version` 4.3-IV0.
-const METADATA_VERSION_MAX: i16 = 30;
+/// The level of `metadata.version` 4.4-IV2.
+const METADATA_VERSION_MAX: i16 = 33;
 const NO_LEADER_CHANGE: i32 = -2;
 const PRE_MIGRATION: i8 = 2;
 const SNAPSHOT_FOOTER: [u8; 4] = [0, 0, 0, 4];
@@ -56,6 +56,7 @@ const RECORDS: &[(u32, &str, u32, Apply)] = &[
     (26, "RemoveDelegationTokenRecord", 0, Replay::remove_token),
     (27, "RegisterControllerRecord", 0, Replay::controller),
     (28, "ClearElrRecord", 0, Replay::clear_elr),
+    (29, "UnregisterControllerRecord", 0, Replay::remove_controller),
 ];
 
 #[derive(Default)]
@@ -335,6 +336,11 @@ impl Replay {
 
     fn migration(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
         self.migration_state = reader.i8()?;
+        Ok(())
+    }
+
+    fn remove_controller(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
+        self.metadata.controllers.remove(&BrokerId::new(reader.i32()?));
         Ok(())
     }
 

@@ -10,8 +10,10 @@
 //! | `plan` | chooses among the copies, and finds what is missing |
 //! | `registry` | the plan as the registry's nodes |
 //! | `target`, `report` | write the data directory, and tell what came along |
+//! | `dry_run` | the obstacles, and the space needed |
 //! | `first_start` | what a server checks on an imported directory |
 
+mod dry_run;
 mod error;
 mod first_start;
 mod kraft;
@@ -41,12 +43,13 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 
 use error::Error;
-pub use first_start::{Start, StartRefusal, check_start};
+pub use first_start::{Start, StartRefusal, check_start, is_imported};
 use plan::Plan;
 use sources::Sources;
 
 #[derive(Args)]
 #[command(after_help = "One broker:
+  loggos import kafka --config server.properties --data-dir /var/lib/loggos --dry-run
   loggos import kafka /var/lib/kafka --data-dir /var/lib/loggos
 In ZooKeeper mode:
   loggos import kafka /var/lib/kafka /var/lib/zookeeper --data-dir /var/lib/loggos
@@ -55,10 +58,19 @@ A cluster: summarize every machine, copy the files to all, then import on each:
   loggos import kafka /var/lib/kafka *.summary --data-dir /var/lib/loggos")]
 pub struct Options {
     /// All of Kafka's log.dirs, its metadata.log.dir or ZooKeeper's dataDir, and in a cluster the summaries
-    #[arg(required = true, value_name = "DIR")]
+    #[arg(required_unless_present = "config", value_name = "DIR")]
     paths: Vec<PathBuf>,
 
-    /// The new data directory. On Kafka's file system, closed segments are hard-linked instead of copied
+    /// Kafka's server.properties: its directories are imported, and its settings are checked
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// Write nothing, but name the obstacles and the space needed; Kafka may still run
+    #[arg(long, conflicts_with = "summarize")]
+    dry_run: bool,
+
+    /// The new data directory, or one of log.dirs for an in-place import. On Kafka's file system, closed
+    /// segments are hard-linked instead of copied
     #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
     data_dir: PathBuf,
 
@@ -83,8 +95,32 @@ pub struct Options {
     copy: bool,
 }
 
-pub fn run(options: &Options) -> Result<(), Failure> {
-    let sources = Sources::read(&options.paths, options.zookeeper_log_dir.as_deref())?;
+impl Options {
+    fn gone(&self) -> Vec<BrokerId> {
+        self.without.iter().copied().map(BrokerId::new).collect()
+    }
+}
+
+/// What a server makes of `server.properties`.
+#[derive(Default)]
+pub struct Settings {
+    pub directories: Vec<PathBuf>,
+    /// Why it would not start without further options.
+    pub errors: Vec<String>,
+}
+
+pub type ReadSettings = fn(&Path) -> Result<Settings, Failure>;
+
+pub fn run(options: &Options, read_settings: ReadSettings) -> Result<(), Failure> {
+    let settings = options.config.as_deref().map(read_settings).transpose()?.unwrap_or_default();
+    let paths = [settings.directories, options.paths.clone()].concat();
+    if options.dry_run {
+        return dry_run::run(options, &paths, settings.errors);
+    }
+    for error in &settings.errors {
+        loggos_runtime::telemetry::complain(&format!("warning: before the first start: {error}"));
+    }
+    let sources = Sources::read(&paths, options.zookeeper_log_dir.as_deref(), false)?;
     if let Some(file) = &options.summarize {
         write_summary(&sources, file)?;
         let advice =
@@ -92,7 +128,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         return Ok(writeln!(terminal::stdout(), "Wrote {}. {advice}", file.display())?);
     }
     let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
-    let gone: Vec<BrokerId> = options.without.iter().copied().map(BrokerId::new).collect();
+    let gone = options.gone();
     if gone.contains(&me) {
         return Err(Error::WithoutItself(me).into());
     }

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{ChangeError, Configs, is_sensitive};
+use loggos_protocol::acl::Permission;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use loggos_translate::{Verdict, restriction};
 
 use super::metadata::{Metadata, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use super::offsets::Groups;
@@ -55,6 +57,10 @@ pub enum Problem {
     Tiered(String),
     #[error("topic {0} has a config that Loggos can't apply; change it in Kafka first: {1}")]
     TopicConfig(String, ChangeError),
+    #[error(
+        "an ACL denies {0} from {1}, and Loggos matches only single addresses: replace it in Kafka first"
+    )]
+    DeniedNetwork(String, String),
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +68,8 @@ pub struct Plan {
     pub cluster_id: String,
     /// Without internal topics, and with only the configs that Loggos has.
     pub metadata: Metadata,
+    /// The dynamic configs that restrict logins and must become static, by broker. Secrets are empty.
+    pub restrictions: BTreeMap<String, Configs>,
     pub groups: Groups,
     pub transactions: Transactions,
     /// Above the coordinator epoch of every marker that Kafka has written.
@@ -97,6 +105,17 @@ impl Plan {
         plan.choose_replicas(summary, gone, &mut problems);
         plan.drop_internal_topics();
         plan.filter_configs(&mut problems);
+        for entry in plan.metadata.acls.values().flatten().filter(|entry| entry.host.contains('/')) {
+            let (principal, host) = (entry.principal.clone(), entry.host.clone());
+            match entry.permission {
+                Permission::Deny => problems.push(Problem::DeniedNetwork(principal, host)),
+                _ => drop(
+                    plan.metadata
+                        .left_behind
+                        .insert(format!("the access of {principal} from the network {host}")),
+                ),
+            }
+        }
         if problems.is_empty() { Ok(plan) } else { Err(problems) }
     }
 
@@ -168,6 +187,10 @@ impl Plan {
         topic_configs.retain(|name, _| topics.contains_key(&TopicName::new(name.as_str())));
         for (topic, configs) in topic_configs {
             for (key, value) in std::mem::take(configs) {
+                if let Verdict::LeftBehind(why) = Verdict::of_topic_key(&key) {
+                    left_behind.insert(format!("the config {key}={value} of topic {topic}: {why}"));
+                    continue;
+                }
                 match checked(ConfigResourceType::Topic, &key, &value) {
                     Ok(valid) if valid.get(remote_storage_enable.name).is_some_and(|on| on == "true") => {
                         problems.push(Problem::Tiered(topic.clone()));
@@ -182,6 +205,14 @@ impl Plan {
         }
         for (broker, configs) in broker_configs {
             for (key, value) in std::mem::take(configs) {
+                if let Verdict::LeftBehind(why) = Verdict::of_broker_key(&key) {
+                    left_behind.insert(format!("the dynamic config {key}={value} of broker {broker}: {why}"));
+                    continue;
+                }
+                if restriction(&key).is_some() {
+                    let value = if is_sensitive(&key) { String::new() } else { value.clone() };
+                    self.restrictions.entry(broker.clone()).or_default().insert(key.clone(), value);
+                }
                 match checked(ConfigResourceType::Broker, &key, &value) {
                     Ok(valid) if !is_sensitive(&key) => configs.extend(valid),
                     _ => {

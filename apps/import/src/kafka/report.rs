@@ -56,6 +56,9 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
             "Import every broker and controller before you start one. All need the same --servers or voters."
         )?;
     }
+    if data_dir.join("meta.properties").exists() {
+        writeln!(out, "Kafka starts here again only after you have moved the directories of Loggos away.")?;
+    }
     if findings.acls > 0 {
         writeln!(
             out,
@@ -76,7 +79,7 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
         let topics = listed(&findings.old_topics);
         writeln!(
             out,
-            "Set log.retention.hours as in Kafka: {topics} have records older than the default of 7 days."
+            "{topics} have records older than 7 days, which a server.properties without a retention deletes."
         )?;
     }
     Ok(())

@@ -30,6 +30,8 @@ pub struct Sources {
     pub local: BTreeMap<BrokerId, LocalNode>,
     /// All directories that were read.
     pub dirs: Vec<PathBuf>,
+    /// Kafka's among them.
+    pub log_dirs: Vec<PathBuf>,
 }
 
 #[derive(Default)]
@@ -43,7 +45,12 @@ pub struct LocalNode {
 }
 
 impl Sources {
-    pub fn read(paths: &[PathBuf], zookeeper_log_dir: Option<&Path>) -> Result<Self, Error> {
+    /// Only a dry run may read a Kafka that runs.
+    pub fn read(
+        paths: &[PathBuf],
+        zookeeper_log_dir: Option<&Path>,
+        is_dry_run: bool,
+    ) -> Result<Self, Error> {
         let (mut kafka, mut zookeepers, mut summaries) = (Vec::new(), Vec::new(), Vec::new());
         let mut sources = Self::default();
         let mut seen = BTreeSet::new();
@@ -68,7 +75,10 @@ impl Sources {
             return Err(Error::ZooKeeperLogDir);
         }
         sources.dirs.extend(zookeeper_log_dir.map(Path::to_owned));
-        sources.check_stopped()?;
+        if !is_dry_run {
+            sources.check_stopped()?;
+        }
+        sources.log_dirs = kafka.iter().copied().cloned().collect();
         for dir in kafka {
             sources.add_log_dir(dir)?;
         }

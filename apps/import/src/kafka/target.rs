@@ -19,6 +19,7 @@ use super::first_start::Findings;
 use super::plan::{Plan, is_internal};
 use super::registry::Registry;
 use super::sources::Sources;
+use crate::fingerprint::Fingerprint;
 use crate::seed;
 use crate::staging::Staging;
 
@@ -34,6 +35,18 @@ pub struct Written {
     pub findings: Findings,
 }
 
+pub fn now() -> Timestamp {
+    Timestamp::new(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
+}
+
+pub fn registry(plan: &Plan) -> Result<Registry, Error> {
+    let registry = Registry::new(plan);
+    if let Some((path, _)) = registry.nodes.iter().find(|(_, data)| data.len() > NODE_BYTES_MAX) {
+        return Err(Error::TooLarge(path.clone()));
+    }
+    Ok(registry)
+}
+
 pub fn write(
     data_dir: &Path,
     copies: bool,
@@ -41,18 +54,15 @@ pub fn write(
     plan: &Plan,
     me: BrokerId,
 ) -> Result<Written, Error> {
-    let mut registry = Registry::new(plan);
-    if let Some((path, _)) = registry.nodes.iter().find(|(_, data)| data.len() > NODE_BYTES_MAX) {
-        return Err(Error::TooLarge(path.clone()));
-    }
+    let mut registry = registry(plan)?;
+    let fingerprint = Fingerprint::of(&sources.log_dirs).map_err(Error::io(data_dir))?;
     let staging = Staging::begin(data_dir, &sources.dirs)?;
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let import = Import {
         broker_id: me,
         cluster_id: plan.cluster_id.clone(),
         partitions: own_partitions(sources, plan, me, &mut registry.left_behind),
         copies,
-        now: Timestamp::new(since_1970.as_millis() as i64),
+        now: now(),
     };
     let bar = progress::partitions(import.partitions.len() as u64);
     let logs = import::import(&FsDisk, &staging.path().join("broker"), &import, &|done| {
@@ -77,17 +87,24 @@ pub fn write(
         users: metadata.client_configs.values().filter(has_password).count(),
         first_broker: brokers.first().copied().filter(|first| *first != me),
         old_topics: old_topics(plan, &import),
+        trusts_kafkas_file: true,
+        restrictions: [path::ALL_BROKERS, &me.to_string()]
+            .into_iter()
+            .filter_map(|name| plan.restrictions.get(name).cloned())
+            .flatten()
+            .collect(),
     };
     findings.write(staging.path()).map_err(Error::io(data_dir))?;
     let generated = brokers.last().map_or(0, |last| last.raw().saturating_sub(RESERVED_BROKER_IDS).max(0));
     seed::write_nodes(staging.path(), std::mem::take(&mut registry.nodes), &[(path::SEQID, generated)])?;
+    fingerprint.write(staging.path()).map_err(Error::io(data_dir))?;
     sources.check_stopped()?;
     staging.commit()?;
     Ok(Written { logs, registry, findings })
 }
 
 /// The directories that the metadata assigns to this broker. It names the others in `left_behind`.
-fn own_partitions(
+pub fn own_partitions(
     sources: &Sources,
     plan: &Plan,
     me: BrokerId,

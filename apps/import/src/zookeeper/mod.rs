@@ -28,6 +28,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 
+use crate::fingerprint::Fingerprint;
 use crate::seed;
 use crate::staging::Staging;
 pub use database::Database;
@@ -70,6 +71,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     }
     let originals = [source.snapshots.clone(), source.logs.clone()];
     let staging = Staging::begin(&options.data_dir, &originals).map_err(Failure::failed)?;
+    let fingerprint = Fingerprint::of(&originals).map_err(Failure::failed)?;
     let mut warnings = Vec::new();
     let restored = source.restore(options.without_logs, &mut warnings);
     warnings.iter().for_each(warn);
@@ -81,9 +83,17 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         warn(format!("the ephemeral node {path} has no session, and is left out as ZooKeeper would"));
     }
     access::warnings(&database).iter().for_each(warn);
+    let sizes = database.nodes.iter().filter_map(|(path, node)| Some((node.data.as_ref()?.len(), path)));
+    let (default, most) = loggos_translate::MAX_BUFFER_BYTES.into_inner();
+    if let Some((bytes, path)) = sizes.max().filter(|(bytes, _)| *bytes > default) {
+        warn(format!(
+            "{path} has {bytes} bytes; writing it needs jute.maxbuffer or --jute-maxbuffer, at most {most}"
+        ));
+    }
     let (zxid, epoch) = (database.zxid.raw(), source.current_epoch().map_err(Failure::failed)?);
     let tree = database.into_tree(epoch).map_err(Failure::failed)?;
     seed::write_tree(staging.path(), &tree).map_err(Failure::failed)?;
+    fingerprint.write(staging.path()).map_err(Failure::failed)?;
     staging.commit().map_err(Failure::failed)?;
     let (nodes, sessions, dir) = (tree.node_count(), tree.session_count(), options.data_dir.display());
     let mut out = terminal::stdout();

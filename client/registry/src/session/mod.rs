@@ -69,12 +69,21 @@ pub struct SessionOptions {
     /// Whether this is a broker's session. Loggos' coordinator serves it first, and lets a
     /// [`KeepAlive`](crate::keep_alive::KeepAlive) change its timeout. Not for use with `grace`.
     pub is_broker: bool,
+    /// The ensemble's `jute.maxbuffer`. A broker sends no larger request.
+    pub request_bytes_max: usize,
 }
 
 impl SessionOptions {
     /// Options without a preferred server or a grace period.
     pub const fn new(timeout: Duration, security: RegistrySecurity) -> Self {
-        Self { timeout, security, near: None, grace: Duration::ZERO, is_broker: false }
+        Self {
+            timeout,
+            security,
+            near: None,
+            grace: Duration::ZERO,
+            is_broker: false,
+            request_bytes_max: REQUEST_BYTES_MAX,
+        }
     }
 }
 
@@ -86,6 +95,7 @@ pub struct Session {
 
 struct Shared {
     dialer: lifecycle::Dialer,
+    request_bytes_max: usize,
     /// The timeout that the first session requested.
     first_timeout: Duration,
     /// The timeout that the next session will request.
@@ -148,7 +158,7 @@ impl Session {
     ) -> Result<Self, RegistryError> {
         Self::connect_with(
             cluster,
-            SessionOptions { timeout, security: RegistrySecurity::default(), near, grace, is_broker: false },
+            SessionOptions { near, grace, ..SessionOptions::new(timeout, RegistrySecurity::default()) },
         )
         .await
     }
@@ -159,7 +169,7 @@ impl Session {
     /// `Unreachable`.
     #[boxed]
     pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
-        let SessionOptions { timeout, security, near, grace, is_broker } = options;
+        let SessionOptions { timeout, security, near, grace, is_broker, request_bytes_max } = options;
         let mut servers = Servers::parse(cluster).map_err(|error| RegistryError::Unreachable {
             cluster: cluster.to_owned(),
             reason: error.to_string(),
@@ -172,6 +182,7 @@ impl Session {
         let (has_returned, renewal_returned) = watch::channel(false);
         let shared = Arc::new(Shared {
             dialer,
+            request_bytes_max,
             first_timeout: timeout,
             timeout: RwLock::new(timeout),
             grace,
@@ -275,7 +286,7 @@ impl Session {
         if !self.shared.dialer.is_broker {
             return Ok(());
         }
-        request_size::check(self.shared.established.read().client.path(), ops)
+        request_size::check(self.shared.request_bytes_max, self.shared.established.read().client.path(), ops)
     }
 
     fn create_bytes(&self, path: &str, data: &[u8]) -> usize {
@@ -319,7 +330,9 @@ impl Session {
         };
         let sizes = || paths.iter().map(|path| op_bytes(path, None));
         // A caller that needs one point in time counts the paths, but can't know the chroot.
-        let read = if self.shared.dialer.is_broker && request_size::check("", sizes()).is_err() {
+        let read = if self.shared.dialer.is_broker
+            && request_size::check(self.shared.request_bytes_max, "", sizes()).is_err()
+        {
             None
         } else {
             self.check_size(sizes())?;

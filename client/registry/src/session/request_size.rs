@@ -4,7 +4,7 @@
 use super::node::Op;
 use crate::RegistryError;
 
-/// The default of ZooKeeper's `jute.maxbuffer`, and the limit of Loggos' coordinator.
+/// The default of ZooKeeper's `jute.maxbuffer`, and the least limit of Loggos' coordinator.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_048_575;
 /// Part of the reason of every error about a size.
 pub(crate) const TOO_LARGE: &str = "exceeds the limit of";
@@ -29,12 +29,16 @@ impl Op {
 }
 
 /// Rejects a request whose operations have these sizes, if a server would.
-pub(super) fn check(chroot: &str, ops: impl IntoIterator<Item = usize>) -> Result<(), RegistryError> {
+pub(super) fn check(
+    limit: usize,
+    chroot: &str,
+    ops: impl IntoIterator<Item = usize>,
+) -> Result<(), RegistryError> {
     let chroot = chroot.trim_end_matches('/').len();
     let bytes = REQUEST_OVERHEAD + ops.into_iter().map(|op| chroot + op).sum::<usize>();
-    if bytes <= REQUEST_BYTES_MAX {
+    if bytes <= limit {
         return Ok(());
     }
-    let reason = format!("a request of {bytes} bytes {TOO_LARGE} {REQUEST_BYTES_MAX}");
+    let reason = format!("a request of {bytes} bytes {TOO_LARGE} {limit}");
     Err(RegistryError::Other { reason })
 }

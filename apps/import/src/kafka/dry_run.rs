@@ -1,0 +1,125 @@
+//! `--dry-run`: the obstacles to an import and the space that it needs, while Kafka may still run.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use loggos_log::import::{self, KafkaPartition};
+use loggos_protocol::ids::BrokerId;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
+use loggos_storage::disk::FsDisk;
+use rustix::fs::{Access, AtFlags, CWD, StatxFlags, access, statvfs, statx};
+
+use super::error::Error;
+use super::plan::{Plan, Problem, is_internal};
+use super::sources::Sources;
+use super::{Options, own_id, target};
+use crate::staging::Staging;
+
+#[derive(Default)]
+struct DryRun {
+    obstacles: Vec<String>,
+    notes: BTreeSet<String>,
+}
+
+/// `obstacles` are those in the settings.
+pub fn run(options: &Options, paths: &[PathBuf], obstacles: Vec<String>) -> Result<(), Failure> {
+    let mut found = DryRun { obstacles, ..DryRun::default() };
+    let partitions = found.partitions(options, paths);
+    if let Some(partitions) = found.unless_failed(partitions) {
+        let space = found.space(options, &partitions);
+        found.unless_failed(space);
+    }
+    let mut out = terminal::stdout();
+    found.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;
+    if !found.obstacles.is_empty() {
+        return Err(Failure::Listed("the move has obstacles".to_owned(), found.obstacles));
+    }
+    Ok(writeln!(out, "Nothing here blocks the import. Stop Kafka, and repeat without --dry-run.")?)
+}
+
+impl DryRun {
+    fn unless_failed<T>(&mut self, outcome: Result<T, impl ToString>) -> Option<T> {
+        outcome.map_err(|error| self.obstacles.push(error.to_string())).ok()
+    }
+
+    fn partitions(&mut self, options: &Options, paths: &[PathBuf]) -> Result<Vec<KafkaPartition>, Error> {
+        self.unless_failed(Staging::check(&options.data_dir, paths));
+        let sources = retrying(|| Sources::read(paths, options.zookeeper_log_dir.as_deref(), true))?;
+        let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
+        match Plan::new(&sources.summary, &options.gone()) {
+            Ok(plan) => {
+                let mut left = self
+                    .unless_failed(target::registry(&plan))
+                    .map(|all| all.left_behind)
+                    .unwrap_or_default();
+                let own = target::own_partitions(&sources, &plan, me, &mut left);
+                self.notes.extend(left.iter().map(|what| format!("Left behind: {what}")));
+                Ok(own.into_iter().map(|(_, partition)| partition).collect())
+            }
+            Err(problems) => {
+                for problem in problems {
+                    match problem {
+                        // Only a stopped Kafka has summaries.
+                        Problem::NoBroker(_) | Problem::NoController(_) | Problem::NoMajority { .. } => {
+                            self.notes.insert(format!("For the import: {problem}"));
+                        }
+                        _ => self.obstacles.push(problem.to_string()),
+                    }
+                }
+                Ok(sources.local[&me]
+                    .partitions
+                    .iter()
+                    .filter(|one| !is_internal(one.topic.as_str()))
+                    .cloned()
+                    .collect())
+            }
+        }
+    }
+
+    fn space(&mut self, options: &Options, partitions: &[KafkaPartition]) -> Result<(), Error> {
+        let whole = std::path::absolute(&options.data_dir).map_err(Error::io(&options.data_dir))?;
+        let dir = whole.ancestors().find(|dir| dir.exists()).unwrap_or(&whole);
+        let (mut linked, mut copied) = (0, 0);
+        for partition in partitions {
+            let estimate = retrying(|| import::estimate(&FsDisk, partition, target::now()));
+            let (linkable, rest) = self.unless_failed(estimate).unwrap_or_default();
+            let hindrance =
+                options.copy.then_some("--copy is given").or_else(|| link_hindrance(&partition.dir, dir));
+            self.notes.extend(hindrance.map(|why| format!("No hard links: {why}")));
+            *(if hindrance.is_some() { &mut copied } else { &mut linked }) += linkable;
+            copied += rest;
+        }
+        let failed = |error: rustix::io::Errno| Error::Io(dir.to_owned(), error.into());
+        let free = statvfs(dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)).map_err(failed)?;
+        if copied > free {
+            self.obstacles.push(format!("{} has too little free space", dir.display()));
+        }
+        let [linked, copied, free] = [linked, copied, free].map(|bytes| bytes.div_ceil(1 << 20));
+        self.notes
+            .insert(format!("Space needed: {copied} MiB of {free} MiB free; {linked} MiB are hard-linked"));
+        access(dir, Access::WRITE_OK).map_err(failed)
+    }
+}
+
+/// A running Kafka deletes and replaces files.
+fn retrying<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
+    read().or_else(|_| read()).or_else(|_| read())
+}
+
+fn link_hindrance(partition: &Path, target: &Path) -> Option<&'static str> {
+    let mount = |path: &Path| {
+        let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+        Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))
+    };
+    if mount(partition) != mount(target) {
+        return Some("--data-dir is on another mount; name one of log.dirs itself for an in-place import");
+    }
+    let file = std::fs::read_dir(partition).ok()?.next()?.ok()?.path();
+    let may_link = file.metadata().ok()?.uid() == rustix::process::geteuid().as_raw()
+        || access(&file, Access::READ_OK | Access::WRITE_OK).is_ok()
+        || std::fs::read("/proc/sys/fs/protected_hardlinks").is_ok_and(|value| value.starts_with(b"0"));
+    (!may_link).then_some("this user may not link Kafka's files; run the import as Kafka's user")
+}
