@@ -87,7 +87,7 @@ impl Rank {
         let must_stay = state.transaction.is_some()
             || last_offset >= replica.high_watermark
             || (marker.is_some() && idle_ms < MARKER_MS);
-        // A replica that catches up has just seen producers that are long gone, which must evict no live ones.
+        // A replica that catches up has just seen long-gone producers, which must evict no live ones.
         let idle_ms = if replica.is_in_sync { idle_ms } else { idle_ms.saturating_add(RETRY_MS) };
         let is_active = idle_ms < RETRY_MS && batch.is_some_and(|batch| batch.first.raw() > 0);
         (!must_stay).then_some(Self {
