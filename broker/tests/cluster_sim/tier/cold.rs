@@ -15,6 +15,9 @@ use crate::world::World;
 
 /// Room for a few parts.
 const LIMITS: CacheLimits = CacheLimits { bytes: 6_000, bytes_per_second: 1e12 };
+/// Consumers seek for so long after the faults end. A part that one abandons keeps its room for ten seconds,
+/// so endless seeks would always leave some consumer waiting for its turn.
+const SEEKING_MS: i64 = 3_000;
 
 pub struct Cold {
     pub reads: Arc<ColdReads>,
@@ -39,9 +42,13 @@ impl World {
     /// Repeats a fetch until it is served, and then continues or seeks.
     fn consume_cold(&mut self, broker: BrokerId, cold: &ColdReads, partition: &Arc<Partition>) {
         let (id, start, local_start) = (partition.id(), partition.log_start(), partition.log().log_start());
+        let may_seek = self.now < self.scenario.duration_ms() + SEEKING_MS;
         let history = self.histories.get_mut(&id).unwrap();
         let seek = Offset::new(self.rng.random_range(start.min(local_start).raw()..=local_start.raw()));
         let position = history.tier.position.take().filter(|(from, _)| *from < local_start);
+        if position.is_none() && !may_seek {
+            return;
+        }
         let (from, since) = position.unwrap_or((seek, self.now));
         let is_committed = self.rng.random();
         let read = cold.read(partition, read_request(from, 700, is_committed), LeaderEpoch::NONE);
