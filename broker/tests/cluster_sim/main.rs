@@ -110,8 +110,8 @@ fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
 
 #[test]
 fn a_wrong_clock_loses_nothing() {
-    // In these, a broker stamps producers by a clock that is behind, before its first survey.
-    let found = from_zero([20_000_000_045, 20_000_000_062, 20_000_000_089]);
+    // In these, a broker stamps producers or a part by a clock that is behind, before its first survey.
+    let found = from_zero([20_000_000_045, 20_000_000_062, 20_000_000_089, 20_000_003_684]);
     simulate(wrong_clock_seeds(2).chain(found), &[]);
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use loggos_clock::Reference;
 use loggos_protocol::batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_registry::clock;
@@ -216,6 +217,7 @@ impl Upload {
         now: Timestamp,
     ) -> Result<Option<Built>, TieringError> {
         let (log, first) = (&self.partition.log, self.builder.head.end);
+        let is_time_unknown = clock::reference() == Reference::Unknown;
         if first >= self.upto {
             return Ok(None);
         }
@@ -233,6 +235,12 @@ impl Upload {
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
             next = Self::read(log, slice, next, batches)?;
+        }
+        // A part without timestamps ages from `now`, so a clock that is behind would make it expire at once.
+        if is_time_unknown
+            && batch::scan(batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
+        {
+            return Ok(None);
         }
         let aborted = log.aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
