@@ -126,7 +126,7 @@ struct Redrive<'a> {
     configs: Vec<ConfigValue>,
     /// The id and the reopening age of the source topics so far.
     topics: BTreeMap<TopicName, (TopicId, Option<i64>)>,
-    /// The records that this run has handled. After a failover, a letter may be there twice.
+    /// The records that this run has handled. An older broker may have written a letter twice.
     seen: BTreeSet<(TopicId, PartitionId, Offset, u64)>,
     reopened: usize,
     republished: usize,

@@ -24,7 +24,7 @@ mod writer;
 pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
 pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status};
 pub use policy::{Now, Policy, Portion, WAITING_MAX};
-pub use stored::{Cause, Next, OpenRun, Stored, StoredError};
+pub use stored::{Cause, Next, OpenRun, PendingLetters, Stored, StoredError};
 pub use tally::{Fate, Tally};
 pub use writer::{BaseChange, Outcome, Write};
 

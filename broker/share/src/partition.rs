@@ -6,13 +6,15 @@
 use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
 use crate::policy::{Now, Policy, Portion};
 use crate::runs::{Queue, Run, Runs, State};
-use crate::stored::{Cause, Next, OpenRun, Stored};
+use crate::stored::{Cause, Next, OpenRun, PendingLetters, Stored};
 use crate::tally::{Fate, Tally};
 use crate::writer::{Write, Writer};
 use crate::{MemberId, Offsets};
 
 /// The memory of a run and its index entry, roughly.
 const RUN_BYTES: usize = 160;
+/// The runs in a batch of letters. Each write lists them while that is pending.
+const LETTER_RUNS: usize = 256;
 
 /// A batch of the log, or a gap between two.
 #[derive(Clone, Debug)]
@@ -46,6 +48,8 @@ impl Acquired {
 pub struct Letters {
     /// Each offset with its delivery count, in ascending order.
     pub records: Vec<(i64, u16, Cause)>,
+    /// The batch that they repeat.
+    pub pending: Option<PendingLetters>,
     /// A record that fails again after this write needs another letter.
     sequence: u64,
 }
@@ -85,11 +89,21 @@ pub struct SharePartition {
     end: i64,
     end_epoch: i32,
     runs: Runs,
+    /// All its records are archiving.
+    pending: Option<PendingLetters>,
     writer: Writer,
 }
 
 const fn len(offsets: &Offsets) -> i64 {
     offsets.end - offsets.start
+}
+
+/// Whether all records of a batch have been archiving since the write `sequence`.
+fn are_archiving(runs: &Runs, batch: &PendingLetters, sequence: u64) -> bool {
+    batch.fates.iter().all(|(offsets, _)| {
+        let found = runs.overlapping(offsets.clone()).filter(|run| run.is_archiving_since(sequence));
+        found.map(|run| len(&run.within(offsets))).sum::<i64>() == len(offsets)
+    })
 }
 
 impl SharePartition {
@@ -111,7 +125,18 @@ impl SharePartition {
             runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
         }
         let (writer, tally) = (Writer::new(stored.sequence, version, has_base), Tally::default());
-        Self { policy, tally, leader_epoch, end: stored.end, end_epoch: stored.end_epoch, runs, writer }
+        // A truncation may have removed some of its records.
+        let pending = stored.pending.filter(|pending| are_archiving(&runs, pending, 0));
+        Self {
+            policy,
+            tally,
+            leader_epoch,
+            end: stored.end,
+            end_epoch: stored.end_epoch,
+            runs,
+            pending,
+            writer,
+        }
     }
 
     /// The first offset from `from` on that can be acquired, if the log has it.
@@ -345,20 +370,63 @@ impl SharePartition {
         self.runs.insert(Run { sequence, ..run });
     }
 
-    /// The first `most` records that are durably archiving.
+    /// Up to `most` records that are durably archiving: those of the pending batch, or else the first.
     pub fn letters(&self, most: usize) -> Letters {
-        let records = self.runs.queue(Queue::Letter, i64::MIN).flat_map(|run| {
-            let State::Archiving(cause) = run.state else { unreachable!("the queue follows from the state") };
-            run.offsets.clone().map(move |offset| (offset, run.count, cause))
+        let repeated = self.pending.iter().flat_map(|pending| &pending.fates).flat_map(|(offsets, _)| {
+            self.runs.overlapping(offsets.clone()).map(move |run| (run.within(offsets), run))
         });
-        Letters { records: records.take(most).collect(), sequence: self.writer.durable() }
+        let new = self.runs.queue(Queue::Letter, i64::MIN).take(if self.pending.is_some() {
+            0
+        } else {
+            LETTER_RUNS
+        });
+        let records = repeated.chain(new.map(|run| (run.offsets.clone(), run))).flat_map(|(offsets, run)| {
+            let State::Archiving(cause) = run.state else { unreachable!("both lists have only such runs") };
+            offsets.map(move |offset| (offset, run.count, cause))
+        });
+        Letters {
+            records: records.take(most).collect(),
+            pending: self.pending.clone(),
+            sequence: self.writer.durable(),
+        }
+    }
+
+    /// Makes the letters that have `fates` the pending batch. Returns the sequence that must be durable
+    /// before it is sent, or `None` if one of its records was redriven meanwhile.
+    pub fn prepare_letters(
+        &mut self,
+        letters: &Letters,
+        fates: &[Fate],
+        producer_id: i64,
+        base_sequence: i32,
+    ) -> Option<u64> {
+        let mut batch = PendingLetters { producer_id, base_sequence, fates: Vec::new() };
+        for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
+            match batch.fates.last_mut() {
+                Some((offsets, last)) if (offsets.end, *last) == (offset, *fate) => offsets.end += 1,
+                _ => batch.fates.push((offset..offset + 1, *fate)),
+            }
+        }
+        if batch.fates.is_empty() || !are_archiving(&self.runs, &batch, letters.sequence) {
+            return None;
+        }
+        if self.pending.as_ref() != Some(&batch) {
+            self.pending = Some(batch);
+            self.recheck();
+        }
+        Some(self.writer.latest())
+    }
+
+    /// Forgets a pending batch that the target will never take. Its records get new letters.
+    pub fn abort_letters(&mut self) {
+        self.pending = None;
     }
 
     /// Archives records whose letters the target has confirmed, or whose group has no target any more. Those
     /// beyond the end of `fates` stay.
     pub fn archive_letters(&mut self, letters: &Letters, fates: &[Fate]) {
-        let is_same =
-            |run: &Run| matches!(run.state, State::Archiving(_)) && run.sequence <= letters.sequence;
+        self.pending = None;
+        let is_same = |run: &Run| run.is_archiving_since(letters.sequence);
         for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
             if self.runs.take(offset..offset + 1, is_same).is_empty() {
                 continue;
@@ -389,6 +457,7 @@ impl SharePartition {
                 start = open.end;
             }
         }
+        self.pending.take_if(|pending| !are_archiving(&self.runs, pending, u64::MAX));
         // After a reset that this leader hasn't noticed, the offsets only seem to be open.
         Ok(self.recheck())
     }
@@ -405,7 +474,12 @@ impl SharePartition {
 
     pub fn take_write(&mut self) -> Option<Write> {
         let (leader_epoch, end_epoch) = (self.leader_epoch, self.end_epoch);
-        let head = Stored { leader_epoch, end_epoch, ..Stored::starting_at(self.end) };
+        let head = Stored {
+            leader_epoch,
+            end_epoch,
+            pending: self.pending.clone(),
+            ..Stored::starting_at(self.end)
+        };
         self.can_write().then(|| self.writer.take(head, &self.runs))
     }
 

@@ -33,6 +33,15 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Its part of `range`.
+    pub fn within(&self, range: &Offsets) -> Offsets {
+        self.offsets.start.max(range.start)..self.offsets.end.min(range.end)
+    }
+
+    pub const fn is_archiving_since(&self, sequence: u64) -> bool {
+        matches!(self.state, State::Archiving(_)) && self.sequence <= sequence
+    }
+
     pub const fn holder(&self) -> Option<&MemberId> {
         match &self.state {
             State::Acquired { holder, .. } => Some(holder),
@@ -144,7 +153,7 @@ impl Runs {
         let mut stored: Vec<OpenRun> = Vec::new();
         for range in ranges {
             for run in self.overlapping(range.clone()) {
-                let offsets = run.offsets.start.max(range.start)..run.offsets.end.min(range.end);
+                let offsets = run.within(&range);
                 let (count, next) = match run.state {
                     State::Available { due } => (run.count, Next::Deliver { due }),
                     State::Acquired { .. } => (run.count - 1, Next::Deliver { due: 0 }),

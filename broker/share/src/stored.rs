@@ -1,9 +1,10 @@
 //! A share partition's state in the registry: how far delivery has come, and what is unfinished before that.
 //! docs/reference/formats.md has the bytes.
 
-use crate::Offsets;
+use crate::{Fate, Offsets};
 
 const FORMAT: u64 = 1;
+const PENDING_TAG: u64 = 1;
 
 /// Why a record goes to the dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +32,49 @@ pub struct OpenRun {
     pub next: Next,
 }
 
+/// A batch of dead letters that its target may have. Any leader repeats it with the same producer id and
+/// sequence, so the target appends it once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingLetters {
+    pub producer_id: i64,
+    pub base_sequence: i32,
+    /// Its records in ascending order. A loss means that some attempt lacked their copies.
+    pub fates: Vec<(Offsets, Fate)>,
+}
+
+impl PendingLetters {
+    /// The tagged field that ends a node.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let (mut field, mut value) = (Output::default(), Output::default());
+        value.number(self.producer_id as u64);
+        value.number(self.base_sequence as u64);
+        value.list(&self.fates, |out, (offsets, fate)| {
+            out.offsets(offsets);
+            out.number(*fate as u64);
+        });
+        field.number(PENDING_TAG);
+        field.number(value.bytes.len() as u64);
+        [field.bytes, value.bytes].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
+        let mut input = Input { bytes, position: 0 };
+        let (producer_id, base_sequence) = (input.number()?, input.number()?);
+        let fates = input.list(|input| {
+            let (offsets, code) = (input.offsets()?, input.number::<u64>()?);
+            let fate = [Fate::DeadLettered, Fate::Dropped, Fate::Expired]
+                .into_iter()
+                .find(|fate| *fate as u64 == code);
+            Ok((offsets, fate.ok_or(StoredError::Corrupt)?))
+        })?;
+        if fates.is_empty() {
+            Err(StoredError::Corrupt)
+        } else {
+            Ok(Self { producer_id, base_sequence, fates })
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     /// The writer's leader epoch, or -1.
@@ -43,6 +87,7 @@ pub struct Stored {
     pub end_epoch: i32,
     /// In ascending order. All other offsets before `end` are finished.
     pub runs: Vec<OpenRun>,
+    pub pending: Option<PendingLetters>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,7 +112,14 @@ pub(crate) struct Overlay {
 impl Stored {
     /// The state in which delivery begins at `offset`.
     pub fn starting_at(offset: i64) -> Self {
-        Self { leader_epoch: -1, sequence: 0, end: offset.max(0), end_epoch: -1, runs: Vec::new() }
+        Self {
+            leader_epoch: -1,
+            sequence: 0,
+            end: offset.max(0),
+            end_epoch: -1,
+            runs: Vec::new(),
+            pending: None,
+        }
     }
 
     /// The first unfinished offset.
@@ -135,6 +187,7 @@ impl Stored {
                 out.number((change << 1 ^ change >> 63) as u64);
             }
         });
+        out.bytes.extend(self.pending.iter().flat_map(PendingLetters::encode));
         out.bytes
     }
 
@@ -237,19 +290,23 @@ impl Input<'_> {
             };
             Ok(OpenRun { offsets, count: u16::try_from(state >> 2).or(Err(StoredError::Corrupt))?, next })
         })?;
-        input.skip_tagged_fields()?;
-        Ok((Stored { leader_epoch, sequence, end, end_epoch, runs }, overlay))
+        let pending = input.tagged_fields()?;
+        Ok((Stored { leader_epoch, sequence, end, end_epoch, runs, pending }, overlay))
     }
 
-    /// Skips the fields that later versions append. This version knows none, and drops them when it writes.
-    fn skip_tagged_fields(&mut self) -> Result<(), StoredError> {
-        let mut previous = 0;
+    /// Skips the fields of later versions, which this one drops when it writes.
+    fn tagged_fields(&mut self) -> Result<Option<PendingLetters>, StoredError> {
+        let (mut previous, mut pending) = (0, None);
         while !self.bytes.is_empty() {
             let (tag, length) = (self.number::<u64>()?, self.number::<usize>()?);
-            self.bytes = self.bytes.get(length..).filter(|_| tag > previous).ok_or(StoredError::Corrupt)?;
-            previous = tag;
+            let (value, rest) =
+                self.bytes.split_at_checked(length).filter(|_| tag > previous).ok_or(StoredError::Corrupt)?;
+            if tag == PENDING_TAG {
+                pending = Some(PendingLetters::decode(value)?);
+            }
+            (self.bytes, previous) = (rest, tag);
         }
-        Ok(())
+        Ok(pending)
     }
 
     fn number<T: TryFrom<u64>>(&mut self) -> Result<T, StoredError> {
@@ -304,7 +361,14 @@ mod tests {
             OpenRun { offsets: start..end, count: rng.random(), next }
         });
         let runs = runs.collect();
-        Stored { leader_epoch: rng.random_range(-1..=i32::MAX), sequence: 7, end, end_epoch: 3, runs }
+        Stored {
+            leader_epoch: rng.random_range(-1..=i32::MAX),
+            sequence: 7,
+            end,
+            end_epoch: 3,
+            runs,
+            pending: None,
+        }
     }
 
     #[test]
@@ -315,6 +379,11 @@ mod tests {
             let mut bytes = stored.encode();
             assert_eq!(Stored::decode(&bytes, None), Ok(Some(stored.clone())), "seed {seed}");
             assert!(Stored::decode(&bytes[..rng.random_range(1..bytes.len())], None).is_err());
+            let fates = vec![(1..3, Fate::DeadLettered), (3..4, Fate::Expired), (9..12, Fate::Dropped)];
+            let pending = Some(PendingLetters { producer_id: stored.end, base_sequence: i32::MAX, fates });
+            let stored = Stored { pending, ..stored };
+            bytes = stored.encode();
+            assert_eq!(Stored::decode(&bytes, None), Ok(Some(stored.clone())), "seed {seed}");
             let at = rng.random_range(0..bytes.len());
             bytes[at] = rng.random();
             if let Ok(Some(other)) = Stored::decode(&bytes, Some(&stored.encode())) {
@@ -336,7 +405,7 @@ mod tests {
     fn tagged_fields_of_a_later_version_are_skipped() {
         let stored = random(&mut StdRng::seed_from_u64(0));
         let decode = |fields: &[u8]| Stored::decode(&[&stored.encode(), fields].concat(), None);
-        assert_eq!(decode(&[1, 2, 0xff, 0xff, 0x80, 1, 0]), Ok(Some(stored.clone())));
+        assert_eq!(decode(&[2, 2, 0xff, 0xff, 0x80, 1, 0]), Ok(Some(stored.clone())));
         for malformed in [&[1][..], &[1, 2, 0], &[0, 0], &[2, 0, 2, 0]] {
             assert_eq!(decode(malformed), Err(StoredError::Corrupt), "{malformed:?}");
         }

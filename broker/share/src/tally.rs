@@ -2,16 +2,16 @@
 
 use crate::Offsets;
 
-/// The end of a record that no member has accepted.
+/// The end of a record that no member has accepted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    DeadLettered,
+    DeadLettered = 0,
     /// A member rejected it, and its group has no dead-letter topic.
-    Discarded,
+    Discarded = 3,
     /// The broker gave up on it, and no dead letter keeps it.
-    Dropped,
+    Dropped = 1,
     /// It was deleted from the log first.
-    Expired,
+    Expired = 2,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use crate::Offsets;
 use crate::runs::Runs;
-use crate::stored::{Overlay, Stored};
+use crate::stored::{Overlay, PendingLetters, Stored};
 
-/// The most that a node holds.
+/// The most that a node holds, apart from pending letters.
 const NODE_BYTES: usize = 1 << 10;
 /// So few runs need no base.
 const FEW_RUNS: usize = 32;
@@ -116,24 +116,29 @@ impl Writer {
     }
 
     /// The next write, of `head` with these runs.
-    pub fn take(&mut self, head: Stored, runs: &Runs) -> Write {
+    pub fn take(&mut self, mut head: Stored, runs: &Runs) -> Write {
         assert!(self.can_write(), "one write is in flight at a time");
         (self.taken, self.is_dirty) = (self.taken + 1, false);
-        let head = Stored { sequence: self.taken, ..head };
+        head.sequence = self.taken;
+        // It changes with each batch, so it stays out of the base and doesn't count towards the node's size.
+        let pending = head.pending.take();
         let changes = self.base.as_ref().filter(|_| runs.len() > FEW_RUNS).map(|base| {
             let replaced: Vec<_> = base.changed.iter().map(|(start, end)| *start..*end).collect();
             let runs = runs.stored(replaced.iter().cloned().chain(std::iter::once(base.end..head.end)));
-            Stored { runs, ..head }.encode_over(Some(&Overlay { base_sequence: base.sequence, replaced }))
+            Stored { runs, pending: None, ..head }
+                .encode_over(Some(&Overlay { base_sequence: base.sequence, replaced }))
         });
-        let (node, base) = match changes.filter(|node| node.len() <= NODE_BYTES) {
+        let (mut node, base) = match changes.filter(|node| node.len() <= NODE_BYTES) {
             Some(node) => (node, BaseChange::None),
             None => self.rewrite(head, runs),
         };
+        node.extend(pending.iter().flat_map(PendingLetters::encode));
         Write { sequence: self.taken, version: self.version, node, base, is_claim: !self.is_claimed }
     }
 
     fn rewrite(&mut self, head: Stored, runs: &Runs) -> (Vec<u8>, BaseChange) {
-        let whole = Stored { runs: runs.stored(std::iter::once(0..head.end)), ..head }.encode();
+        let whole =
+            Stored { runs: runs.stored(std::iter::once(0..head.end)), pending: None, ..head }.encode();
         let is_large = whole.len() > NODE_BYTES;
         self.base =
             is_large.then(|| Base { sequence: head.sequence, end: head.end, changed: BTreeMap::new() });

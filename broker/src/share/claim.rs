@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use loggos_control::timers::Timers;
-use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset};
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Tally, Write};
 use parking_lot::Mutex;
@@ -114,6 +114,8 @@ pub struct Claim {
     /// The version of the settings that its policy is from.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
+    /// The producer of its letters with the next sequence, unless a batch is pending.
+    pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
     inner: Mutex<Inner>,
     /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
     durable: watch::Sender<Result<u64, ErrorCode>>,
@@ -135,6 +137,7 @@ impl Claim {
             used_at: AtomicI64::new(now().monotonic),
             configured_at: AtomicU64::new(0),
             letters: Mutex::default(),
+            producer: Mutex::default(),
             inner: Mutex::default(),
             durable: watch::Sender::new(Ok(0)),
             queues,
@@ -258,7 +261,7 @@ impl Claim {
         }
     }
 
-    pub(super) fn durable(&self) -> Result<u64, ErrorCode> {
+    pub fn durable(&self) -> Result<u64, ErrorCode> {
         *self.durable.borrow()
     }
 

@@ -1,20 +1,18 @@
 //! Writes dead letters (KIP-1191): a record stays archiving until all in-sync replicas of the target have its
 //! letter.
 //!
-//! Each target partition has a task with an idempotent producer, at which claims take turns. So a target that
-//! hangs holds up no other, and a retry adds no copy.
+//! Claims take turns at one task for each target partition, so a target that hangs holds up no other. A
+//! batch's producer id and sequence are stored before it is sent, so no retry or failover adds a copy.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{
-    PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName, TopicPartition,
-};
+use loggos_protocol::ids::{PartitionId, Sequence, TopicName, TopicPartition};
 use loggos_protocol::kafka::{ErrorCode, produce, redrive};
-use loggos_share::Fate;
+use loggos_share::{Fate, SharePartition};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -31,10 +29,9 @@ use crate::tasks;
 
 /// The batches that are built at the same time, each in the memory of one source batch and one record.
 const BUILDERS: usize = 2;
-/// The size of a batch, and that of one for each target together. A single letter may be larger.
-const BATCH_BYTES: usize = 512 << 10;
+/// The size of one batch for each target together.
 const ALL_BATCHES_BYTES: usize = 16 << 20;
-/// How long a target's task and producer id are kept without letters.
+/// How long a target's task is kept without letters.
 const IDLE_TIME: Duration = Duration::from_secs(600);
 const PRODUCE_VERSION: i16 = 9;
 /// Below the deadline of a call to a peer.
@@ -55,12 +52,21 @@ enum LetterError {
     ProducerId(AdminError),
     #[error("the record can't be read: {0}")]
     Read(ErrorCode),
+    #[error("the group's state can't be stored: {0}")]
+    Store(ErrorCode),
     #[error("the record is being downloaded from the object store")]
     Downloading,
     #[error("the leader of {0} doesn't respond")]
     Unreachable(TopicName),
     #[error("the topic {0} rejects the letters: {1}")]
     Rejected(TopicName, ErrorCode),
+}
+
+impl LetterError {
+    /// Whether any other batch for this target would fail too.
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Unreachable(_)) || matches!(self, Self::Rejected(_, code) if code.retriable())
+    }
 }
 
 type Target = (TopicName, PartitionId);
@@ -70,15 +76,6 @@ struct Writer {
     services: Arc<Services>,
     builders: Semaphore,
     targets: AtomicUsize,
-}
-
-/// The producer of one target partition.
-struct Producer {
-    topic: TopicId,
-    id: ProducerId,
-    sequence: Sequence,
-    /// It may have been appended, so it is sent again unchanged.
-    unconfirmed: Option<(Weak<Claim>, LetterBatch)>,
 }
 
 pub(super) struct DeadLetters {
@@ -107,8 +104,11 @@ impl DeadLetters {
         }
         let Some(name) = letter::target(&claim.account.config(table), &claim.partition) else {
             let _ = claim.change(|state| {
-                let letters = state.letters(usize::MAX);
-                state.archive_letters(&letters, &vec![Fate::Dropped; letters.records.len()]);
+                while let letters = state.letters(usize::MAX)
+                    && !letters.records.is_empty()
+                {
+                    state.archive_letters(&letters, &vec![Fate::Dropped; letters.records.len()]);
+                }
             });
             *attempts = Attempts::default();
             return;
@@ -135,18 +135,16 @@ fn end_turn(claim: &Claim, error: Option<&LetterError>) {
         tracing::warn!(%group, %topic, %partition, error, "can't write dead letters; keeping their records and retrying");
     }
     *attempts = Attempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
-    claim.schedule(super::TICK);
+    claim.schedule(Duration::ZERO);
 }
 
 impl Writer {
     async fn run(self: Arc<Self>, target: Target, mut claims: mpsc::UnboundedReceiver<Arc<Claim>>) {
-        let mut producer = None;
         loop {
             match timeout(IDLE_TIME, claims.recv()).await {
                 Ok(Some(claim)) => {
-                    let error = self.write_next(&target, &mut producer, &claim).await.err();
-                    // The others would only wait for the same batch.
-                    while producer.as_ref().is_some_and(|producer| producer.unconfirmed.is_some())
+                    let error = self.write_next(&target, &claim).await.err();
+                    while error.as_ref().is_some_and(LetterError::is_outage)
                         && let Ok(other) = claims.try_recv()
                     {
                         end_turn(&other, error.as_ref());
@@ -159,39 +157,27 @@ impl Writer {
         }
     }
 
-    /// Sends the unconfirmed batch, or else the claim's next.
-    async fn write_next(
-        &self,
-        (name, partition): &Target,
-        slot: &mut Option<Producer>,
-        claim: &Arc<Claim>,
-    ) -> Result<(), LetterError> {
+    /// Sends the claim's pending batch, or else its next.
+    async fn write_next(&self, (name, partition): &Target, claim: &Arc<Claim>) -> Result<(), LetterError> {
         let (topic, max_bytes) = self.topic(name).await?;
-        let is_orphan = |(owner, _): &(Weak<Claim>, _)| owner.upgrade().is_none_or(|owner| owner.has_ended());
-        slot.take_if(|producer| {
-            producer.topic != topic.id || producer.unconfirmed.as_ref().is_some_and(is_orphan)
-        });
-        let producer = match slot {
+        let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
+        let producer = match letters.take_producer(claim) {
             Some(producer) => producer,
-            None => {
-                let id = self.services.admin.next_producer_id().await.map_err(LetterError::ProducerId)?;
-                slot.insert(Producer { topic: topic.id, id, sequence: Sequence::new(0), unconfirmed: None })
-            }
+            None => (
+                self.services.admin.next_producer_id().await.map_err(LetterError::ProducerId)?,
+                Sequence::new(0),
+            ),
         };
-        let (owner, letters) = match producer.unconfirmed.take() {
-            Some(unconfirmed) => unconfirmed,
-            None => {
-                let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
-                letters.batch.restamp_producer(producer.id, ProducerEpoch::new(0), producer.sequence);
-                producer.sequence = producer.sequence.plus(letters.batch.header.record_count);
-                (Arc::downgrade(claim), letters)
-            }
-        };
+        let Some(write) = letters.prepare(claim, producer) else { return Ok(()) };
+        match claim.wait_until_durable(write, Instant::now()).await {
+            Err(_) if claim.has_ended() => return Ok(()),
+            stored => stored.map_err(LetterError::Store)?,
+        }
         let result = self.produce(&topic, *partition, &letters.batch).await;
         match &result {
-            Ok(()) => owner.upgrade().iter().for_each(|owner| letters.confirm(owner)),
-            Err(LetterError::Rejected(_, code)) if !code.retriable() => *slot = None,
-            Err(_) => producer.unconfirmed = Some((owner, letters)),
+            Ok(()) => letters.confirm(claim),
+            Err(error) if error.is_outage() => {}
+            Err(_) => _ = claim.change(SharePartition::abort_letters),
         }
         result
     }
@@ -199,7 +185,7 @@ impl Writer {
     async fn build(&self, claim: &Arc<Claim>, max_bytes: usize) -> Result<Option<LetterBatch>, LetterError> {
         let (_permit, shares, claim) =
             (self.builders.acquire().await, Arc::clone(&self.shares), Arc::clone(claim));
-        let batch_bytes = BATCH_BYTES.min(ALL_BATCHES_BYTES / self.targets.load(Ordering::Relaxed).max(1));
+        let batch_bytes = ALL_BATCHES_BYTES / self.targets.load(Ordering::Relaxed).max(1);
         // Not a child of the task: a panic over a client's record would end each of its leaders in turn.
         let built = tokio::task::spawn_blocking(move || shares.build_letters(&claim, batch_bytes, max_bytes));
         built.await.or(Err(LetterError::Read(ErrorCode::UNKNOWN_SERVER_ERROR)))?.map_err(

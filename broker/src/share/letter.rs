@@ -7,7 +7,7 @@ use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT, RawRecord, RecordHeader,
     RecordStream, RecordView,
 };
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_share::{Cause, Fate, Letters};
@@ -19,6 +19,8 @@ use crate::partition::Partition;
 use crate::partition::tier::cold::Unready;
 
 const BATCH_LETTERS: usize = 2000;
+/// A single letter may be larger.
+const BATCH_BYTES: usize = 512 << 10;
 /// A decoded header takes 32 times the memory of an empty one in a batch.
 const HEADERS_MAX: usize = 100_000;
 
@@ -30,8 +32,30 @@ pub struct LetterBatch {
 }
 
 impl LetterBatch {
+    /// The producer id and sequence to send it with; `None` if it needs a new producer.
+    pub fn take_producer(&self, claim: &Claim) -> Option<(ProducerId, Sequence)> {
+        match &self.letters.pending {
+            Some(pending) => {
+                Some((ProducerId::new(pending.producer_id), Sequence::new(pending.base_sequence)))
+            }
+            None => claim.producer.lock().take(),
+        }
+    }
+
+    /// Stores the batch as pending. Returns the write that must be durable before it is sent, or `None` if it
+    /// is outdated.
+    pub fn prepare(&mut self, claim: &Arc<Claim>, (id, sequence): (ProducerId, Sequence)) -> Option<u64> {
+        self.batch.restamp_producer(id, ProducerEpoch::new(0), sequence);
+        claim
+            .change(|state| state.prepare_letters(&self.letters, &self.fates, id.raw(), sequence.raw()))
+            .ok()?
+    }
+
     /// Finishes the records, once the target has the batch.
     pub fn confirm(&self, claim: &Arc<Claim>) {
+        // Only the claim that took a producer id numbers new batches with it, so none passes for another.
+        let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
+        *claim.producer.lock() = self.letters.pending.is_none().then_some(next);
         let _ = claim.change(|state| state.archive_letters(&self.letters, &self.fates));
     }
 }
@@ -56,12 +80,19 @@ impl Shares {
         batch_bytes: usize,
         max_bytes: usize,
     ) -> Result<Option<LetterBatch>, Unready> {
-        let Some(letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
+        let Some(mut letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
+        let is_repeated = letters.pending.is_some();
+        let batch_bytes = if is_repeated { BATCH_BYTES } else { batch_bytes.min(BATCH_BYTES) };
+        // The target may keep an earlier attempt, so a copy that it lacked stays lost.
+        let earlier = letters.pending.iter().flat_map(|pending| &pending.fates);
+        let earlier = earlier.flat_map(|(offsets, fate)| offsets.clone().map(move |_| *fate));
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
         let log_start = claim.log_start().ok_or(LOST)?;
         let mut draft = Draft {
             claim,
             left: &letters.records,
+            earlier: earlier.take(BATCH_LETTERS).collect(),
+            timestamp: clock::now(),
             batch_bytes: batch_bytes.min(max_bytes),
             max_bytes,
             builder: BatchBuilder::new(BatchOptions::default()),
@@ -76,12 +107,16 @@ impl Shares {
             } else {
                 match self.read_batch(claim, offset) {
                     Ok(source) => draft.copy(&source),
-                    Err(error) if draft.fates.is_empty() => return Err(error),
+                    Err(error) if is_repeated || draft.fates.is_empty() => return Err(error),
                     Err(_) => break,
                 }
             }
         }
         let Draft { builder, single, fates, .. } = draft;
+        if fates.len() < letters.records.len() {
+            // After a change of configs, a pending batch may no longer fit.
+            letters.pending = None;
+        }
         Ok(Some(LetterBatch { batch: single.unwrap_or_else(|| builder.build()), letters, fates }))
     }
 
@@ -107,6 +142,10 @@ struct Draft<'a> {
     claim: &'a Claim,
     /// The letters that may still be added.
     left: &'a [(i64, u16, Cause)],
+    /// The fates in the pending batch.
+    earlier: Vec<Fate>,
+    /// The same for all, so that a repeated batch is no larger.
+    timestamp: Timestamp,
     batch_bytes: usize,
     max_bytes: usize,
     builder: BatchBuilder,
@@ -151,6 +190,10 @@ impl Draft<'_> {
     /// Adds the next letter, or ends the batch if that is full.
     fn push(&mut self, record: Option<&RawRecord<'_>>, fate: Fate) {
         let (offset, count, cause) = self.left[0];
+        let (record, fate) = match self.earlier.get(self.fates.len()) {
+            None | Some(Fate::DeadLettered) => (record, fate),
+            Some(loss) => (None, *loss),
+        };
         let own = headers(self.claim, offset, count, cause);
         let Some(mut all) = record.map_or(Some(Vec::new()), |record| record.headers(HEADERS_MAX)) else {
             return self.push(None, Fate::Dropped);
@@ -159,7 +202,7 @@ impl Draft<'_> {
         all.retain(|header| own.iter().all(|own| own.key != header.key));
         all.extend(own);
         let (key, value) = record.map_or((None, None), |record| (record.key, record.value()));
-        let letter = RecordView { timestamp: clock::now(), key, value, headers: &all };
+        let letter = RecordView { timestamp: self.timestamp, key, value, headers: &all };
         if self.builder.len() + self.builder.record_len(&letter) <= self.batch_bytes {
             self.builder.push(&letter);
             self.fates.push(fate);

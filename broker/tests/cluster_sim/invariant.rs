@@ -21,6 +21,7 @@ pub enum Invariant {
     OnlyFailuresUseAttempts,
     HeldRecordsStay,
     QueueSettles,
+    LettersAreUnique,
     OnlyTieredIsEvicted,
     LogStartFollowsDeletions,
     OnlyLeaderMovesHead,

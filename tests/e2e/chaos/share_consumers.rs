@@ -175,7 +175,9 @@ impl Group {
             assert!(offset % self.rejects == 0 || is_exhausted, "a letter without a cause: {letter:?}");
             (partition as i32, offset)
         });
-        sources.collect()
+        let mut unique = HashSet::new();
+        sources.for_each(|source| assert!(unique.insert(source), "{source:?} has a second letter"));
+        unique
     }
 }
 

@@ -61,7 +61,7 @@ fn survives(bootstrap: &str, crash: impl FnOnce(&[&Queue])) {
     archiving.add_dead_letter_topic(1, true);
     archiving.wait_until_finished(2);
     let letters = archiving.brokers.read(&target, 0);
-    assert_eq!(values(&letters[..2]), ["0", "1"]);
+    assert_eq!(values(&letters), ["0", "1"]);
     assert!(letter_header(&letters[0], "message").contains("count"), "{letters:?}");
     assert!(letter_header(&letters[1], "message").contains("reject"), "{letters:?}");
 }

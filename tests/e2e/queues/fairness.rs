@@ -75,32 +75,41 @@ fn reassign(queue: &Queue, topic: &str, replicas: &[BrokerId]) {
 }
 
 #[test]
-fn locks_outlast_a_removed_replica_and_a_hanging_target_gets_one_letter_and_delays_no_other() {
+fn locks_outlast_a_removed_replica_and_a_hanging_target_gets_one_letter_from_two_leaders_and_delays_no_other()
+{
     let ensemble = Coordinator::start();
-    let servers = cluster::brokers(&ensemble.address(), 2, &["--session-timeout-ms", "30000"]);
+    let servers = cluster::brokers(&ensemble.address(), 3, &["--session-timeout-ms", "30000"]);
     let queues = ["hanging", "healthy"].map(|name| Queue::on(&servers[0].bootstrap(), name, 1, &[], &[]));
-    let ids = until("both brokers are known", || {
-        let mut brokers = queues[0].brokers.call_any(12, &metadata("healthy")).ok()?.brokers;
-        brokers.sort_by_key(|broker| broker.port != i32::from(servers[0].addresses().kafka.port()));
-        Some([brokers.first()?.node_id, brokers.get(1)?.node_id])
+    let ids = [0, 1, 2].map(|at| {
+        until("the broker is known", || {
+            let brokers = queues[0].brokers.call_any(12, &metadata("healthy")).ok()?.brokers;
+            Some(
+                brokers
+                    .iter()
+                    .find(|one| one.port == i32::from(servers[at].addresses().kafka.port()))?
+                    .node_id,
+            )
+        })
     });
     let members = queues.each_ref().map(|queue| {
         reassign(queue, &queue.add_dead_letter_topic(1, true), &ids[..1]);
         reassign(queue, &queue.name, &ids[..1]);
-        reassign(queue, &queue.name, &ids);
+        reassign(queue, &queue.name, &ids[..2]);
         queue.produce(0..1);
         let mut member = queue.join();
         member.acquire(1);
         reassign(queue, &queue.name, &ids[..1]);
         member
     });
-    reassign(&queues[0], "dlq.hanging", &ids);
+    reassign(&queues[0], "dlq.hanging", &ids[..2]);
     servers[1].pause();
     for mut member in members {
         member.acknowledge(&[ack(0..=0, REJECT)]);
     }
     eventually("the other letter is written", || values(&queues[1].brokers.read("dlq.healthy", 0)) == ["0"]);
     servers[0].logs(&["can't write dead letters", "hanging"]);
+    reassign(&queues[0], "hanging", &ids[2..]);
+    servers[2].logs(&["can't write dead letters", "hanging"]);
     servers[1].resume();
     queues[0].wait_until_finished(1);
     assert_eq!(values(&queues[0].brokers.read("dlq.hanging", 0)), ["0"]);

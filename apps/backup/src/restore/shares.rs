@@ -57,7 +57,7 @@ impl Shares {
         for (path, (group, partition, stored)) in &self.states {
             let end = ends.get(partition).copied().unwrap_or_default().raw();
             // The old cluster's epochs must neither fence a new leader nor look like a truncation.
-            let mut stored = Stored { leader_epoch: -1, end_epoch: -1, ..stored.clone() };
+            let mut stored = Stored { leader_epoch: -1, end_epoch: -1, pending: None, ..stored.clone() };
             if stored.end > end {
                 lowered.push(format!("{group} in {partition} from {} to {end}", stored.end));
                 stored.truncate(end);

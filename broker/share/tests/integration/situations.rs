@@ -1,8 +1,8 @@
 //! What users of other queues have reported, each on the state machine alone.
 
 use loggos_share::{
-    AcknowledgeError, Acknowledgements, BaseChange, Cause, LogBatch, Now, Offsets, Outcome, Policy, Portion,
-    SharePartition, Stored, WAITING_MAX,
+    AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, Now, Offsets, Outcome, Policy,
+    Portion, SharePartition, Stored, WAITING_MAX,
 };
 
 const ACCEPT: i8 = 1;
@@ -233,6 +233,34 @@ fn a_letter_has_its_true_cause_after_a_failover_while_archiving() {
     assert_eq!(queue.state.letters(10).records, [], "not before the cause is durable");
     queue.fail_over();
     assert_eq!(queue.state.letters(10).records, [(0, 2, Cause::Rejected), (1, 2, Cause::DeliveryLimit)]);
+}
+
+#[test]
+fn a_new_leader_repeats_exactly_the_pending_letters_unless_they_are_redriven_or_truncated() {
+    let mut queue = Queue::new(10, Policy { has_dead_letters: true, ..POLICY });
+    queue.fetch("a", 4);
+    queue.finish("a", 1..4, REJECT);
+    queue.write();
+    let (letters, fates) = (queue.state.letters(10), [Fate::Expired, Fate::DeadLettered]);
+    assert!(queue.state.prepare_letters(&letters, &fates, 7, 20) > Some(queue.state.durable()));
+    queue.finish("a", 0..1, REJECT);
+    queue.fail_over();
+    let repeated = queue.state.letters(10);
+    let pending = repeated.pending.clone().expect("the batch");
+    assert_eq!(repeated.records, letters.records[..2]);
+    assert_eq!((pending.producer_id, pending.base_sequence), (7, 20));
+    assert_eq!(pending.fates, [(1..2, fates[0]), (2..3, fates[1])]);
+
+    let mut truncated = queue.stored();
+    truncated.truncate(2);
+    assert_eq!(SharePartition::new(truncated, (0, false), 2, POLICY, queue.now).letters(10).pending, None);
+
+    let reopened = Acknowledgements::parse([(2, 2, &[RELEASE][..])], false).expect("well formed");
+    queue.state.redrive(&reopened, queue.now).expect("few wait");
+    assert_eq!(queue.fetch("a", 1), [(2, 2, 1)]);
+    queue.finish("a", 2..3, REJECT);
+    assert_eq!(queue.stored().pending, None, "its second letter must not pass for the first");
+    assert_eq!(queue.state.prepare_letters(&repeated, &fates, 7, 20), None);
 }
 
 #[test]

@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use loggos_broker::log::{Producers, Verdict};
+use loggos_protocol::batch::{Batch, records};
 use loggos_protocol::ids::Offset;
 use loggos_share::{BaseChange, Stored, Write};
 
-use crate::invariant::ensure;
+use crate::invariant::{Invariant, ensure};
 
 #[derive(Default)]
 pub struct Books {
@@ -21,6 +23,9 @@ pub struct Books {
     pub explained: BTreeSet<i64>,
     /// How often members have failed at each record.
     pub failures: BTreeMap<i64, u16>,
+    /// The producers of the dead-letter topic, and the offsets that its letters name.
+    target: Producers,
+    letters: BTreeSet<i64>,
 }
 
 impl Books {
@@ -41,6 +46,23 @@ impl Books {
 
     pub fn is_settled(&self) -> bool {
         self.unfinished().is_empty()
+    }
+
+    /// The dead-letter topic receives a batch. Returns whether it is new.
+    pub fn append_letters(&mut self, batch: &Batch) -> bool {
+        if !matches!(Invariant::LettersAreUnique.require(self.target.check(&batch.header)), Verdict::Append) {
+            return false;
+        }
+        self.target.appended(batch, batch.header.max_timestamp);
+        for letter in records(batch).unwrap().map(Result::unwrap) {
+            let header = letter.headers.iter().find(|header| header.key == "__dlq.errors.offset").unwrap();
+            let offset = std::str::from_utf8(header.value.as_ref().unwrap()).unwrap().parse().unwrap();
+            ensure!(LettersAreUnique, self.letters.insert(offset), "{offset} has a second letter");
+            let is_whole = letter.value.is_some()
+                && self.records.get(&offset).is_none_or(|value| *value == letter.value);
+            self.explained.extend(is_whole.then_some(offset));
+        }
+        true
     }
 
     /// Applies a write, and returns how many records it loses.

@@ -37,6 +37,7 @@ enum Bug {
     NeverSweeps,
     IgnoresHolds,
     ConfirmsUnsentLetters,
+    ForgetsPendingLetters,
 }
 
 struct Queue {
@@ -139,17 +140,18 @@ fn every_record_of_a_queue_is_accounted_for() {
         Queue::new(if seeds.is_replay() { world.tracing() } else { world }, None).run()
     });
     let seen = BTreeSet::from_iter(runs.into_iter().flatten());
-    let expected = ["accepted", "dead-lettered", "dropped", "expired", "fenced", "stopped"];
+    let expected = ["accepted", "dead-lettered", "dropped", "expired", "fenced", "repeated", "stopped"];
     assert!(!seeds.has_defaults() || seen == expected.into(), "only these happened: {seen:?}");
 }
 
 #[test]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
-        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 8),
-        (Bug::NeverSweeps, Invariant::QueueSettles, 2),
+        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 12),
+        (Bug::NeverSweeps, Invariant::QueueSettles, 1),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
         (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
+        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 8),
     ];
     assert_bugs_are_caught(
         &bugs,

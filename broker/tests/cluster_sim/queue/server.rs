@@ -5,9 +5,9 @@ use std::sync::Arc;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::holds::Hold;
 use loggos_broker::partition::tier::cold::ColdReads;
+use loggos_broker::share::letter::LetterBatch;
 use loggos_broker::share::{Budget, Claim, Inbox, SessionGuard, Shares};
-use loggos_protocol::batch::records;
-use loggos_protocol::ids::{Offset, PartitionId};
+use loggos_protocol::ids::{Offset, PartitionId, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{Acknowledgements, Tally, Write};
 use loggos_tier::History;
@@ -30,6 +30,8 @@ pub struct Server {
     shares: Arc<Shares>,
     inbox: Inbox,
     members: [Option<Member>; 2],
+    /// The batches that wait for a write, at most one of each claim.
+    letters: Vec<(Arc<Claim>, LetterBatch, u64)>,
 }
 
 struct Member {
@@ -52,7 +54,7 @@ impl Server {
         let cold =
             ColdReads::new(Arc::new(History::new(Arc::new(MemoryStore::default()))), process.table.dir());
         let (shares, inbox) = Shares::new(Arc::clone(&process.table), cold);
-        Self { address: process.address, shares, inbox, members: [None, None] }
+        Self { address: process.address, shares, inbox, members: [None, None], letters: Vec::new() }
     }
 }
 
@@ -67,9 +69,10 @@ impl Queue {
             }
         }
         server.members.iter_mut().for_each(|member| self.work(&shares, &partitions, member));
+        self.send_letters(server);
         for id in PARTITIONS {
             shares.visit(&(self.group.clone(), (TOPIC_ID, id)), &mut |claim| {
-                self.write_letters(&shares, claim)
+                self.prepare_letters(server, claim)
             });
         }
         if !self.world.reaches_coordinator(broker) {
@@ -82,12 +85,9 @@ impl Queue {
         }
         while let Ok(claim) = server.inbox.loads.try_recv() {
             let books = &self.books[&claim.partition.id()];
-            shares.activate(
-                &claim,
-                Some(books.stored()),
-                (books.version, books.base.is_some()),
-                String::new(),
-            );
+            let mut stored = books.stored();
+            stored.pending.take_if(|_| self.bug == Some(Bug::ForgetsPendingLetters));
+            shares.activate(&claim, Some(stored), (books.version, books.base.is_some()), String::new());
         }
         self.send_writes(server);
     }
@@ -176,20 +176,36 @@ impl Queue {
         }
     }
 
-    fn write_letters(&mut self, shares: &Shares, claim: &Arc<Claim>) {
-        if !self.has_target && self.bug != Some(Bug::ConfirmsUnsentLetters) {
+    fn prepare_letters(&mut self, server: &mut Server, claim: &Arc<Claim>) {
+        if server.letters.iter().any(|(own, ..)| Arc::ptr_eq(own, claim)) {
             return;
         }
-        let Ok(Some(letters)) = shares.build_letters(claim, 1000, 1000) else { return };
-        let books = self.books.get_mut(&claim.partition.id()).unwrap();
-        for letter in records(&letters.batch).unwrap().map(Result::unwrap).filter(|_| self.has_target) {
-            let header = letter.headers.iter().find(|header| header.key == "__dlq.errors.offset").unwrap();
-            let offset = std::str::from_utf8(header.value.as_ref().unwrap()).unwrap().parse().unwrap();
-            let is_whole = letter.value.is_some()
-                && books.records.get(&offset).is_none_or(|value| *value == letter.value);
-            books.explained.extend(is_whole.then_some(offset));
+        let batch_bytes = self.world.rng.random_range(500..4000);
+        let Ok(Some(mut letters)) = server.shares.build_letters(claim, batch_bytes, 4000) else { return };
+        let new = (ProducerId::new(self.world.next_serial() as i64), Sequence::new(0));
+        let producer = letters.take_producer(claim).unwrap_or(new);
+        if let Some(write) = letters.prepare(claim, producer) {
+            server.letters.push((Arc::clone(claim), letters, write));
         }
-        letters.confirm(claim);
+    }
+
+    /// Sends the batches that are stored, also those of a replaced leader. Some responses are lost.
+    fn send_letters(&mut self, server: &mut Server) {
+        for (claim, letters, write) in std::mem::take(&mut server.letters) {
+            match claim.durable() {
+                Ok(durable) if durable < write => server.letters.push((claim, letters, write)),
+                Ok(_) if self.has_target => {
+                    if !self.books.get_mut(&claim.partition.id()).unwrap().append_letters(&letters.batch) {
+                        self.seen.insert("repeated");
+                    }
+                    if self.world.rng.random_bool(0.7) {
+                        letters.confirm(&claim);
+                    }
+                }
+                Ok(_) if self.bug == Some(Bug::ConfirmsUnsentLetters) => letters.confirm(&claim),
+                _ => {}
+            }
+        }
     }
 
     fn send_writes(&mut self, server: &mut Server) {
