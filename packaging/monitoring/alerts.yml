@@ -63,12 +63,6 @@ groups:
         annotations:
           summary: 'Group {{ $labels.group }} has dead letters. Redrive them before they expire.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
-      - alert: LoggosQueueAbandoned
-        expr: sum by (job) (increase(loggos_share_records_abandoned_total[10m])) > 0
-        labels: {severity: ticket}
-        annotations:
-          summary: 'A share group has expired with unfinished records. The log of its coordinator names it.'
-          console: 'http://127.0.0.1:9644/ui/groups'
       - alert: LoggosSharePartitionsNearLimit
         expr: max by (job) (loggos_share_partitions / loggos_group_offsets_max) > 0.8
         for: 5m

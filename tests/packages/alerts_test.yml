@@ -264,7 +264,6 @@ tests:
       - {series: 'loggos_share_records_dropped_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: 0x19 3x60}
       - {series: 'loggos_share_records_expired_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: _x20 5x60}
       - {series: 'loggos_share_dead_letters{group="mail",job="loggos",instance="a"}', values: 0x19 2x20 0x40}
-      - {series: 'loggos_share_records_abandoned_total{job="loggos",instance="a"}', values: 0x19 4x60}
       - {series: 'loggos_share_partitions{job="loggos",instance="a"}', values: 0x19 90x20 0x40}
       - {series: 'loggos_group_offsets_max{job="loggos",instance="a"}', values: 100x80}
     promql_expr_test:
@@ -285,13 +284,6 @@ tests:
             exp_annotations:
               summary: Group mail has dead letters. Redrive them before they expire.
               console: http://127.0.0.1:9644/ui/groups/mail
-      - alertname: LoggosQueueAbandoned
-        eval_time: 25m
-        exp_alerts:
-          - exp_labels: {job: loggos, severity: ticket}
-            exp_annotations:
-              summary: A share group has expired with unfinished records. The log of its coordinator names it.
-              console: http://127.0.0.1:9644/ui/groups
       - alertname: LoggosSharePartitionsNearLimit
         eval_time: 30m
         exp_alerts:

@@ -13,17 +13,11 @@ use super::{PartitionKey, Services, states};
 use crate::group::share::Backlogs;
 use crate::partition::Table;
 
-loggos_metrics::declare! {
-    ABANDONED: Counter(Count) = "loggos_share_records_abandoned_total",
-        "Records that were unfinished when their share group expired";
-}
-
 /// Records are a backlog once they have waited from one survey to the next.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Added for each share partition that a survey has looked at.
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
-/// Of the limit of share partitions. An alert fires before.
-const SCARCE_PERCENT: usize = 90;
+const EXPIRIES_PER_PRUNING: usize = 1000;
 
 pub(super) async fn run(table: &Table, services: &Services) {
     let lend = async {
@@ -34,12 +28,18 @@ pub(super) async fn run(table: &Table, services: &Services) {
         }
     };
     let expire = async {
-        ABANDONED.increment(0);
         loop {
             tokio::time::sleep(table.configs().offsets_retention_check_interval).await;
             let Some(oldest) = services.groups.retention_start() else { continue };
-            for group in services.groups.share_groups_empty_since(oldest) {
-                expire_if_abandoned(table, services, &group, oldest).await;
+            let groups = services.groups.share_groups_empty_since(oldest);
+            for chunk in groups.chunks(EXPIRIES_PER_PRUNING) {
+                let mut has_expired = false;
+                for group in chunk {
+                    has_expired |= expire_if_abandoned(table, services, group, oldest).await.is_some();
+                }
+                if has_expired && let Err(error) = services.groups.prune_share_tombstones().await {
+                    tracing::debug!(%error, "can't prune the tombstones of share groups; the next expiry does");
+                }
             }
         }
     };
@@ -72,8 +72,7 @@ async fn find_backlogs(
     count
 }
 
-/// A group with configs of its own stays. So does one with a backlog, unless share partitions are scarce and
-/// that backlog is the next to be deleted.
+/// A group with configs of its own or with an unfinished record stays.
 async fn expire_if_abandoned(
     table: &Table,
     services: &Services,
@@ -88,23 +87,19 @@ async fn expire_if_abandoned(
     {
         return None;
     }
-    let paths = Vec::from_iter(services.groups.share_partitions(group).await.ok()?);
-    let states = states::read(services.registry.session(), &paths).await.ok()?;
+    let paths = services.groups.share_partitions(group).await.ok()?;
+    let states = states::read(services.registry.session(), &Vec::from_iter(paths.clone())).await.ok()?;
     let logs = states::log_offsets(table, &services.peers, &Vec::from_iter(states.keys().copied())).await;
-    let is_scarce =
-        services.groups.share_partition_count() * 100 >= services.groups.offset_usage().1 * SCARCE_PERCENT;
-    let mut records = 0;
+    let mut finished = BTreeMap::new();
     for (key, state) in states {
         let Some(stored) = state.ok()? else { continue };
-        let log = logs.get(&key)?;
-        let lag = stored.lag(log.clone());
-        if lag > 0 && (!is_scarce || log.start == 0 || log.start < stored.start()) {
+        // Not the lag, which leaves out deleted records that are yet to be counted.
+        if !stored.runs.is_empty() || stored.end < logs.get(&key)?.end {
             return None;
         }
-        records += lag.unsigned_abs();
+        finished.insert(key, stored);
     }
-    services.groups.expire_share_group(group, oldest).await.then_some(())?;
-    ABANDONED.increment(records);
-    tracing::warn!(%group, unfinished = records, "removed a share group that had no members for offsets.retention.minutes; one with a config of its own stays");
+    services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?.then_some(())?;
+    tracing::info!(%group, "removed a share group without records to finish, which had no members for offsets.retention.minutes");
     Some(())
 }

@@ -229,7 +229,7 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
                 | ["tier", "heads", _, _]
                 | ["config", "topics", _]
                 | ["config", "changes"]
-                | ["cluster", "client_reports"] => {}
+                | ["cluster", "client_reports" | "expired_share_groups"] => {}
                 _ => parents.push(path.clone()),
             }
         }

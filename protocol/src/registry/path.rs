@@ -56,6 +56,8 @@ pub const DELETE_TOPICS: &str = "/admin/delete_topics";
 pub const PRODUCER_IDS: &str = "/latest_producer_id_block";
 /// Consumer groups.
 pub const GROUPS: &str = "/consumers";
+/// The parent of the start offsets of expired share groups.
+pub const EXPIRED_SHARE_GROUPS: &str = "/cluster/expired_share_groups";
 /// Transactional ids. It exists once `transaction.version` is finalized.
 pub const TRANSACTIONS: &str = "/transactions";
 /// The name under which the configs of all brokers stand.
@@ -270,6 +272,11 @@ pub fn share_partition(id: &GroupId, name: &str, partition: PartitionId) -> Stri
 /// The child of a [`share_partition`] that holds a large state, to which the parent holds the changes.
 pub fn share_base(share_partition: &str) -> String {
     format!("{share_partition}/base")
+}
+
+/// The start offsets of a share group that has expired.
+pub fn expired_share_group(group: &GroupId) -> String {
+    format!("{EXPIRED_SHARE_GROUPS}/{}", encoded(group.as_str()))
 }
 
 /// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that

@@ -2,7 +2,7 @@
 
 use loggos_broker::group::record::HeadRecord;
 use loggos_harness::brokers::batch_of;
-use loggos_harness::share::{ACCEPT, REJECT, ack, progress, reset};
+use loggos_harness::share::{ACCEPT, Member, REJECT, ack, progress, reset};
 use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::ErrorCode;
@@ -105,9 +105,14 @@ fn members_that_only_send_heartbeats_get_a_finding() {
 }
 
 #[test]
-fn an_abandoned_group_expires_unless_it_has_configs_or_a_backlog() {
-    let mut server =
-        Server::start(&[&STEADY[..], &["--set", "offsets.retention.check.interval.ms=200"]].concat());
+fn an_abandoned_group_expires_unless_it_has_configs_or_a_backlog_and_skips_nothing_when_it_returns() {
+    let mut server = Server::start(
+        &[
+            &STEADY[..],
+            &["--set", "offsets.retention.check.interval.ms=200", "--set", "loggos.group.offsets.max=4"],
+        ]
+        .concat(),
+    );
     let queue = Queue::on(&server.bootstrap(), "configured", 1, &[], &[]);
     queue.produce(0..5);
     queue.brokers.delete_records("configured", 0, 1);
@@ -125,16 +130,24 @@ fn an_abandoned_group_expires_unless_it_has_configs_or_a_backlog() {
         head.empty_since = Some(Timestamp::new(1));
         runtime.block_on(session.set(&path, &head.to_bytes(), None)).expect("a write");
     }
+    for older in ["a", "b", "c", "d"] {
+        runtime
+            .block_on(session.create_path(&format!("/cluster/expired_share_groups/{older}")))
+            .expect("a write");
+    }
     assert_eq!(server.stop(), Some(0));
     server.restart();
-    server.logs(&["removed a share group", "finished", "unfinished=0"]);
+    server.logs(&["removed a share group", "finished"]);
+    server.logs(&["forgetting the start offsets", "group=a"]);
 
     let starts = ["configured", "backlog", "finished", "oldest"]
         .map(|group| progress(&queue.brokers, group, "configured", 0).start);
     assert_eq!(starts, [5, 2, -1, 1]);
 
-    let mut scarce = loggos_harness::brokers::group_configs_request("", &[("loggos.group.offsets.max", "3")]);
-    scarce.resources[0].resource_type = 4;
-    assert_eq!(queue.brokers.call_any(1, &scarce).expect("a response").responses[0].error_code, 0);
-    server.logs(&["removed a share group", "oldest", "unfinished=4"]);
+    queue.produce(5..8);
+    let mut member = Member::join(&queue.brokers, "finished", "configured");
+    assert_eq!(member.acquire(3), attempt(5..8, 1));
+    member.close();
+    queue.cli("group delete finished");
+    assert_eq!(Member::join(&queue.brokers, "finished", "configured").poll(3).acquired, [], "it is new now");
 }

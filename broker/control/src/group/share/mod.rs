@@ -6,10 +6,12 @@
 //! | `assignor` | which members share a partition (pure) |
 //! | `nodes` | the share partitions' nodes in the registry |
 //! | `requests` | heartbeats, and changes of start offsets |
+//! | `tombstone` | the start offsets of an expired group |
 
 mod assignor;
 pub(crate) mod nodes;
 mod requests;
 pub mod state;
+mod tombstone;
 
 pub use assignor::{ASSIGNOR, Backlogs};

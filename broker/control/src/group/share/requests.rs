@@ -12,12 +12,14 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupNodes, Op, RegistryError};
 use loggos_share::Stored;
 
 use super::Backlogs;
 use super::nodes::{NewNodes, ShareNodes};
 use super::state::{ShareHeartbeat, ShareState};
+use super::tombstone::{self, Tombstone};
 use crate::group::assignor::{TopicIdPartition, Topics};
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
 use crate::group::machine::Machine;
@@ -28,6 +30,8 @@ use crate::group::record::{Change, Kind};
 const RESETS: usize = 64;
 /// Attempts at a write that races with a partition leader's.
 const ATTEMPTS: usize = 10;
+/// The tombstones that a cluster keeps, so that their names fit into one response of the registry.
+const TOMBSTONES_MAX: usize = 10_000;
 
 impl Groups {
     /// Handles a heartbeat, and creates the nodes of a new subscription's partitions before assigning them.
@@ -97,12 +101,37 @@ impl Groups {
         self.persist_share_group(&mut group).await
     }
 
-    /// Deletes a share group if it has been empty since `oldest`, and returns whether it did.
+    /// Replaces a share group with a tombstone of its `states`, if it has been empty since `oldest` and still
+    /// has just the nodes `paths`. Returns whether it did.
     #[boxed]
-    pub async fn expire_share_group(&self, id: &GroupId, oldest: Timestamp) -> bool {
-        let Ok(group) = self.lock_share_group(id, false).await.and_then(require_empty) else { return false };
-        group.head.empty_since.is_some_and(|since| since <= oldest)
-            && self.delete_locked(id, group).await.is_ok()
+    pub async fn expire_share_group(
+        &self,
+        id: &GroupId,
+        oldest: Timestamp,
+        paths: BTreeMap<TopicIdPartition, String>,
+        states: BTreeMap<TopicIdPartition, Stored>,
+    ) -> Result<bool, Rejection> {
+        let mut group = require_empty(self.lock_share_group(id, false).await?)?;
+        let nodes = self.take_nodes(id, &mut group).await?;
+        let is_due = group.head.empty_since.is_some_and(|since| since <= oldest) && nodes.paths() == paths;
+        let Some(topics) = nodes.synced_with.clone().filter(|_| is_due) else {
+            group.shares = Some(nodes);
+            return Ok(false);
+        };
+        let names = Vec::from_iter(nodes.counts().map(|(name, _)| name.clone()));
+        if let Some(tombstone) = Tombstone::new(names, &states, &topics) {
+            let parent = self.store.session().create_if_absent(path::EXPIRED_SHARE_GROUPS, b"").await;
+            parent.map_err(|error| failed(&group, &error))?;
+            let ops = [Op::create(path::expired_share_group(id), tombstone.to_bytes())];
+            self.store.write_fenced(&group.nodes, &ops).await.map_err(|error| failed(&group, &error))?;
+        }
+        Ok(self.delete_locked(id, group).await.is_ok())
+    }
+
+    /// Bounds the number of expired share groups' tombstones.
+    #[boxed]
+    pub async fn prune_share_tombstones(&self) -> Result<(), RegistryError> {
+        tombstone::prune(self.store.session(), TOMBSTONES_MAX.min(self.offset_usage().1)).await
     }
 
     /// Sets start offsets of an empty share group, which is created if necessary. With `None`, the next fetch
@@ -180,9 +209,7 @@ impl Groups {
         let topics = self.config(id).topics;
         let mut nodes = match group.shares.take() {
             Some(nodes) => nodes,
-            None => ShareNodes::load(&self.store, id, Arc::clone(&self.share_count))
-                .await
-                .map_err(|error| failed(group, &error))?,
+            None => self.load_nodes(id, group, &topics).await?,
         };
         if group.machine.kind() != Kind::Share || nodes.synced_with.as_ref() == Some(&topics) {
             return Ok(nodes);
@@ -212,6 +239,33 @@ impl Groups {
         state_of(group).set_topics(&Arc::new(nodes.assignable(&topics)));
         self.persist_share_group(group).await?;
         nodes.synced_with = (!nodes.is_blocked).then_some(topics);
+        Ok(nodes)
+    }
+
+    /// Loads the group's nodes, and restores those in its tombstone. That is deleted last, so this also
+    /// repairs an interrupted expiry or return.
+    async fn load_nodes(
+        &self,
+        id: &GroupId,
+        group: &mut Group,
+        topics: &Topics,
+    ) -> Result<ShareNodes, Rejection> {
+        let path = path::expired_share_group(id);
+        let loaded = futures::try_join!(
+            ShareNodes::load(&self.store, id, Arc::clone(&self.share_count)),
+            self.store.session().get_latest(&path)
+        );
+        let (mut nodes, tombstone) = loaded.map_err(|error| failed(group, &error))?;
+        let Some(tombstone) = tombstone else { return Ok(nodes) };
+        let tombstone =
+            Tombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
+        let mut missing = tombstone.nodes(topics);
+        missing.retain(|partition, _| nodes.path(*partition).is_none());
+        self.reserve_shares(&missing)?;
+        self.create_nodes(group, &mut nodes, missing, topics).await?;
+        let ops = [Op::Delete { path, version: None }];
+        self.store.write_fenced(&group.nodes, &ops).await.map_err(|error| failed(group, &error))?;
+        tracing::info!(group = %id, "an expired share group resumes at its start offsets");
         Ok(nodes)
     }
 
