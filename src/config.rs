@@ -414,6 +414,8 @@ pub struct Origins {
     pub locations: BTreeMap<String, String>,
     /// Settings of Kafka or ZooKeeper that don't apply as they did there.
     pub warnings: Vec<String>,
+    /// The broker configs that come from Kafka's file or variables.
+    pub translated: Vec<String>,
     /// The directories that `server.properties` names, if that is the file.
     pub kafkas_directories: Option<Vec<PathBuf>>,
 }

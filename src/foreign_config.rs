@@ -91,6 +91,7 @@ pub fn merge<O: RoleOptions>(
                 if let Some(Value::Array(pairs)) = table.get_mut("set") {
                     pairs.push(format!("{key}={value}").into());
                 }
+                origins.translated.push(key.clone());
                 key.clone()
             }
             _ => continue,

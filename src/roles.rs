@@ -176,7 +176,7 @@ fn check_imported(
         has_sasl: listeners.iter().filter_map(|listener| listener.protocol).any(|one| one.has_sasl()),
         is_exposed: listeners.iter().any(|listener| !listener.listen.ip().is_loopback()),
         is_founding_alone: is_alone && is_new,
-        is_first: is_new,
+        translated: &options.common.origins.translated,
         has_kafkas_file: options.common.origins.kafkas_directories.is_some(),
     };
     for warning in loggos_import::kafka::check_start(dir, start)? {

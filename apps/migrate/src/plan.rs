@@ -204,10 +204,10 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
     let ids = ids.unwrap_or_default().iter().map(|listed| listed.id.to_string()).collect();
     name("the state of transactional ids, whose producers must be restarted", ids);
     let dynamic = configs.unwrap_or_default().into_iter().filter(|(_, is_dynamic)| *is_dynamic);
-    name(
-        "broker configs that were set at run time, which new topics don't inherit",
-        dynamic.map(|(key, _)| key).collect(),
-    );
+    let (restrictions, others): (Vec<_>, _) =
+        dynamic.map(|(key, _)| key).partition(|key| loggos_translate::is_restriction(key, ""));
+    name("restrictions of logins that were set at run time; give the new brokers --set for", restrictions);
+    name("broker configs that were set at run time, which new topics don't inherit", others);
     let kept = migration.plan_access().await.unwrap_or_default().kept.into_iter();
     let mut warnings = Vec::from_iter(kept.map(|name| format!("{name} differs, and no longer follows")));
     if let (Ok(source), Ok(target)) = tokio::join!(migration.access(old), migration.access(new)) {

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use loggos_client::admin::ConfigValue;
+use loggos_translate::{Verdict, successors};
+
+use crate::reconcile::{Changed, Copied, reconcile};
 
 /// The topic config under which Loggos accepts records only at the offsets that the producer gives.
 pub const APPEND_OFFSETS: &str = "loggos.append.offsets";
@@ -14,9 +17,6 @@ const POLICY: &str = "cleanup.policy";
 const RETENTION: [&str; 3] = [POLICY, "retention.ms", "retention.bytes"];
 const TOMBSTONES: &str = "delete.retention.ms";
 const TIME_BEFORE: &str = "message.timestamp.before.max.ms";
-const TIME_AFTER: &str = "message.timestamp.after.max.ms";
-/// What Kafka before 3.6 has instead of the two above.
-const TIME_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 /// The values with which any target keeps the times of old records.
 pub const KEEPS_TIMES: [(&str, &str); 2] =
     [("message.timestamp.type", "CreateTime"), (TIME_BEFORE, "9223372036854775807")];
@@ -43,14 +43,14 @@ pub fn plan_topic(configs: &[ConfigValue], replicas: usize, brokers: usize) -> T
         let (name, Some(value)) = (config.name.as_str(), config.value.as_deref()) else { continue };
         if name == MIN_ISR && config.is_default {
             // The target's default may be safer.
-        } else if name == TIME_DIFFERENCE {
-            for key in [TIME_BEFORE, TIME_AFTER] {
+        } else if let keys @ [_, ..] = successors(name) {
+            for &key in keys {
                 plan.configs.entry(key.to_owned()).or_insert_with(|| value.to_owned());
             }
         } else if name == MIN_ISR && value.parse().is_ok_and(|minimum: usize| minimum > factor) {
             plan.left_behind.push(format!("{name}={value}: the copy has {factor} replicas"));
             plan.configs.insert(name.to_owned(), factor.to_string());
-        } else if loggos_config::topic_key(name).is_some_and(|key| key.is_mirrored) {
+        } else if matches!(Verdict::of_topic_key(name), Verdict::Honoured(key) if key.is_mirrored) {
             plan.configs.insert(name.to_owned(), value.to_owned());
         } else if config.is_own && !name.starts_with("loggos.") {
             plan.left_behind.push(format!("{name}={value}"));
@@ -136,7 +136,8 @@ impl TopicPlan {
         for ConfigValue { name, value, is_own, .. } in target {
             let (Some(planned), Some(value)) = (changes.get(name), value.as_deref()) else { continue };
             let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
-            if earlier != Some(value)
+            let (changed, _) = reconcile(Some(&planned.as_str()), Some(&value), &Copied::settled(earlier));
+            if changed != Changed::Source
                 && (*is_own || keeps_less(name, planned, value) || is_safer(name, value, planned))
             {
                 changes.remove(name);
@@ -183,7 +184,12 @@ mod tests {
         let source = "retention.ms=-1 flush.messages==5 flush.ms=9 min.insync.replicas=3 \
                       message.timestamp.difference.max.ms=7";
         let plan = plan_topic(&configs(source), 3, 2);
-        let expected = [(TIME_AFTER, "7"), (TIME_BEFORE, "7"), (MIN_ISR, "2"), ("retention.ms", "-1")];
+        let expected = [
+            ("message.timestamp.after.max.ms", "7"),
+            (TIME_BEFORE, "7"),
+            (MIN_ISR, "2"),
+            ("retention.ms", "-1"),
+        ];
         assert_eq!(plan.configs, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         assert_eq!(plan.replication_factor, 2);
         let left = plan.left_behind.join(";");

@@ -25,7 +25,7 @@ use std::path::Path;
 use loggos_trust::client::properties::{PropertiesError, java_entries};
 
 pub use finding::{Finding, Origin, Outcome, Translation};
-pub use kafka::table::{Verdict, restriction};
+pub use kafka::table::{Verdict, is_restriction, successors};
 use translator::Translator;
 pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role, SHARED_ZOOKEEPER, UNRESOLVED};
 pub use zookeeper::MAX_BUFFER_BYTES;

@@ -313,7 +313,7 @@ fn revocation_checks_of_the_jvm_need_lists() {
 #[test]
 fn what_kafka_ignores_or_would_stall_producers_is_not_applied() {
     let text = "sasl.enabled.mechanisms=GSSAPI\nsasl.kerberos.service.name=k\nssl.enabled.mechanisms=PLAIN\n\
-                log.flush.interval.ms=60000\nzookeeper.connect=localhost:2181/kafka";
+                log.flush.interval.ms=60000\nlog.flush.interval.messages=9\nzookeeper.connect=localhost:2181/kafka";
     assert_eq!(applied(&server(text), ""), ["listeners=PLAINTEXT://:9092"]);
     for shared in ["zookeeper.connect=zoo:2181", "zookeeper.connect=localhost:1,localhost:2"] {
         assert!(
@@ -340,6 +340,24 @@ fn a_zookeeper_container_keeps_its_name_and_its_limit() {
         applied(&[], own)[1..],
         ["--jute-maxbuffer 4194304", "--peer-listen 0.0.0.0:1", "--servers a:1,b:1,c:1"]
     );
+}
+
+#[test]
+fn kafkas_own_defaults_are_accepted_and_only_restrictions_count_as_such() {
+    for (key, value, restricts) in [
+        ("ssl.trustmanager.algorithm", "PKIX", false),
+        ("ssl.trustmanager.algorithm", "Spiffe", true),
+        ("listener.name.ssl.ssl.secure.random.implementation", "SHA1PRNG", false),
+        ("listener.name.ssl.oauthbearer.sasl.login.retry.backoff.ms", "1", false),
+        ("listener.name.ssl.ssl.keystore.location", "/k", false),
+        ("listener.name.ssl.max.connections", "1", false),
+        ("listener.name.ssl.ssl.engine.factory.class", "com.example.Engine", true),
+        ("delegation.token.max.lifetime.ms", "1", false),
+        ("remote.log.manager.copier.thread.pool.size", "-1", false),
+    ] {
+        let is_refused = translated(&server(&format!("listeners=SSL://:1\n{key}={value}")), "").has_errors();
+        assert_eq!((is_refused, is_restriction(key, value)), (restricts, restricts), "{key}");
+    }
 }
 
 proptest! {

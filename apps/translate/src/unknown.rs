@@ -48,7 +48,7 @@ const SECURITY_WORDS: &[&str] = &[
 const TYPOS_MAX: usize = 2;
 
 /// Whether ignoring this key could let somebody in.
-fn looks_like_security(key: &str) -> bool {
+pub(crate) fn looks_like_security(key: &str) -> bool {
     let mut words = String::new();
     for (before, sign) in std::iter::once(' ').chain(key.chars()).zip(key.chars()) {
         if before.is_lowercase() && sign.is_uppercase() {

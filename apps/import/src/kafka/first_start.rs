@@ -27,7 +27,7 @@ pub(super) struct Findings {
     pub old_topics: Vec<String>,
     /// False in the imports of earlier versions, whose records an upgrade must not begin to delete.
     pub trusts_kafkas_file: bool,
-    /// Kafka's dynamic configs that restrict logins. An empty value is a secret.
+    /// Kafka's dynamic configs that restrict logins. Secrets are masked.
     pub restrictions: Configs,
 }
 
@@ -43,9 +43,25 @@ pub struct Start<'a> {
     pub is_exposed: bool,
     /// Whether it is about to form an ensemble by itself.
     pub is_founding_alone: bool,
-    pub is_first: bool,
+    /// The keys among `configs` that come from Kafka's file or variables.
+    pub translated: &'a [String],
     /// Whether it has a `server.properties`, in which no retention means Kafka's default.
     pub has_kafkas_file: bool,
+}
+
+impl Start<'_> {
+    /// Whether a dynamic config would give way to a default, or to the value that it overrode in Kafka.
+    fn drops(&self, key: &str, value: &str) -> bool {
+        let listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split('.').next());
+        if let Some((name, listeners)) = listener.zip(self.configs.get("listeners"))
+            && !listeners.to_lowercase().contains(&format!("{name}://"))
+        {
+            return false;
+        }
+        let general = loggos_config::scope::split(key).map_or(key, |(_, general)| general.name);
+        let set = self.configs.get_key_value(key).or(self.configs.get_key_value(general));
+        set.is_none_or(|(name, set)| set != value && self.translated.contains(name))
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -67,8 +83,11 @@ pub enum StartRefusal {
          on without that", changed.display(), file.display()
     )]
     Outdated { changed: PathBuf, file: PathBuf },
-    #[error("Kafka restricted logins by dynamic configs, which are static here: give --set for {0}")]
-    Restrictions(String),
+    #[error(
+        "Kafka restricted logins by dynamic configs, which are static here: give --set for {settings}; or remove {} \
+         to go on without them", file.display()
+    )]
+    Restrictions { settings: String, file: PathBuf },
 }
 
 impl Findings {
@@ -92,13 +111,10 @@ pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, Sta
     if let Some(first) = findings.first_broker.filter(|_| start.is_founding_alone) {
         return Err(StartRefusal::Alone(first));
     }
-    let dropped = findings.restrictions.iter().filter(|(key, value)| {
-        let general = loggos_translate::restriction(key).and_then(|name| start.configs.get(name));
-        start.configs.get(*key).or(general).is_none_or(|set| !value.is_empty() && set != *value)
-    });
+    let dropped = findings.restrictions.iter().filter(|(key, value)| start.drops(key, value));
     let dropped: Vec<_> = dropped.map(|(key, value)| format!("{key}={value}")).collect();
-    if start.is_first && !dropped.is_empty() {
-        return Err(StartRefusal::Restrictions(listed(&dropped)));
+    if !dropped.is_empty() {
+        return Err(StartRefusal::Restrictions { settings: listed(&dropped), file });
     }
     let has_authorizer = start.configs.get(authorizer_class_name.name).is_some_and(|name| !name.is_empty());
     let unenforced = [
@@ -141,13 +157,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("broker")).unwrap();
         findings.write(dir.path()).unwrap();
+        let translated: Vec<_> = configs.keys().cloned().collect();
         let mut start = Start {
             configs,
             is_secure: false,
             has_sasl: false,
             is_exposed: true,
             is_founding_alone: true,
-            is_first: true,
+            translated: &translated,
             has_kafkas_file: false,
         };
         change(&mut start);
@@ -174,8 +191,23 @@ mod tests {
             Configs::from([(format!("{prefix}ssl.client.auth"), value.to_owned())])
         };
         let found = Findings { restrictions: auth("listener.name.a.", "required"), ..Findings::default() };
-        assert!(matches!(check(&found, &mut auth("", "none"), |_| {}), Err(StartRefusal::Restrictions(_))));
+        assert!(matches!(
+            check(&found, &mut auth("", "none"), |_| {}),
+            Err(StartRefusal::Restrictions { .. })
+        ));
         assert!(check(&found, &mut auth("", "required"), |_| {}).is_ok());
+        let other_listener = &mut Configs::from([("listeners".to_owned(), "B://:1".to_owned())]);
+        assert!(check(&found, other_listener, |_| {}).is_ok());
+    }
+
+    #[test]
+    fn users_that_were_removed_at_run_time_do_not_return_from_the_file() {
+        let jaas = |value: &str| {
+            Configs::from([("listener.name.a.plain.sasl.jaas.config".to_owned(), value.to_owned())])
+        };
+        let found = Findings { restrictions: jaas("***"), ..Findings::default() };
+        assert!(check(&found, &mut jaas("user_former"), |_| {}).is_err());
+        assert!(check(&found, &mut jaas("user_present"), |start| start.translated = &[]).is_ok());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{ChangeError, Configs, is_sensitive};
 use loggos_protocol::acl::Permission;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
-use loggos_translate::{Verdict, restriction};
+use loggos_translate::{Verdict, is_restriction, successors};
 
 use super::metadata::{Metadata, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use super::offsets::Groups;
@@ -68,7 +68,7 @@ pub struct Plan {
     pub cluster_id: String,
     /// Without internal topics, and with only the configs that Loggos has.
     pub metadata: Metadata,
-    /// The dynamic configs that restrict logins and must become static, by broker. Secrets are empty.
+    /// The dynamic configs that restrict logins and must become static, by broker. Secrets are masked.
     pub restrictions: BTreeMap<String, Configs>,
     pub groups: Groups,
     pub transactions: Transactions,
@@ -186,6 +186,12 @@ impl Plan {
         let Metadata { topics, topic_configs, broker_configs, left_behind, .. } = &mut self.metadata;
         topic_configs.retain(|name, _| topics.contains_key(&TopicName::new(name.as_str())));
         for (topic, configs) in topic_configs {
+            let replaced: Vec<_> = configs.extract_if(.., |key, _| !successors(key).is_empty()).collect();
+            for (key, value) in replaced {
+                for &successor in successors(&key) {
+                    configs.entry(successor.to_owned()).or_insert_with(|| value.clone());
+                }
+            }
             for (key, value) in std::mem::take(configs) {
                 if let Verdict::LeftBehind(why) = Verdict::of_topic_key(&key) {
                     left_behind.insert(format!("the config {key}={value} of topic {topic}: {why}"));
@@ -205,24 +211,26 @@ impl Plan {
         }
         for (broker, configs) in broker_configs {
             for (key, value) in std::mem::take(configs) {
-                if let Verdict::LeftBehind(why) = Verdict::of_broker_key(&key) {
-                    left_behind.insert(format!("the dynamic config {key}={value} of broker {broker}: {why}"));
-                    continue;
-                }
-                if restriction(&key).is_some() {
-                    let value = if is_sensitive(&key) { String::new() } else { value.clone() };
-                    self.restrictions.entry(broker.clone()).or_default().insert(key.clone(), value);
-                }
-                match checked(ConfigResourceType::Broker, &key, &value) {
-                    Ok(valid) if !is_sensitive(&key) => configs.extend(valid),
-                    _ => {
-                        let value = if is_sensitive(&key) { "***" } else { value.as_str() };
-                        left_behind.insert(format!(
-                            "the dynamic config {key}={value} of broker {broker}; if you need it, put it into \
-                             server.properties"
-                        ));
+                let valid = checked(ConfigResourceType::Broker, &key, &value);
+                let verdict = Verdict::of_broker_key(&key, &value);
+                let shown = if is_sensitive(&key) { "***" } else { value.as_str() };
+                let advice = match (verdict, valid) {
+                    (Verdict::LeftBehind(why), _) => why,
+                    (_, Ok(valid)) if !is_sensitive(&key) => {
+                        configs.extend(valid);
+                        continue;
                     }
-                }
+                    _ if is_restriction(&key, &value) => {
+                        self.restrictions
+                            .entry(broker.clone())
+                            .or_default()
+                            .insert(key.clone(), shown.to_owned());
+                        "it restricts logins, so the server needs it by --set"
+                    }
+                    (Verdict::Harmless(why) | Verdict::Refused(why), _) => why,
+                    _ => "if you need it, put it into server.properties",
+                };
+                left_behind.insert(format!("the dynamic config {key}={shown} of broker {broker}; {advice}"));
             }
         }
     }

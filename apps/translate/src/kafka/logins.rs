@@ -52,7 +52,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners, 
 /// refused by itself.
 fn drop_unused(translator: &mut Translator<'_>, listeners: &Listeners) {
     let has_sasl = listeners.clients.iter().any(Listener::has_sasl);
-    let is_unused = |key: &String, setting: &mut Setting| match Verdict::of_broker_key(key) {
+    let is_unused = |key: &String, setting: &mut Setting| match Verdict::of_broker_key(key, &setting.value) {
         Verdict::Harmless(_) => false,
         _ if key.starts_with("sasl.kerberos.") => true,
         _ if key.starts_with("sasl.") && !has_sasl && setting.value.contains("GSSAPI") => true,

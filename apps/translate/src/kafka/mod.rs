@@ -68,17 +68,27 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
         logins::translate(translator, &listeners, jaas);
         jvm::translate(translator, &listeners);
     }
-    // Then nobody waits for the flush, and the interval bounds a loss as in Kafka.
-    if logins::value(translator, "loggos.expose").is_some_and(|expose| expose == "appended")
-        && let Some(interval) = translator.take("log.flush.interval.ms")
-    {
-        translator.config(&interval.origin, "log.flush.interval.ms", interval.value);
-    }
+    flush_policy(translator);
     for (key, setting) in std::mem::take(&mut translator.settings) {
         config(translator, &key, &setting, &listeners, has_broker);
     }
     unresolved.report(translator);
     !has_broker
+}
+
+/// Kafka's interval applies only where nobody waits for the flush. Its count goes with it, because alone that
+/// would leave records unflushed for ever.
+fn flush_policy(translator: &mut Translator<'_>) {
+    const INTERVAL: &str = "log.flush.interval.ms";
+    let applies = translator.input.given.configs.contains_key(INTERVAL)
+        || logins::value(translator, "loggos.expose").is_some_and(|expose| expose == "appended");
+    if applies && let Some(interval) = translator.take(INTERVAL) {
+        translator.config(&interval.origin, INTERVAL, interval.value);
+    } else if translator.settings.contains_key(INTERVAL)
+        && let Some(count) = translator.take("log.flush.interval.messages")
+    {
+        translator.no_effect(&count.origin, format!("it is left out with {INTERVAL}"));
+    }
 }
 
 /// Returns the node's id.
@@ -139,7 +149,7 @@ fn config(
     {
         return translator.warn(origin, "Loggos takes no storage plug-in; name the bucket with --tier URL");
     }
-    let known = match Verdict::of_broker_key(key) {
+    let known = match Verdict::of_broker_key(key, value) {
         Verdict::Honoured(known) => known,
         Verdict::Harmless(why) => return translator.no_effect(origin, why),
         Verdict::LeftBehind(why) => return translator.warn(origin, why),

@@ -149,14 +149,4 @@ fn zookeeper(translator: &mut Translator<'_>) {
             translator.reject(&setting.origin, "the registry would be open; give --secure");
         }
     }
-    let starts = ["zookeeper.ssl.", "zookeeper.tls.", "zookeeper.user", "zookeeper.password"];
-    let keys = translator.settings.keys().filter(|key| starts.iter().any(|start| key.starts_with(start)));
-    for key in keys.cloned().collect::<Vec<_>>() {
-        if let Some(setting) = translator.take(&key) {
-            translator.warn(
-                &setting.origin,
-                "TLS and login for an external ZooKeeper go into --coordinator-config",
-            );
-        }
-    }
 }
