@@ -296,6 +296,10 @@ fn placeholders_are_resolved_first_and_matter_only_where_they_are_used() {
     assert_eq!(applied(&files, "VOLUME=/v")[..3], ["--broker-id 4", "--data-dir /v/4", "--rack east"]);
     let unset = translated(&files, "");
     assert!(unset.option("data-dir").is_none() && unset.problems().concat().contains("VOLUME is not set"));
+    let with = |line: &str| format!("{}config.providers=EnvVar\n{line}", class("EnvVar"));
+    let password = with("listeners=SSL://:1\nssl.key.password=${EnvVar:KAFKA_SECRET}");
+    assert!(applied(&server(&password), "KAFKA_SECRET=s").contains(&"ssl.key.password=s".to_owned()));
+    assert!(translated(&server(&with("listener.security.protocol.map=${EnvVar:MAP}")), "").has_errors());
 }
 
 #[test]
@@ -308,6 +312,11 @@ fn revocation_checks_of_the_jvm_need_lists() {
         assert!(!translated(&files, &format!("{own}\nset ssl.crl.location=/c")).has_errors());
     }
     assert!(translated(&files, "KAFKA_OPTS=-Djava.security.properties=/s").has_errors());
+    let quoted = "-Dcom.sun.net.ssl.checkRevocation=\"true\"";
+    for options in [quoted, "-Xmx1g @/options", "-XX:VMOptionsFile=/options"] {
+        let own = format!("JDK_JAVA_OPTIONS={options}");
+        assert!(translated(&[files[0], ("/options", quoted)], &own).has_errors(), "{options}");
+    }
 }
 
 #[test]

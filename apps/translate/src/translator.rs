@@ -226,6 +226,24 @@ impl<'a> Translator<'a> {
         Some(SocketAddr::new(ip?, port))
     }
 
+    /// The JVM's options in a variable, with those of the files that it names.
+    pub fn jvm_options(&mut self, variable: &str) -> String {
+        let (variables, mut options) = (self.input.variables, Vec::new());
+        for word in variables.get(variable).into_iter().flat_map(|text| text.split_whitespace()) {
+            let file = word.strip_prefix('@').or(word.strip_prefix("-XX:VMOptionsFile="));
+            match file.map(|file| self.read(file.as_ref())) {
+                None => options.push(word.to_owned()),
+                Some(Ok(text)) => {
+                    options.extend(text.lines().filter_map(|line| line.split('#').next()).map(str::to_owned));
+                }
+                Some(Err(error)) => {
+                    self.warn(&Origin::Variable(variable.to_owned()), format!("can't read {word}: {error}"));
+                }
+            }
+        }
+        options.join(" ")
+    }
+
     /// The text of a file that a setting names.
     pub fn read(&self, path: &Path) -> io::Result<String> {
         loggos_trust::text::decode(&self.input.machine.read(path)?).map_err(io::Error::other)
@@ -240,10 +258,13 @@ pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
 
 /// The `-Dname=value` among a JVM's options.
 pub(crate) fn system_properties(options: &str) -> impl Iterator<Item = (&str, &str)> {
-    let words = options.split(|sign: char| sign.is_whitespace() || sign == '"' || sign == '\'');
-    let properties =
-        words.filter_map(|word| word.strip_prefix("-D").or_else(|| Some(word.split_once("=-D")?.1)));
-    properties.map(|property| property.split_once('=').unwrap_or((property, "true")))
+    const QUOTES: [char; 2] = ['"', '\''];
+    options.split_whitespace().filter_map(|word| {
+        let is_start = |at: &usize| *at == 0 || word[..*at].ends_with(['"', '\'', '=']);
+        let property = &word[word.match_indices("-D").map(|(at, _)| at).find(is_start)? + 2..];
+        let (name, value) = property.split_once('=').unwrap_or((property, "true"));
+        Some((name.trim_matches(QUOTES), value.trim_start_matches(QUOTES).split(QUOTES).next()?))
+    })
 }
 
 /// Whether Kubernetes or a container link has set this variable, for a service whose name begins alike.

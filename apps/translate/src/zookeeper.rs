@@ -90,7 +90,8 @@ const PREFIXES: [&str; 2] = ["ZOO_", "ZOOKEEPER_"];
 const RENAMED: [(&str, &str); 4] =
     [("MY_ID", "myid"), ("PORT", "clientPort"), ("PORT_NUMBER", "clientPort"), ("SERVER_ID", "myid")];
 /// The variables from which ZooKeeper's JVM takes options.
-const JVM_OPTIONS: [&str; 3] = ["JVMFLAGS", "KAFKA_OPTS", "SERVER_JVMFLAGS"];
+const JVM_OPTIONS: [&str; 6] =
+    ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "JVMFLAGS", "KAFKA_OPTS", "SERVER_JVMFLAGS", "_JAVA_OPTIONS"];
 /// The files beside `zoo.cfg` that set those variables.
 const JVM_FILES: [&str; 2] = ["java.env", "zookeeper-env.sh"];
 /// The session timeouts that ZooKeeper allows by default, in ticks.
@@ -227,9 +228,9 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
     if is_image(variables) {
         keys.add_variables();
     }
-    for name in JVM_OPTIONS.into_iter().filter(|name| is_alone || *name != "KAFKA_OPTS") {
-        let options = variables.get(name).map_or("", String::as_str);
-        keys.add_jvm_options(options, |key| Origin::Variable(format!("{name} ({key})")));
+    for name in JVM_OPTIONS.into_iter().filter(|name| is_alone || name.ends_with("JVMFLAGS")) {
+        let options = keys.translator.jvm_options(name);
+        keys.add_jvm_options(&options, |key| Origin::Variable(format!("{name} ({key})")));
     }
     let data_dir = directories(&mut keys);
     let own_client_address = servers(&mut keys, data_dir);

@@ -42,12 +42,10 @@ const REFUSED: [(&str, &str); 5] = [
     ),
 ];
 
-pub(super) fn properties(translator: &Translator<'_>) -> BTreeMap<String, Setting> {
+pub(super) fn properties(translator: &mut Translator<'_>) -> BTreeMap<String, Setting> {
     let mut properties = BTreeMap::new();
     for variable in VARIABLES {
-        for (name, value) in
-            system_properties(translator.input.variables.get(variable).map_or("", String::as_str))
-        {
+        for (name, value) in system_properties(&translator.jvm_options(variable)) {
             // A second `=` lets a file replace the default one.
             let setting =
                 Setting::of_variable(&format!("{variable} ({name})"), value.trim_start_matches('='));
@@ -57,8 +55,11 @@ pub(super) fn properties(translator: &Translator<'_>) -> BTreeMap<String, Settin
     properties
 }
 
-pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners) {
-    let mut properties = properties(translator);
+pub(super) fn translate(
+    translator: &mut Translator<'_>,
+    listeners: &Listeners,
+    mut properties: BTreeMap<String, Setting>,
+) {
     if let Some(setting) = properties.get(zookeeper::MAX_BUFFER) {
         zookeeper::max_buffer(translator, setting);
     }

@@ -64,9 +64,10 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
     let listeners = listeners::translate(translator, file.is_some(), has_broker);
     quorum::translate(translator, roles, id, &listeners);
     if has_broker {
-        let jaas = jvm::properties(translator).remove("java.security.auth.login.config");
+        let mut properties = jvm::properties(translator);
+        let jaas = properties.remove("java.security.auth.login.config");
         logins::translate(translator, &listeners, jaas);
-        jvm::translate(translator, &listeners);
+        jvm::translate(translator, &listeners, properties);
     }
     flush_policy(translator);
     for (key, setting) in std::mem::take(&mut translator.settings) {

@@ -10,6 +10,9 @@ use crate::translator::{Setting, Translator};
 
 const PROVIDERS: &str = "config.providers";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
+/// The keys that take effect through others, so that their findings don't show whether they were used.
+const INDIRECT: [&str; 3] =
+    ["client.passwords", "controller.listener.names", "listener.security.protocol.map"];
 
 #[derive(Debug, thiserror::Error)]
 enum ProviderError {
@@ -48,6 +51,7 @@ pub(super) fn resolve(translator: &mut Translator<'_>) -> Unresolved {
     let class = |name| Some((name, own.get(&format!("{PROVIDERS}.{name}.class"))?.value.as_str()));
     let classes: BTreeMap<_, _> =
         own.get(PROVIDERS).into_iter().flat_map(Setting::items).filter_map(class).collect();
+    drop_sources(translator);
     let mut unresolved = Vec::new();
     for (key, setting) in translator.settings.clone().into_iter().filter(|(_, one)| one.value.contains("${"))
     {
@@ -63,10 +67,24 @@ pub(super) fn resolve(translator: &mut Translator<'_>) -> Unresolved {
             Ok(value) => drop(translator.settings.insert(key, Setting { value, ..setting })),
             Err(_) if own.is_empty() => translator
                 .warn(&setting.origin, format!("without {PROVIDERS} it is taken literally, as by Kafka")),
+            Err(why) if INDIRECT.contains(&key.as_str()) => translator.reject(&setting.origin, why),
             Err(why) => unresolved.push((setting.origin, why)),
         }
     }
     Unresolved(unresolved)
+}
+
+/// A variable such as `KAFKA_STORE_PASSWORD` that a placeholder reads is no key by itself.
+fn drop_sources(translator: &mut Translator<'_>) {
+    let values: String = translator.settings.values().map(|setting| setting.value.as_str()).collect();
+    let is_source = |key: &String, setting: &mut Setting| {
+        matches!(&setting.origin, Origin::Variable(name) if values.contains(&format!(":{name}}}")))
+            && !super::is_key(key)
+            && !key.starts_with("listener.name.")
+    };
+    for (_, setting) in translator.settings.extract_if(.., is_source).collect::<Vec<_>>() {
+        translator.no_effect(&setting.origin, "a placeholder reads it");
+    }
 }
 
 fn substitute(
