@@ -8,6 +8,7 @@ use std::path::Path;
 
 use clap::ArgMatches;
 use loggos_runtime::config_file::ReadError;
+use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_translate::{
     Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Role, SHARED_ZOOKEEPER, Translation,
 };
@@ -19,9 +20,12 @@ use crate::{foreign_data, settings};
 /// The largest file that a setting may name.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-struct ThisMachine;
+struct ThisMachine<'a> {
+    /// That of Loggos' own options.
+    data_dir: &'a Path,
+}
 
-impl Machine for ThisMachine {
+impl Machine for ThisMachine<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let length = std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -30,6 +34,15 @@ impl Machine for ThisMachine {
 
     fn resolve(&self, host: &str) -> Option<IpAddr> {
         Some((host, 0).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?.ip())
+    }
+
+    fn has_exposed_registry(&self, data_dir: Option<&Path>) -> bool {
+        let saved = |dir: &Path| {
+            let all: serde_json::Value =
+                serde_json::from_slice(&self.read(&dir.join(ADDRESSES_FILE)).ok()?).ok()?;
+            all["coordinator"].as_str()?.parse::<SocketAddr>().ok()
+        };
+        saved(data_dir.unwrap_or(self.data_dir)).is_some_and(|address| !address.ip().is_loopback())
     }
 }
 
@@ -62,8 +75,13 @@ pub fn merge<O: RoleOptions>(
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     let variables: BTreeMap<_, _> = variables.collect();
-    let input =
-        Input { role, file: file.as_ref(), variables: &variables, given: &given, machine: &ThisMachine };
+    let input = Input {
+        role,
+        file: file.as_ref(),
+        variables: &variables,
+        given: &given,
+        machine: &ThisMachine { data_dir: &own_dir },
+    };
     let mut translation = loggos_translate::translate(&input);
     fit_to_data(&mut translation, &own_dir, role);
     if let Some(path) = path.filter(|_| role == Role::Either && is_empty) {

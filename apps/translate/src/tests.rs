@@ -25,6 +25,10 @@ impl Machine for Files<'_> {
     fn resolve(&self, _: &str) -> Option<IpAddr> {
         Some([10, 0, 0, 7].into())
     }
+
+    fn has_exposed_registry(&self, data_dir: Option<&Path>) -> bool {
+        data_dir == Some(Path::new("/exposed"))
+    }
 }
 
 /// `own` has a line for each variable, `--flag=value` and `set key=value`. The first file is `--config`.
@@ -339,6 +343,8 @@ fn voters_with_access_control_open_only_the_controllers_port() {
     let expected =
         ["--bulk-listen 0.0.0.0:3", "--coordinator-listen 127.0.0.1:2182", "--peer-listen 0.0.0.0:3"];
     assert_eq!(applied(&server(text), "")[1..4], expected);
+    let upgraded = applied(&server(&format!("{text}\nlog.dirs=/exposed")), "");
+    assert_eq!(upgraded[..2], ["--broker-id 1", "--coordinator-listen 0.0.0.0:2181"]);
 }
 
 #[test]

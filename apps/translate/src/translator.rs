@@ -83,6 +83,8 @@ pub trait Machine {
     /// The file can't be read.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     fn resolve(&self, host: &str) -> Option<IpAddr>;
+    /// Whether the server's registry was beyond loopback at its last start. `data_dir` is the translated one.
+    fn has_exposed_registry(&self, data_dir: Option<&Path>) -> bool;
 }
 
 pub struct Input<'a> {

@@ -73,9 +73,19 @@ pub(super) fn translate(
     if is_standalone && (!spans_machines || is_private) {
         return;
     }
-    let stays_local = spans_machines
+    let is_unprotected = spans_machines
         && is_private
         && translator.given("secure").or(translator.given("coordinator-listen")).is_none();
+    let data_dir = translator.translation.option("data-dir").map(|(_, dir)| dir.as_ref());
+    // Other brokers may depend on the port, which an upgrade must not close.
+    let stays_local = is_unprotected && !translator.input.machine.has_exposed_registry(data_dir);
+    if is_unprotected && !stays_local {
+        let text = format!(
+            "the registry stays open to anybody on port {COORDINATOR_PORT}, as at the last start; give --secure, or \
+             if all brokers are voters --coordinator-listen {PRIVATE_COORDINATOR}"
+        );
+        translator.warn(origin, text);
+    }
     if stays_local {
         translator.option(origin, "coordinator-listen", PRIVATE_COORDINATOR);
         let text = "the registry stays on loopback; brokers that are no voters need --secure or \
