@@ -62,7 +62,8 @@ pub fn check(dir: &Path) -> Result<(), ForeignData> {
 
 /// Whether a server or an import has written to the directory.
 pub fn is_ours(dir: &Path) -> bool {
-    dir.join(ADDRESSES_FILE).exists()
+    // The way back from an in-place import leaves our files beside Kafka's.
+    dir.join(ADDRESSES_FILE).exists() && !dir.join(KAFKAS_FILES[0]).exists()
         || ["broker", "coordinator"].iter().any(|part| entries(&dir.join(part)).next().is_some())
 }
 

@@ -267,6 +267,11 @@ fn the_guide_works_in_place_and_a_rehearsal_does_not_start() {
     let consume = format!("consume {TOPIC} --from 6 --stop-at-end --isolation-level read_uncommitted");
     scratch.run(&format!("{consume} --bootstrap {address}"), 0, &["later\nnew"]);
     assert!(!server.log().contains("log.retention.ms is -1"));
+    drop(server);
+    for part in ["broker", "coordinator"] {
+        fs::rename(scratch.path("a").join(part), scratch.path(part)).expect("the way back");
+    }
+    scratch.run(serve, 2, &["a log directory of Apache Kafka"]);
 }
 
 #[test]

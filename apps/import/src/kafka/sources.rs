@@ -30,7 +30,7 @@ pub struct Sources {
     pub local: BTreeMap<BrokerId, LocalNode>,
     /// All directories that were read.
     pub dirs: Vec<PathBuf>,
-    /// Kafka's among them.
+    /// Those with Kafka's partitions and ZooKeeper's transaction logs.
     pub log_dirs: Vec<PathBuf>,
 }
 
@@ -84,6 +84,10 @@ impl Sources {
         }
         for dir in zookeepers {
             sources.add_zookeeper(dir, zookeeper_log_dir)?;
+            let logs = zookeeper_log_dir.unwrap_or(dir);
+            sources
+                .log_dirs
+                .push(Some(logs.join("version-2")).filter(|below| below.is_dir()).unwrap_or(logs.to_owned()));
         }
         for file in summaries {
             let bytes = fs::read(file).map_err(Error::io(file))?;
