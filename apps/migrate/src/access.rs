@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_mirror::{Changed, Copied, reconcile};
-use loggos_protocol::acl::{Acl, Permission, ResourceType};
+use loggos_protocol::acl::{ANY_USER, Acl, Permission, ResourceType};
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 
 use crate::model::Names;
@@ -72,7 +72,8 @@ pub struct AccessPlan {
     pub deleted: Access,
     /// What differs because the new cluster has changed it, or has taken over its topics.
     pub kept: Vec<String>,
-    /// Restrictions in the old cluster that may be meant for the topics there, or as a fence.
+    /// Restrictions in the old cluster that may be meant for its topics or as a fence, and the grants that
+    /// they limit.
     pub ambiguous: Vec<String>,
 }
 
@@ -87,6 +88,15 @@ impl AccessPlan {
     ) -> Self {
         let (here, there, mut plan) = (source.values(), target.values(), Self::default());
         let acls: BTreeMap<_, _> = source.acls.union(&target.acls).map(|acl| (acl_name(acl), acl)).collect();
+        // A grant must not reach promoted topics without the denial that limits it in the source.
+        let denied: BTreeSet<&str> = source
+            .acls
+            .difference(&target.acls)
+            .filter(|acl| acl.entry.permission == Permission::Deny && serves(acl, &progress.promoted, target))
+            .map(|acl| acl.entry.principal.as_str())
+            .collect();
+        let is_limited =
+            |user: &str| denied.iter().any(|other| [user, ANY_USER].contains(other) || user == ANY_USER);
         for name in BTreeSet::from_iter(here.keys().chain(there.keys()).chain(records.keys())) {
             let (acl, wanted) = (acls.get(name).copied(), here.get(name));
             if acl.is_some_and(|acl| !is_selected(acl)) {
@@ -95,8 +105,10 @@ impl AccessPlan {
             let (copied, settled) =
                 (records.get(name).cloned().unwrap_or_default(), Copied::settled(wanted.cloned()));
             let serves = |topics| acl.is_some_and(|acl| serves(acl, topics, target));
-            let grants =
-                acl.is_some_and(|acl| (acl.entry.permission == Permission::Allow) == wanted.is_some());
+            let grants = acl.is_some_and(|acl| {
+                (acl.entry.permission == Permission::Allow) == wanted.is_some()
+                    && !is_limited(&acl.entry.principal)
+            });
             match reconcile(wanted, there.get(name), &copied) {
                 (Changed::Neither, _) if copied == settled => {}
                 (Changed::Neither, _) => drop(plan.settled.insert(name.clone(), settled)),
@@ -163,6 +175,17 @@ mod tests {
             (plan.added, plan.deleted, plan.kept.len()),
             (access(&["added"]), access(&["revoked"]), 2)
         );
+    }
+
+    #[test]
+    fn a_grant_does_not_follow_without_its_exception() {
+        let (none, mut source) = (Access::default(), access(&["mo*"]));
+        assert_eq!(plan(&none, &source, &none).added, source);
+        let mut exception = access(&["moved"]).acls.pop_first().expect("one");
+        exception.entry.permission = Permission::Deny;
+        source.acls.insert(exception);
+        let plan = plan(&none, &source, &none);
+        assert_eq!((plan.added.acls.len(), plan.ambiguous.len()), (0, 1));
     }
 
     #[test]
