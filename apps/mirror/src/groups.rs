@@ -100,7 +100,13 @@ impl Groups {
             let end = known.get(copy).map_or(*end, |known| known.offset.max(*end));
             offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(end), metadata });
         }
-        let plan = GroupPlan::new(&offsets, &known, &target.copied(group).await?);
+        let plan = match target.records(group).await? {
+            Some(records) => GroupPlan::new(&offsets, &known, &records),
+            None => {
+                let offsets = GroupPlan::new(&offsets, &known, &CommittedOffsets::new()).offsets;
+                GroupPlan { offsets, ..GroupPlan::default() }
+            }
+        };
         target.record(group, &plan.intents).await?;
         if !target.commit_unless_active(group, &plan.offsets).await? {
             return Ok(GroupCopy::HasMembers);
@@ -113,12 +119,16 @@ impl Groups {
     /// The record of what was copied to this cluster for a group.
     #[boxed]
     pub async fn copied(&self, group: &str) -> Result<CommittedOffsets, ClientError> {
-        unless_denied(self.committed(&format!("{COPIED_PREFIX}{group}")).await)
+        Ok(self.records(group).await?.unwrap_or_default())
+    }
+
+    async fn records(&self, group: &str) -> Result<Option<CommittedOffsets>, ClientError> {
+        unless_refused(self.committed(&format!("{COPIED_PREFIX}{group}")).await)
     }
 
     #[boxed]
     pub async fn record(&self, group: &str, records: &CommittedOffsets) -> Result<(), ClientError> {
-        unless_denied(self.commit(&format!("{COPIED_PREFIX}{group}"), records).await)
+        unless_refused(self.commit(&format!("{COPIED_PREFIX}{group}"), records).await).map(drop)
     }
 
     /// Fails if a group that was copied to this cluster has no offsets any more.
@@ -135,18 +145,16 @@ impl Groups {
     }
 }
 
-/// The users of earlier versions' mirrors have no right to the records.
-fn unless_denied<T: Default>(outcome: Result<T, ClientError>) -> Result<T, ClientError> {
+/// Without the right to its records or the room for them, a mirror still moves offsets forward.
+fn unless_refused<T>(outcome: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     static WARNING: Once = Once::new();
-    match outcome {
-        Err(error) if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    "resets of groups are not mirrored without Read on the groups {COPIED_PREFIX}*"
-                );
-            });
-            Ok(T::default())
-        }
-        outcome => outcome,
-    }
+    let need = match outcome.as_ref().err().and_then(ClientError::code) {
+        Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => "Read on",
+        Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) => "room below loggos.group.offsets.max for",
+        _ => return outcome.map(Some),
+    };
+    WARNING.call_once(|| {
+        tracing::warn!("resets of groups are not mirrored without {need} the groups {COPIED_PREFIX}*");
+    });
+    Ok(None)
 }

@@ -84,6 +84,16 @@ fn unloaded_groups_are_served_counted_evicted_and_purged_like_loaded_ones() {
 }
 
 #[test]
+fn a_mirrors_records_take_only_spare_room() {
+    let (_server, mut client) = start(&["loggos.group.offsets.max=2", "loggos.facts.interval.ms=2000000000"]);
+    for id in ["a", "__loggos_mirror.a", "__loggos_mirror.a", "b"] {
+        assert_eq!(client.commit(id, &[0]), [0]);
+    }
+    assert_eq!(commit(&mut client, "__loggos_mirror.b", &[0]), [28]);
+    assert_eq!(listed(&mut client), ["a", "b"]);
+}
+
+#[test]
 fn the_longest_empty_groups_make_room_and_those_in_use_stay() {
     let (server, mut client) = start(&["loggos.group.offsets.max=7", "loggos.facts.interval.ms=2000000000"]);
     let (id, generation) = member(&mut client, "live");

@@ -11,7 +11,9 @@ fn records_are_shipped_mirrored_both_ways_and_loaded() {
     let (dir, plain) = (&site.dir, plain.bootstrap());
     dir.ok("user create agent --produce logs");
     dir.ok("user create source --mirror-from logs");
-    dir.ok("user create target --mirror-to back.*");
+    dir.ok("user create target --mirror-to back.* --group readers");
+    // Users of earlier versions lack it.
+    dir.ok("acl delete allow target read group __loggos_mirror.*");
     dir.ok("user create load --consume back.replies");
     dir.write("app.log", "one\ntwo\n");
 
@@ -19,7 +21,11 @@ fn records_are_shipped_mirrored_both_ways_and_loaded() {
     dir.ok(&format!("mirror --once --from-config source.properties --to {plain}"));
     assert_eq!(values(&records(&plain, "logs", 2)), ["one", "two"]);
     dir.produce(&format!("replies --bootstrap {plain}"), "three\nfour\n");
-    dir.ok(&format!("mirror --once --from {plain} --to-config target.properties --prefix back."));
+    dir.ok(&format!("consume replies --group readers --from beginning --stop-at-end --bootstrap {plain}"));
+    let back =
+        format!("mirror --once --from {plain} --to-config target.properties --prefix back. --groups readers");
+    dir.run(&back, 0, &["resets of groups are not mirrored"]);
+    dir.run("group describe readers", 0, &["back.replies"]);
     site.run_as("load.properties", "load back.replies --to files", 0, "2 records");
     dir.run(&format!("mirror --once --from {} --to {plain}", site.server.bootstrap()), 1, &["SASL_SSL"]);
 }

@@ -21,6 +21,12 @@ loggos_metrics::declare! {
 const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
 /// The groups in which the mirror and a migration keep their state.
 const INTERNAL_PREFIX: &str = "__loggos_";
+/// A mirror's record of the offsets that it has copied. It works without one, so these take only spare room.
+const COPIED_PREFIX: &str = "__loggos_mirror.";
+
+fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
+    if id.as_str().starts_with(COPIED_PREFIX) { Timestamp::new(0) } else { last_used }
+}
 
 impl Group {
     /// Its position in the order of eviction, if it is stored and empty.
@@ -31,9 +37,9 @@ impl Group {
             last_used = last_used.max(Some(record.timestamp));
             has_pending |= !record.pending().is_empty();
         });
-        let last_used = last_used.unwrap_or(since);
-        let must_stay =
-            has_pending || self.in_use_until > Instant::now() || id.as_str().starts_with(INTERNAL_PREFIX);
+        let last_used = rank(id, last_used.unwrap_or(since));
+        let is_needed = self.in_use_until > Instant::now() || id.as_str().starts_with(INTERNAL_PREFIX);
+        let must_stay = has_pending || is_needed && !id.as_str().starts_with(COPIED_PREFIX);
         // A share group has no committed offsets, so it is never evicted.
         Some(Usage { last_used, evictable: if must_stay { 0 } else { self.committed.len() } })
     }
@@ -63,11 +69,14 @@ impl Groups {
         }
         let (count, limit) = self.offset_usage();
         if count + added > limit {
+            if id.as_str().starts_with(COPIED_PREFIX) {
+                return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+            }
             // Boxed, so that the future of every commit doesn't carry its state.
             Box::pin(self.evict_for(id, added.min(count + added - limit))).await?;
         }
         // The next request may need this before the timer has seen the group.
-        let usage = Usage { last_used: clock::now(), evictable: group.committed.len() + added };
+        let usage = Usage { last_used: rank(id, clock::now()), evictable: group.committed.len() + added };
         self.inventory.lock().by_usage.set(id, group.machine.is_empty().then_some(usage));
         Ok(())
     }
