@@ -47,7 +47,10 @@ impl Policy {
     pub(crate) fn due(&self, offset: i64, count: u16, now: Now) -> i64 {
         let delay = self.backoff_ms.saturating_mul(1 << count.saturating_sub(1).min(32));
         let delay = i128::from(delay.min(self.backoff_max_ms));
-        if delay <= 0 {
+        if self.turn.1 > 1 && count > self.delivery_limit && delay < i128::from(TURN_MS) {
+            // A member that crashes in a loop must not use up all extra attempts in one turn.
+            return now.wall.saturating_add(TURN_MS);
+        } else if delay <= 0 {
             return 0;
         }
         let random = (offset ^ now.wall << 20).cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;

@@ -202,15 +202,14 @@ fn brokers_take_turns_at_extra_attempts_which_are_bounded_across_failovers() {
             queue.wait(100);
             for (.., count) in queue.fetch("a", 1) {
                 counts.push(count);
-                times.extend((count > 5).then_some((position, queue.now.monotonic)));
+                times.extend((count > 5).then_some(queue.now.monotonic));
             }
             queue.state.release_all(&"a".into(), queue.now);
         }
         assert_eq!((counts, queue.state.tally.dropped), (Vec::from_iter(1..=7), 1));
     }
-    for (position, time) in &times {
-        assert!(times.iter().all(|(other, at)| other == position || at.abs_diff(*time) >= 1500), "{times:?}");
-    }
+    times.sort_unstable();
+    assert!(times.is_sorted_by(|earlier, later| later - earlier >= 1500), "{times:?}");
 }
 
 #[test]
