@@ -84,7 +84,11 @@ impl Fetch {
         }
     }
 
-    pub(super) fn respond(&self, session: &Session, results: BTreeMap<PartitionKey, FetchResult>) -> Outcome {
+    pub(super) fn respond(
+        &self,
+        session: &Session,
+        mut results: BTreeMap<PartitionKey, FetchResult>,
+    ) -> Outcome {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
         let endpoints = leader_hints::endpoints(&self.context, leaders, |endpoint| {
             NodeEndpoint::default()
@@ -94,7 +98,12 @@ impl Fetch {
                 .with_rack(endpoint.rack)
         });
         let (error, session_id) = (ErrorCode::NONE, session.id);
-        let (topics, transactions) = group_by_topic(results);
+        let count = results.len();
+        let (topics, transactions) = if count > 1 && self.body.session_epoch <= 0 && !session.is_follower {
+            group_by_topic(session.in_request_order().filter_map(|key| results.remove_entry(key)), count)
+        } else {
+            group_by_topic(results.into_iter(), count)
+        };
         reply(&self.context.header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
     }
 }
@@ -111,7 +120,6 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
             session.remove(&(name_of(&topic.topic), id, PartitionId::new(*partition)));
         }
     }
-    let mut first = None;
     for topic in &body.topics {
         let topic_id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
         let name = name_of(&topic.topic);
@@ -128,18 +136,13 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
                 last_fetched_epoch: LeaderEpoch::new(data.last_fetched_epoch),
                 log_start: Offset::new(data.log_start_offset),
             };
-            let key = (name.clone(), topic_id, id);
             look_up(context, session, requested);
             if session.is_follower
-                && let Some(cached) = session.partitions.get_mut(&key)
+                && let Some(cached) = session.partitions.get_mut(&(name.clone(), topic_id, id))
             {
                 cached.cursor.update(data);
             }
-            first.get_or_insert(key);
         }
-    }
-    if let Some(first) = first.filter(|_| body.session_epoch <= 0) {
-        session.start_at(first);
     }
     // A partition that was absent when the session began may have arrived.
     for requested in session.absent() {
@@ -180,9 +183,10 @@ pub(super) fn count_traffic(session: &Session, results: &BTreeMap<PartitionKey, 
 }
 
 fn group_by_topic(
-    results: BTreeMap<PartitionKey, FetchResult>,
+    results: impl Iterator<Item = (PartitionKey, FetchResult)>,
+    count: usize,
 ) -> (Vec<FetchedTopic<LogSlice>>, Vec<Transactions>) {
-    let mut transactions = Vec::with_capacity(results.len());
+    let mut transactions = Vec::with_capacity(count);
     let mut topics: Vec<FetchedTopic<LogSlice>> = Vec::new();
     for ((name, id, _), (partition, of_partition)) in results {
         transactions.push(of_partition);

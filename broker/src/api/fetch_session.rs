@@ -67,8 +67,8 @@ pub(super) struct Session {
     pub due: BTreeSet<PartitionKey>,
     /// Partitions that are behind and got no records, the longest waiting first.
     deferred: VecDeque<PartitionKey>,
-    /// Where the next round of reads starts. It wraps around.
-    round_start: Bound<PartitionKey>,
+    /// The partition after which the next round of reads starts. It wraps around.
+    round_after: Option<PartitionKey>,
     /// The partition whose records made the current response large enough.
     pub filled_by: Option<PartitionKey>,
     /// Partitions without a local replica.
@@ -91,7 +91,7 @@ impl Session {
             next_token: 0,
             due: BTreeSet::new(),
             deferred: VecDeque::new(),
-            round_start: Bound::Unbounded,
+            round_after: None,
             filled_by: None,
             absent: BTreeSet::new(),
             watch: Arc::default(),
@@ -178,14 +178,14 @@ impl Session {
         }
     }
 
-    /// Starts the next round at the first partition of the request, because some clients rotate their order.
-    pub(super) fn start_at(&mut self, first: PartitionKey) {
-        self.round_start = Bound::Included(first);
+    /// The partitions in the order in which the client has named them.
+    pub(super) fn in_request_order(&self) -> impl Iterator<Item = &PartitionKey> {
+        self.by_token.values()
     }
 
     /// Starts the next round after the first partition with data, so that it can't fill every response.
     pub(super) fn served_first(&mut self, first: PartitionKey) {
-        self.round_start = Bound::Excluded(first);
+        self.round_after = Some(first);
     }
 
     /// The fetch offsets of the due partitions, which include all that the last request named.
@@ -199,16 +199,21 @@ impl Session {
     /// Takes the due partitions, in the order of this round.
     pub(super) fn take_due(&mut self) -> impl Iterator<Item = PartitionKey> + use<> {
         let mut due = std::mem::take(&mut self.due);
-        let mut first = match &self.round_start {
-            Bound::Unbounded => BTreeSet::new(),
-            Bound::Included(at) | Bound::Excluded(at) => due.split_off(at),
-        };
-        if let Bound::Excluded(at) = &self.round_start
-            && let Some(last) = first.take(at)
-        {
-            due.insert(last);
+        let (mut requested, mut first) = (Vec::new(), BTreeSet::new());
+        match &self.round_after {
+            _ if due.len() <= 1 => {}
+            Some(last) => {
+                first = due.split_off(last);
+                due.extend(first.take(last));
+            }
+            // Clients without a session rotate the order themselves (KIP-74).
+            None if due.len() == self.partitions.len() => {
+                requested.extend(self.in_request_order().cloned());
+                due.clear();
+            }
+            None => {}
         }
-        first.into_iter().chain(due)
+        requested.into_iter().chain(first).chain(due)
     }
 
     /// Queues a partition for a later response.
@@ -292,7 +297,7 @@ mod tests {
         };
         assert_eq!(order(&mut session), [0, 1, 2, 3]);
         assert_eq!(order(&mut session), [1, 2, 3, 0]);
-        session.start_at(key(3));
+        session.served_first(key(2));
         assert_eq!(order(&mut session), [3, 0, 1, 2]);
         assert_eq!(order(&mut session), [0, 1, 2, 3], "after the last comes the first");
     }

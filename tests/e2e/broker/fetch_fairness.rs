@@ -56,7 +56,13 @@ fn every_partition_is_first_in_its_turn() {
     assert_eq!(seen.iter().map(String::as_str).collect::<BTreeSet<_>>(), TOPICS.into(), "{seen:?}");
     // Without a session, the client rotates the order.
     for topics in [["two", "one", "three"], ["three", "two", "one"]] {
-        assert_eq!(given(&client.call(11, &fetch(0, -1, &topics))), [topics[0]]);
+        let response = client.call(11, &fetch(0, -1, &topics));
+        assert_eq!(given(&response), [topics[0]]);
+        assert_eq!(Vec::from_iter(response.responses.iter().map(|topic| topic.topic.as_str())), topics);
+        let batch_len = response.responses[0].partitions[0].records.as_ref().expect("a batch").len() as i32;
+        let mut two = fetch(0, -1, &topics).with_max_bytes(2 * batch_len);
+        two.topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = batch_len);
+        assert_eq!(given(&client.call(11, &two)), topics[..2]);
     }
 }
 
