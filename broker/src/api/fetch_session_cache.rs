@@ -1,12 +1,14 @@
-//! Finds the session of a fetch. Connections own the sessions, so nobody evicts another client's, and none
-//! outlives its client. A consumer with a pool of connections may continue its session on any of them.
+//! Finds the session of a fetch. Connections own the sessions, so nobody evicts another client's.
+//! A consumer may continue its session on any connection, also shortly after its last one has closed.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchRequest;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
 use super::RequestContext;
@@ -20,16 +22,30 @@ const SESSIONS_MAX: usize = 4;
 const INITIAL_EPOCH: i32 = 0;
 /// The epoch of a request that ends its session, or has none.
 const FINAL_EPOCH: i32 = -1;
+/// How long a consumer's session outlives a connection.
+const LINGER: Duration = Duration::from_secs(3);
+/// The most sessions that do so, and the most partitions in all of them.
+const LINGERING_MAX: usize = 256;
+const LINGERING_PARTITIONS_MAX: usize = 10_000;
 
 type SessionLock = tokio::sync::Mutex<Session>;
+/// The sessions of closed connections with their partition counts, oldest first.
+type Lingering = Mutex<VecDeque<(usize, Arc<SessionLock>)>>;
 
 /// The sessions that one connection has used, oldest first.
 #[derive(Default)]
-pub(super) struct FetchSessions(Mutex<Vec<(i32, Arc<SessionLock>)>>);
+pub(super) struct FetchSessions {
+    open: Mutex<Vec<(i32, Arc<SessionLock>)>>,
+    /// Weak, so that no session keeps a stopped broker's logs open.
+    lingering: OnceLock<Weak<Lingering>>,
+}
 
 /// The sessions of all consumers, by id.
 #[derive(Default)]
-pub struct ConsumerSessions(Mutex<HashMap<i32, Entry>>);
+pub struct ConsumerSessions {
+    by_id: Mutex<HashMap<i32, Entry>>,
+    lingering: Arc<Lingering>,
+}
 
 struct Entry {
     creator: Arc<Identity>,
@@ -37,8 +53,9 @@ struct Entry {
 }
 
 impl FetchSessions {
-    fn keep(&self, id: i32, session: &Arc<SessionLock>) {
-        let mut open = self.0.lock();
+    fn keep(&self, id: i32, session: &Arc<SessionLock>, all: &ConsumerSessions) {
+        self.lingering.get_or_init(|| Arc::downgrade(&all.lingering));
+        let mut open = self.open.lock();
         if open.len() == SESSIONS_MAX {
             open.remove(0);
         }
@@ -46,9 +63,34 @@ impl FetchSessions {
     }
 }
 
+impl Drop for FetchSessions {
+    fn drop(&mut self) {
+        let Some(lingering) = self.lingering.get().and_then(Weak::upgrade) else { return };
+        self.open.get_mut().drain(..).for_each(|(_, session)| linger(&lingering, session));
+    }
+}
+
+fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
+    // A locked session is in use on another connection.
+    let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partitions.len());
+    let (Some(size), Ok(runtime)) = (size, Handle::try_current()) else { return };
+    let mut queue = lingering.lock();
+    let partitions: usize = queue.iter().map(|(size, _)| size).sum();
+    if queue.len() < LINGERING_MAX && partitions + size <= LINGERING_PARTITIONS_MAX {
+        queue.push_back((size, session));
+        let lingering = Arc::downgrade(lingering);
+        runtime.spawn(async move {
+            tokio::time::sleep(LINGER).await;
+            if let Some(lingering) = lingering.upgrade() {
+                lingering.lock().pop_front();
+            }
+        });
+    }
+}
+
 impl ConsumerSessions {
     fn insert(&self, id: i32, entry: Entry) {
-        let mut all = self.0.lock();
+        let mut all = self.by_id.lock();
         if all.len() == all.capacity() {
             // Pruning on every call would be quadratic in the number of consumers.
             all.retain(|_, entry| entry.session.strong_count() > 0);
@@ -75,13 +117,14 @@ pub(super) async fn lock(
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         return Ok(session);
     }
-    if id != 0 {
-        connection.fetch_sessions.0.lock().retain(|(known, _)| *known != id);
+    if id != 0 && find(context, origin, id).is_some() {
+        context.consumer_sessions.by_id.lock().remove(&id);
+        connection.fetch_sessions.open.lock().retain(|(known, _)| *known != id);
     }
     let id = if epoch == INITIAL_EPOCH { rand::random_range(1..i32::MAX) } else { 0 };
     let session = Arc::new(SessionLock::new(Session::new(id)));
     if id != 0 {
-        connection.fetch_sessions.keep(id, &session);
+        connection.fetch_sessions.keep(id, &session, &context.consumer_sessions);
         if origin.is_consumer() {
             let entry = Entry { creator: connection.identity(), session: Arc::downgrade(&session) };
             context.consumer_sessions.insert(id, entry);
@@ -92,13 +135,13 @@ pub(super) async fn lock(
 
 fn find(context: &RequestContext, origin: FetchOrigin, id: i32) -> Option<Arc<SessionLock>> {
     let connection = &context.connection;
-    if let Some((_, session)) = connection.fetch_sessions.0.lock().iter().find(|(known, _)| *known == id) {
+    if let Some((_, session)) = connection.fetch_sessions.open.lock().iter().find(|(known, _)| *known == id) {
         return Some(Arc::clone(session));
     }
     // A response would show another user the session's topics.
     let is_own =
         |entry: &&Entry| origin.is_consumer() && entry.creator.principal == connection.identity().principal;
-    let session = context.consumer_sessions.0.lock().get(&id).filter(is_own)?.session.upgrade()?;
-    connection.fetch_sessions.keep(id, &session);
+    let session = context.consumer_sessions.by_id.lock().get(&id).filter(is_own)?.session.upgrade()?;
+    connection.fetch_sessions.keep(id, &session, &context.consumer_sessions);
     Some(session)
 }

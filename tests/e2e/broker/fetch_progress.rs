@@ -137,17 +137,27 @@ fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
 }
 
 #[test]
-fn a_session_goes_on_over_another_connection_and_ends_with_the_last() {
+fn a_session_goes_on_over_other_connections_until_it_is_closed_or_abandoned() {
     let server = Server::start(&[]);
-    let mut consumer = Consumer::new(&server, [("t".to_owned(), 0)].into(), FetchRequest::default(), 1000);
+    let [mut consumer, mut abandoned] =
+        [(); 2].map(|()| Consumer::new(&server, [("t".to_owned(), 0)].into(), FetchRequest::default(), 1000));
+    let is_gone = |request: &FetchRequest| {
+        Client::connect(&server).call(12, request).error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND.raw()
+    };
     let id = consumer.fetch().session_id;
-    let first = std::mem::replace(&mut consumer.client, Client::connect(&server));
-    assert_eq!(consumer.fetch().session_id, id);
-    drop(first);
-    assert_eq!(consumer.fetch().session_id, id);
-    drop(consumer.client);
+    for _ in 0..10 {
+        consumer.client.hang_up();
+        consumer.client = Client::connect(&server);
+        assert_eq!(consumer.fetch().session_id, id);
+    }
+    consumer.client.call(12, &consumer.request.clone().with_session_epoch(-1));
+    assert!(is_gone(&consumer.request));
+
+    abandoned.fetch();
+    drop(abandoned.client);
     eventually("the session ends", || {
-        Client::connect(&server).call(12, &consumer.request).error_code
-            == ErrorCode::FETCH_SESSION_ID_NOT_FOUND.raw()
+        // A request that finds the session makes it linger again.
+        std::thread::sleep(std::time::Duration::from_secs(4));
+        is_gone(&abandoned.request)
     });
 }
