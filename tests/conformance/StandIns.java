@@ -181,6 +181,7 @@ final class StandIns {
             return switch (method) {
                 case "isLeader" -> leads;
                 case "getLeaderEpoch" -> state.get().leaderEpoch();
+                case "leaderReplicaIdOpt" -> Option.apply(state.map(p -> p.leaderId()).filter(id -> id >= 0).orElse(null));
                 case "leaderIdIfLocal" -> Option.apply(leads ? broker.id : null);
                 case "leaderLogIfLocal" -> leads ? replica(cluster, broker, at, UnifiedLog.class) : Option.empty();
                 default -> UNKNOWN;

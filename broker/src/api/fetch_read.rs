@@ -38,6 +38,8 @@ pub(super) struct Limits<'a> {
     /// With so many bytes, the response takes no further partition.
     pub enough_bytes: usize,
     pub origin: FetchOrigin,
+    /// Whether the request is that of a consumer whose version allows fetching from a follower.
+    pub accepts_follower: bool,
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     pub rack: Option<&'a str>,
@@ -295,7 +297,19 @@ fn read(
     }
     .at(*cursor);
     let is_consumer = limits.origin.is_consumer();
-    let read = context.tier.cold().read(partition, read_request, requested.current_leader_epoch);
+    let mut read = context.tier.cold().read(partition, read_request, requested.current_leader_epoch);
+    // The offsets topic is written only while its leader sees readers.
+    if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+        && limits.accepts_follower
+        && partition.serves_any_consumer()
+        && partition.topic().as_str() != offsets_topic::TOPIC
+    {
+        let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..read_request };
+        // Only the leader may make a consumer reset its position.
+        read = partition.check_current_epoch(requested.current_leader_epoch).and_then(|()| {
+            partition.read(request, requested.current_leader_epoch).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+        });
+    }
     let waits_for_tier = match &read {
         Ok(read) => read.is_pending,
         Err(code) => {
@@ -336,7 +350,7 @@ fn read(
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 result.leader = leader_hints::successor(partition, context.me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
-                // This broker leads, in an epoch that the client doesn't know yet.
+                // The client doesn't know the current epoch yet.
                 result.leader = Some(partition.leader());
             }
         }

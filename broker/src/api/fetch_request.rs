@@ -25,6 +25,8 @@ use crate::security::Principal;
 pub(super) const TOPIC_IDS: i16 = 13;
 /// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
 pub(super) const DEBUGGING_REPLICA: i32 = -2;
+/// The first version in which a follower may serve a consumer (KIP-392).
+const FROM_FOLLOWER: i16 = 11;
 /// The first version with a top-level error code.
 const TOP_LEVEL_ERROR: i16 = 7;
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(120);
@@ -74,6 +76,7 @@ impl Fetch {
             min_bytes: usize::try_from(self.body.min_bytes).unwrap_or(0).min(max_bytes.max(1)),
             enough_bytes: usize::MAX,
             origin: self.origin,
+            accepts_follower: self.origin == FetchOrigin::Consumer && self.context.version() >= FROM_FOLLOWER,
             read_committed: self.body.isolation_level == READ_COMMITTED,
             rack: Some(self.body.rack_id.as_str()).filter(|rack| !rack.is_empty()),
             sends_high_watermark: false,

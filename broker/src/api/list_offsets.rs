@@ -108,6 +108,7 @@ fn list(
     ) {
         return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
+    partition.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let epoch = if accepts_follower && !partition.leads() {
         partition.leader().1
     } else {

@@ -82,6 +82,7 @@ fn end_of(
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
+    partition.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let current = partition.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     if epoch == current {

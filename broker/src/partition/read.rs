@@ -267,6 +267,17 @@ impl Partition {
         }
     }
 
+    /// Whether this follower serves consumers without a rack too. One that lags, is cut off or has led sends
+    /// them to the leader, or those with stale metadata would stay.
+    pub(crate) fn serves_any_consumer(&self) -> bool {
+        self.has_lease() && self.progress.replication.lock().is_in_sync_and_never_led()
+    }
+
+    /// Checks a client's current leader epoch (KIP-320), in any role.
+    pub(crate) fn check_current_epoch(&self, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+        check_epoch(self.leader().1, current_epoch)
+    }
+
     /// Checks that a consumer may read this replica; returns whether it leads.
     fn check_replica(&self, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {

@@ -119,6 +119,8 @@ pub struct Replication {
     /// Whether another replica has shown, since this process started, that our log has every committed
     /// record.
     is_compared: bool,
+    /// Whether this replica has led since this process started.
+    has_led: bool,
     /// When any follower fetched last.
     fetched_at: Moment,
     policy: Policy,
@@ -149,6 +151,7 @@ impl Replication {
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
             is_compared: false,
+            has_led: false,
             fetched_at: Moment::new(0),
             policy: Policy::default(),
         }
@@ -265,8 +268,14 @@ impl Replication {
         // A late view from before our change says nothing about it.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
+        self.has_led |= self.leads();
         self.advance_high_watermark();
         true
+    }
+
+    /// Whether this replica is in sync, and no client can remember it as the leader.
+    pub fn is_in_sync_and_never_led(&self) -> bool {
+        !self.has_led && self.role.isr.contains(&self.me)
     }
 
     pub fn set_policy(&mut self, policy: Policy) {

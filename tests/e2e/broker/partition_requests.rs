@@ -193,3 +193,39 @@ fn a_topic_whose_assignment_exceeds_a_node_is_rejected_with_the_limit() {
         assert!(message.is_some_and(|text| text.contains("1188890 bytes, and the limit is 1000000")));
     }
 }
+
+/// Broker 2, and a topic "t" whose preferred leader it is.
+fn second_broker(first: &Server) -> Server {
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let second =
+        Server::start(&[["--coordinator", coordinator.as_str()], ["--broker-id", "2"], STEADY].concat());
+    Client::connect(&second).create("t", &[2, 1], &[("min.insync.replicas", "1")]);
+    second
+}
+
+#[test]
+fn a_follower_serves_a_consumer_without_a_rack_unless_it_has_led() {
+    let (first, mut client) = start();
+    let mut second = second_broker(&first);
+    write(&mut Client::connect(&second), "t", 1);
+    let mut read = |version, epoch| {
+        let partition = fetch_request::FetchPartition::default().with_current_leader_epoch(epoch);
+        let topic =
+            fetch_request::FetchTopic::default().with_topic(name("t")).with_partitions(vec![partition]);
+        let mut response = client.call(version, &FetchRequest::default().with_topics(vec![topic]));
+        let data = response.responses.remove(0).partitions.remove(0);
+        ErrorCode::new(data.error_code).ok().map(|()| data.records.is_some_and(|records| !records.is_empty()))
+    };
+    eventually("the follower serves the batch", || read(11, -1) == Ok(true));
+    assert_eq!(read(11, 99), Err(ErrorCode::UNKNOWN_LEADER_EPOCH));
+    assert_eq!(read(10, -1), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+
+    second.stop();
+    eventually("it leads", || read(10, -1).is_ok());
+    second.restart();
+    eventually("it follows again", || {
+        Client::connect(&first).call(2, &ElectLeadersRequest::default().with_topic_partitions(None));
+        read(10, -1).is_err()
+    });
+    assert_eq!(read(11, -1), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+}
