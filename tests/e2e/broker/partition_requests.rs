@@ -1,6 +1,7 @@
 //! Requests for partitions that were emptied, deleted or assigned elsewhere, and fetches that wait for bytes:
 //! each gets Kafka's response.
 
+use loggos_harness::brokers::Brokers;
 use loggos_harness::wire::{Client, batch, name};
 use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
@@ -228,4 +229,24 @@ fn a_follower_serves_a_consumer_without_a_rack_unless_it_has_led() {
         read(10, -1).is_err()
     });
     assert_eq!(read(11, -1), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+}
+
+#[test]
+fn a_topic_gets_partitions_while_one_of_its_brokers_is_stopped() {
+    let (first, mut client) = start();
+    let mut second = second_broker(&first);
+    second.stop();
+    eventually("it has left", || client.call(9, &MetadataRequest::default()).brokers.len() == 1);
+    let topic = create_partitions_request::CreatePartitionsTopic::default()
+        .with_name(name("t"))
+        .with_count(2)
+        .with_assignments(None);
+    let request = CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+    assert_eq!(client.call(3, &request).results[0].error_code, 0);
+    assert_eq!(Brokers::new(&first.bootstrap()).produce("t", 1, &batch().to_bytes()), 0);
+
+    second.restart();
+    let topic = metadata_request::MetadataRequestTopic::default().with_name(Some(name("t")));
+    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+    eventually("it catches up", || client.call(9, &request).topics[0].partitions[1].isr_nodes.len() == 2);
 }

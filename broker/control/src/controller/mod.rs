@@ -305,8 +305,19 @@ impl Admin {
                 let leaders: Vec<BrokerId> =
                     first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
                 let mut leader_counts = self.leader_counts.lock();
-                placement::assign(&racks(&view), leader_counts.at(&view), &leaders, added, factor)
-                    .ok_or_else(|| too_few(&view, factor))?
+                let live = factor.min(view.brokers.len());
+                let mut lists =
+                    placement::assign(&racks(&view), leader_counts.at(&view), &leaders, added, live)
+                        .ok_or_else(|| too_few(&view, factor))?;
+                // The topic's stopped brokers follow where the live ones are too few.
+                let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
+                let stopped: Vec<BrokerId> = replicas
+                    .copied()
+                    .filter(|id| !view.brokers.contains_key(id))
+                    .take(factor - live)
+                    .collect();
+                lists.values_mut().for_each(|list| list.extend(&stopped));
+                lists
             }
             Some(lists) if i32::try_from(lists.len()).ok() == Some(added) => {
                 placement::check(&lists, Some(factor), |broker| view.brokers.contains_key(broker))
