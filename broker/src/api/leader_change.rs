@@ -9,15 +9,14 @@ use std::time::Duration;
 use loggos_registry::RegistryError;
 
 use super::Context;
-use super::replicas::Lookup;
 use crate::partition::Partition;
 
 /// The longest that a request is held.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
 /// The request's replicas that are in-sync followers, as far as this broker knows. Normally none.
-pub(super) fn candidates(replicas: &[Lookup]) -> Vec<Arc<Partition>> {
-    replicas.iter().flatten().filter(|found| !found.leads() && found.is_in_sync()).cloned().collect()
+pub(super) fn candidates<'a>(replicas: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<Arc<Partition>> {
+    replicas.filter(|found| !found.leads() && found.is_in_sync()).cloned().collect()
 }
 
 /// Waits until this broker leads all `candidates`, or the registry says that it isn't going to.

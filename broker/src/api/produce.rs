@@ -23,7 +23,7 @@ use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_checks::{Candidate, Checks, State};
 use super::produce_response::{Accepted, Appended, Topics, respond};
 use super::produce_transaction::Transaction;
-use super::replicas::{Absent, Lookup, Topic};
+use super::replicas::{Absent, Topic};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, names};
 use crate::offsets_topic;
 use crate::partition::append_policy::{AppendPolicy, Rejection};
@@ -63,15 +63,12 @@ pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verd
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let context = call.context;
     let (body, responder) = call.admit::<ProduceRequest>()?;
-    let replicas = replicas_of(context, &body);
-    let candidates = leader_change::candidates(&replicas);
+    let mut checks = Checks::new(batches_of(context, &body), clock::now());
+    let candidates = leader_change::candidates(checks.batches.iter().flatten().map(|batch| &batch.partition));
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
     }
-    let batches =
-        body.topic_data.iter().flat_map(|topic| &topic.partition_data).map(|data| data.records.as_ref());
-    let checks =
-        blocking_if_wide(replicas.len(), || Checks::begin(replicas.into_iter().zip(batches), clock::now()));
+    blocking_if_wide(checks.batches.len(), || checks.begin());
     if checks.is_complete() {
         return Ok(append_all(context, body, checks, responder));
     }
@@ -85,16 +82,22 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     })))
 }
 
-/// The replica for each of the request's batches, in their order.
-fn replicas_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Lookup> {
-    let mut replicas = Vec::new();
+/// The request's batches with their replicas, in their order.
+fn batches_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Result<Candidate, Absent>> {
+    let mut batches =
+        Vec::with_capacity(body.topic_data.iter().map(|topic| topic.partition_data.len()).sum());
     for data in &body.topic_data {
         let name = (context.version() < TOPIC_IDS).then(|| names::topic(&data.name));
         let topic = name.as_ref().map_or(Topic::Id(TopicId::new(data.topic_id)), Topic::Name);
-        let ids = data.partition_data.iter().map(|data| PartitionId::new(data.index));
-        replicas.extend(ids.map(|id| context.replica(topic, id)));
+        for data in &data.partition_data {
+            batches.push(context.replica(topic, PartitionId::new(data.index)).map(|partition| Candidate {
+                policy: partition.append_policy(),
+                state: State::Unchecked(data.records.clone().unwrap_or_default()),
+                partition,
+            }));
+        }
     }
-    replicas
+    batches
 }
 
 fn append_all(
@@ -151,8 +154,10 @@ impl Appender<'_> {
         let batches = topics.iter().flat_map(|topic| &topic.partition_data);
         let bytes: usize = batches.filter_map(|data| Some(data.records.as_ref()?.len())).sum();
         let mut checked = checks.batches.into_iter();
-        let append_topic = |topic: &TopicProduceData| {
-            let appended = topic.partition_data.iter().zip(&mut checked).map(|(data, candidate)| {
+        let mut responses = Vec::with_capacity(topics.len());
+        for topic in topics {
+            let mut appended = Vec::with_capacity(topic.partition_data.len());
+            for (data, candidate) in topic.partition_data.iter().zip(&mut checked) {
                 let (result, partition) = match candidate {
                     Ok(Candidate { partition, policy, state }) => {
                         (self.append(topic, data, &partition, &policy, state), Some(partition))
@@ -160,17 +165,15 @@ impl Appender<'_> {
                     Err(absent) => (Err(self.reject_absent(topic, data, absent)), None),
                 };
                 let result = result.inspect_err(|rejection| self.log(rejection, partition.as_deref()));
-                Appended { index: data.index, result, partition }
-            });
+                appended.push(Appended { index: data.index, result, partition });
+            }
             // The records are freed once they are written, and not only with the response.
             let name =
                 if bytes > SMALL_BYTES { names::detached(&topic.name).into() } else { topic.name.clone() };
-            (
-                TopicProduceResponse::default().with_name(name).with_topic_id(topic.topic_id),
-                appended.collect(),
-            )
-        };
-        topics.iter().map(append_topic).collect()
+            let response = TopicProduceResponse::default().with_name(name).with_topic_id(topic.topic_id);
+            responses.push((response, appended));
+        }
+        responses
     }
 
     fn append(

@@ -11,7 +11,7 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Timestamp;
 use tokio::sync::Semaphore;
 
-use super::replicas::{Absent, Lookup};
+use super::replicas::Absent;
 use super::schema_validation::{self, SchemaValidator};
 use super::{RequestContext, throttling};
 use crate::partition::Partition;
@@ -94,25 +94,21 @@ pub(super) struct Checks {
 }
 
 impl Checks {
+    pub(super) fn new(batches: Vec<Result<Candidate, Absent>>, now: Timestamp) -> Self {
+        Self { batches, now, nameable: NAMED_MAX, schemas: schema_validation::Pass::default() }
+    }
+
     /// Checks the batches that need neither decompression nor schemas.
-    pub(super) fn begin<'a>(
-        batches: impl Iterator<Item = (Lookup, Option<&'a Bytes>)>,
-        now: Timestamp,
-    ) -> Self {
-        let (mut nameable, empty) = (NAMED_MAX, Bytes::new());
-        let batches = batches.map(|(replica, bytes)| {
-            let (partition, bytes) = (replica?, bytes.unwrap_or(&empty));
-            let policy = partition.append_policy();
-            let mut state = if policy.decompresses(bytes, now) {
-                State::Unchecked(bytes.clone())
-            } else {
-                State::after(&policy, policy.check(bytes, now))
-            };
-            state.limit_records(&mut nameable);
-            Ok(Candidate { partition, policy, state })
-        });
-        let batches = batches.collect();
-        Self { batches, now, nameable, schemas: schema_validation::Pass::default() }
+    pub(super) fn begin(&mut self) {
+        for candidate in &mut self.batches {
+            if let Ok(Candidate { policy, state, .. }) = candidate
+                && let State::Unchecked(bytes) = &*state
+                && !policy.decompresses(bytes, self.now)
+            {
+                *state = State::after(policy, policy.check(bytes, self.now));
+                state.limit_records(&mut self.nameable);
+            }
+        }
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -81,7 +81,12 @@ impl Sender<'_> {
         let mut sent = 0;
         while sent < bytes.len() {
             let send = || rustix::net::send(stream, &bytes[sent..], flags).map_err(io::Error::from);
-            sent += self.in_time(stream.async_io(Interest::WRITABLE, send)).await?;
+            sent += match stream.try_io(Interest::WRITABLE, send) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.in_time(stream.async_io(Interest::WRITABLE, send)).await?
+                }
+                count => count?,
+            };
         }
         Ok(())
     }

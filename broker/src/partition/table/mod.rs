@@ -33,8 +33,8 @@ type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 pub struct Table {
     me: BrokerId,
     dir: Arc<LogDir>,
-    topics: RwLock<HashMap<TopicId, OfTopic>>,
-    names: RwLock<HashMap<TopicName, TopicId>>,
+    topics: RwLock<HashMap<TopicId, OfTopic, ahash::RandomState>>,
+    names: RwLock<HashMap<TopicName, TopicId, ahash::RandomState>>,
     configs: RwLock<Arc<BrokerConfig>>,
     epoch: Mutex<BrokerEpoch>,
     fencing: Arc<Fencing>,
@@ -65,8 +65,8 @@ impl Table {
         Self {
             me,
             dir,
-            topics: RwLock::new(HashMap::new()),
-            names: RwLock::new(HashMap::new()),
+            topics: RwLock::default(),
+            names: RwLock::default(),
             configs: RwLock::new(Arc::new(configs)),
             epoch: Mutex::new(epoch),
             fencing: Arc::default(),
