@@ -26,7 +26,7 @@ pub trait Tagged: Serialize + DeserializeOwned {
     /// A list of partitions is compressed, since a tagged field holds at most a million bytes.
     const CODEC: Compression = Compression::Zstd;
 
-    /// Encodes it.
+    /// Encodes it. Panics without the Cargo feature of its codec.
     fn to_bytes(&self) -> Bytes {
         batch::compress(Self::CODEC, None, serde_json::to_vec(self).unwrap_or_default()).into()
     }

@@ -21,7 +21,7 @@ pub struct BatchProducer {
 /// A batch's properties. The default is an uncompressed batch of a non-idempotent producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
-    /// The codec.
+    /// The codec. Unless it [is available](Compression::is_available), the batch stays uncompressed.
     pub compression: Compression,
     /// The codec's level; its own default when absent.
     pub level: Option<i32>,
@@ -131,9 +131,10 @@ impl BatchBuilder {
 
     /// Compresses the records and closes the batch: base offset 0, no leader epoch, as producers send it.
     pub fn build(self) -> Batch {
-        let mut attributes = Attributes::default()
-            .with_compression(self.options.compression)
-            .with_timestamp_type(TimestampType::CreateTime);
+        let codec =
+            Some(self.options.compression).filter(|codec| codec.is_available()).unwrap_or(Compression::None);
+        let mut attributes =
+            Attributes::default().with_compression(codec).with_timestamp_type(TimestampType::CreateTime);
         if self.options.transactional {
             attributes = attributes.transactional();
         }
@@ -159,7 +160,7 @@ impl BatchBuilder {
             base_sequence: producer.base_sequence,
             record_count: self.count,
         };
-        let payload = compress(self.options.compression, self.options.level, self.body).into();
+        let payload = compress(codec, self.options.level, self.body).into();
         let mut batch = Batch { header, payload };
         batch.seal();
         batch

@@ -26,7 +26,7 @@ const IN_MEMORY: &str = "writing to memory and compressing valid settings don't 
 
 impl Compression {
     /// Whether the Cargo feature of this codec's name is on. If not, reading fails with
-    /// [`BatchError::Codec`], and compressing panics.
+    /// [`BatchError::Codec`], and new batches stay uncompressed.
     #[inline]
     pub const fn is_available(self) -> bool {
         let features = [
