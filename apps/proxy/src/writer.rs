@@ -15,6 +15,7 @@ use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
+use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
 use loggos_runtime::options::now;
 use tokio::time::Instant;
 
@@ -113,6 +114,9 @@ async fn write_partition(
                 written.offsets.extend(response.base_offset..response.base_offset + count);
                 retry = new_retry();
                 continue;
+            }
+            Ok(response) if response.error_message.as_deref() == Some(FAILED_AFTER_APPEND) => {
+                return Err(Error::Unavailable(FAILED_AFTER_APPEND.to_owned()));
             }
             Ok(response) => {
                 written.invalid.extend(response.record_errors.iter().filter_map(|named| {

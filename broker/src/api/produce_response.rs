@@ -8,6 +8,7 @@ use loggos_protocol::kafka::messages::ProduceResponse;
 use loggos_protocol::kafka::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
+use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -100,6 +101,11 @@ async fn complete(
                 response.base_offset = ticket.appended.base_offset.raw();
                 response.log_append_time_ms = ticket.append_time.raw();
                 response.log_start_offset = ticket.log_start.max(Offset::ZERO).raw();
+            } else if matches!(
+                waited,
+                Err(ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR)
+            ) {
+                message = Some(FAILED_AFTER_APPEND.into());
             }
             waited.err().unwrap_or(ErrorCode::NONE)
         }

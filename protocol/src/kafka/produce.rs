@@ -11,6 +11,11 @@ use super::messages::produce_response::PartitionProduceResponse;
 use super::messages::{ProduceRequest, ProduceResponse};
 use crate::ids::TopicPartition;
 
+/// Loggos' error message for a batch that it appended before it lost its leadership or its disk. The error
+/// code alone doesn't tell that a retry without idempotence may write the batch twice.
+pub const FAILED_AFTER_APPEND: &str =
+    "The leader failed after the append; the next one may have the records.";
+
 /// A request with `acks=all`, for the versions that name topics: up to 12. The leader waits up to `timeout`
 /// for its replicas.
 pub fn request<'a>(

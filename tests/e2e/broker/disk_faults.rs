@@ -7,6 +7,7 @@ use loggos_protocol::kafka::messages::*;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tempfile::TempDir;
 
+use crate::http_records::fixture::Http;
 use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 use crate::support::requests::{end, written};
@@ -121,4 +122,15 @@ fn appends_that_wait_to_close_a_file_hold_up_no_other_topic() {
     disk.heal();
     let response = wide.receive::<ProduceRequest>(9).expect("a response");
     assert!(response.responses[0].partition_responses.iter().all(|partition| partition.error_code == 0));
+}
+
+#[test]
+fn a_record_from_http_is_not_resent_after_its_append() {
+    let (server, disk, _dir) = start(&[], &[]);
+    let http = Http::at(server.addresses().http);
+    Client::connect(&server).create("posted", &[1], &[]);
+    http.lines("posted", 0, "1");
+    disk.inject(Fault::Failed, "journal");
+    let (status, body) = http.call("POST", "/topics/posted/records", &[], "2");
+    assert!(status == 503 && body.to_string().contains("after the append"), "{status} {body}");
 }
