@@ -13,7 +13,6 @@ static REFERENCE: AtomicI64 = AtomicI64::new(Reference::Unchecked.to_bits());
 
 thread_local! {
     /// The milliseconds that both clocks show on this thread, once a simulation has set them.
-    #[doc(hidden)]
     pub static VIRTUAL_MS: Cell<Option<i64>> = const { Cell::new(None) };
     /// The milliseconds by which the simulated wall clock is ahead, and its reference.
     #[doc(hidden)]

@@ -29,6 +29,10 @@ pub struct Membership {
     heartbeat: Heartbeat<BTreeSet<TopicPartition>>,
 }
 
+// Released, and true: a panic can't leave the handles to the member's task half changed.
+impl std::panic::UnwindSafe for Membership {}
+impl std::panic::RefUnwindSafe for Membership {}
+
 impl Membership {
     /// A member that joins with its first subscription. Must be called within a tokio runtime.
     pub fn new(cluster: Cluster, group: impl Into<GroupId>) -> Self {
