@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
 use loggos_protocol::kafka::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
+use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 use loggos_protocol::registry::group::OffsetRecord;
 
 use super::guard::{Check, Verdict, take_denied};
@@ -97,7 +98,7 @@ fn valid_offsets(context: &Context, request: &OffsetCommitRequest, errors: &mut 
     for (at, topic) in request.topics.iter().enumerate() {
         let found = view.topics.get(&names::topic(&topic.name));
         for partition in &topic.partitions {
-            match checked(found.map(AsRef::as_ref), partition, metadata_max) {
+            match checked(found.map(AsRef::as_ref), &topic.unknown_tagged_fields, partition, metadata_max) {
                 Ok((topic_partition, record)) => {
                     offsets.insert(topic_partition, record);
                 }
@@ -112,12 +113,16 @@ fn valid_offsets(context: &Context, request: &OffsetCommitRequest, errors: &mut 
 
 pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);
 
-/// Checks that the partition exists and that the metadata isn't too long.
+/// Checks that the partition exists, in the topic that was read, and that the metadata isn't too long.
 pub(super) fn checked(
     topic: Option<&TopicView>,
+    topic_fields: &BTreeMap<i32, Bytes>,
     requested: &OffsetCommitRequestPartition,
     metadata_max: usize,
 ) -> Result<Checked, ErrorCode> {
+    if topic.is_some_and(|topic| !commit_topic_id::allows(topic_fields, topic.id)) {
+        return Err(ErrorCode::UNKNOWN_TOPIC_ID);
+    }
     let id = PartitionId::new(requested.partition_index);
     let topic = topic
         .filter(|topic| topic.partitions.contains_key(&id))

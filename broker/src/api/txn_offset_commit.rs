@@ -103,7 +103,7 @@ fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Res
                 .with_committed_offset(requested.committed_offset)
                 .with_committed_leader_epoch(requested.committed_leader_epoch)
                 .with_committed_metadata(requested.committed_metadata.clone());
-            checked(found, &plain, metadata_max)
+            checked(found, &topic.unknown_tagged_fields, &plain, metadata_max)
         })
     });
     offsets.collect()

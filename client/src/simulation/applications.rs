@@ -123,9 +123,8 @@ pub async fn read(world: World) {
     }
 }
 
-/// Runs members one after the other. With `Latest` the first one stays, because a newcomer may skip what was
-/// written before it subscribed.
-pub async fn consume(world: World, slot: u64, reset: OffsetReset) {
+/// Runs one member, or several one after the other.
+pub async fn consume(world: World, slot: u64, reset: OffsetReset, has_newcomers: bool) {
     for life in 0u32.. {
         let (client, is_manual) = (format!("member-{slot}-{life}"), below(&world, 2) == 0);
         let mut config = group_config(&client, reset);
@@ -143,7 +142,7 @@ pub async fn consume(world: World, slot: u64, reset: OffsetReset) {
         consumer.subscribe(Subscription::topics([TOPIC])).await.expect("a running member");
         'life: loop {
             for received in poll(&world, &client, &mut consumer).await {
-                if reset == OffsetReset::Earliest && misbehaves(&world, 60) {
+                if has_newcomers && misbehaves(&world, 60) {
                     break 'life;
                 }
                 let work = if misbehaves(&world, 80) {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ConsumerGroupHeartbeatRequest;
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use tokio::time::Instant;
 
 use super::log::Key;
@@ -31,6 +31,7 @@ pub struct Group {
     pub rotation: usize,
     /// Each partition's offset and leader epoch.
     pub offsets: BTreeMap<i32, (i64, i32)>,
+    pub metadata: BTreeMap<i32, Option<StrBytes>>,
 }
 
 impl Group {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::kafka::messages::{self, *};
-use loggos_protocol::kafka::{ApiKey, ErrorCode, Request, api, encode_response};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, Request, api, commit_topic_id, encode_response};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,6 +17,7 @@ use uuid::Uuid;
 use super::group::{Group, SESSION_TIMEOUT};
 use super::log::{Key, Log};
 use super::oracle::Oracle;
+use crate::TopicId;
 use crate::wire::wire_text;
 
 pub const TOPIC: &str = "t";
@@ -223,14 +224,18 @@ impl Model {
 
     fn commit(&mut self, broker: i32, client: &str, request: &OffsetCommitRequest) -> OffsetCommitResponse {
         let mut topic = offset_commit_response::OffsetCommitResponseTopic::default().with_name(topic_name());
+        let is_same_topic =
+            commit_topic_id::allows(&request.topics[0].unknown_tagged_fields, TopicId::new(self.topic_id));
         for entry in &request.topics[0].partitions {
             let (index, offset, epoch) =
                 (entry.partition_index, entry.committed_offset, entry.committed_leader_epoch);
             let mut code = self.check_member(broker, client, request.generation_id_or_member_epoch);
             match self.logs.get(index as usize) {
+                Some(_) if !is_same_topic => code = ErrorCode::UNKNOWN_TOPIC_ID,
                 Some(log) if code == ErrorCode::NONE => {
                     self.oracle.commit(log, offset, epoch);
                     self.group.offsets.insert(index, (offset, epoch));
+                    self.group.metadata.insert(index, entry.committed_metadata.clone());
                 }
                 Some(_) => {}
                 None => code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -244,11 +249,14 @@ impl Model {
     fn committed(&mut self, broker: i32, client: &str, request: &OffsetFetchRequest) -> OffsetFetchResponse {
         use offset_fetch_response::*;
         let code = self.check_member(broker, client, request.groups[0].member_epoch);
-        let partitions = self.group.offsets.iter().map(|(&index, &(offset, epoch))| {
+        let wanted = &request.groups[0].topics.as_ref().expect("a topic")[0].partition_indexes;
+        let offsets = self.group.offsets.iter().filter(|(index, _)| wanted.contains(index));
+        let partitions = offsets.map(|(&index, &(offset, epoch))| {
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(index)
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(epoch)
+                .with_metadata(self.group.metadata.get(&index).cloned().flatten())
         });
         let topic = OffsetFetchResponseTopics::default()
             .with_name(topic_name())

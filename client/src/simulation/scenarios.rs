@@ -194,3 +194,37 @@ fn a_transactional_consumer_that_rewinds_notices_a_truncation() {
         assert_eq!(consumer.poll(1, Duration::MAX).await.expect("a record")[0].offset().raw(), 1);
     });
 }
+
+#[test]
+fn a_newcomer_starts_only_partitions_that_are_newer_than_its_group_at_their_beginning() {
+    simulate(0, |world| async move {
+        let first = join(group_config("a", OffsetReset::Latest)).await;
+        sleep(SECOND).await;
+        first.close().await.expect("closed");
+        world.lock().group.offsets.remove(&1);
+        world.lock().add_partition();
+        for index in [1, 2] {
+            let (to, message) = (Some(PartitionId::new(index)), Message::of(vec![0; 8]));
+            producer().send_and_wait(&TOPIC.into(), to, message).await.expect("written");
+        }
+        let second = join(group_config("b", OffsetReset::Latest)).await;
+        sleep(SECOND).await;
+        assert_eq!([1, 2].map(|index| second.position(&partition(index)).expect("assigned").raw()), [1, 0]);
+    });
+}
+
+#[test]
+fn a_commit_does_not_reach_a_recreated_topic() {
+    simulate(0, |world| async move {
+        write(2).await;
+        let mut consumer = join(config("a")).await;
+        next(&mut consumer).await;
+        consumer.commit().await.expect("committed");
+        next(&mut consumer).await;
+        world.lock().logs.clear();
+        world.lock().group.offsets.clear();
+        world.lock().create_topic();
+        consumer.commit().await.expect_err("the topic is deleted");
+        assert!(world.lock().group.offsets.is_empty());
+    });
+}

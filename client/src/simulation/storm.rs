@@ -23,8 +23,11 @@ fn run(seed: u64, bug: Option<Bug>) -> Oracle {
     simulate(seed, |world| async move {
         let mut tasks = JoinSet::new();
         let reset = [OffsetReset::Earliest, OffsetReset::Latest][below(&world, 2) as usize];
+        // A recreated topic has no offsets, so `Latest` rightly makes a later member skip its records.
+        let has_newcomers = reset == OffsetReset::Earliest || below(&world, 2) == 0;
+        let has_recreations = reset == OffsetReset::Earliest || !has_newcomers;
         for slot in 0..=below(&world, 3) {
-            tasks.spawn(consume(Arc::clone(&world), slot, reset));
+            tasks.spawn(consume(Arc::clone(&world), slot, reset, has_newcomers));
         }
         tasks.spawn(read(Arc::clone(&world)));
         sleep(Duration::from_secs(1)).await;
@@ -34,7 +37,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Oracle {
         for _ in 0..FAULTS {
             sleep(up_to(&world, 4000)).await;
             match below(&world, 30) {
-                0 => recreate_topic(&world).await,
+                0 | 1 if has_recreations => recreate_topic(&world).await,
                 _ => inject(&mut world.lock()),
             }
         }
@@ -86,12 +89,10 @@ async fn end_of_stalls(world: &World) {
     sleep_until(last.unwrap_or_else(Instant::now)).await;
 }
 
-/// A commit names its topic, so none may be under way from before the deletion until after the creation.
 async fn recreate_topic(world: &World) {
-    end_of_stalls(world).await;
     world.lock().logs.clear();
     world.lock().group.offsets.clear();
-    sleep(Duration::from_secs(3)).await;
+    sleep(up_to(world, [1, 3000][below(world, 2) as usize])).await;
     world.lock().create_topic();
 }
 

@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use loggos_protocol::ids::{GroupId, TopicPartition, TransactionalId};
 use loggos_protocol::kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use loggos_protocol::kafka::messages::txn_offset_commit_request::{
-    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
 use loggos_protocol::kafka::messages::{
     self, AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, EndTxnRequest,
     InitProducerIdRequest, TxnOffsetCommitRequest,
@@ -19,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::consumer::GroupOffsets;
 use crate::coordinator_link::{CoordinatorLink, Key};
 use crate::error::ClientError;
-use crate::wire::{by_topic, millis, wire_name, wire_text};
+use crate::wire::{millis, wire_name, wire_text};
 
 /// The first version of ApiVersions that lists features.
 const FEATURES_VERSION: i16 = 3;
@@ -150,18 +147,6 @@ impl Coordinators {
                 .with_group_id(group.clone());
             self.send(None, &what, (&request, i16::MAX), |response| response.error_code).await?;
         }
-        let entries = consumed.offsets.iter().map(|(id, offset)| {
-            let entry = TxnOffsetCommitRequestPartition::default().with_partition_index(id.partition.raw());
-            (
-                id,
-                entry
-                    .with_committed_offset(offset.raw())
-                    .with_committed_leader_epoch(consumed.leader_epoch(id).raw()),
-            )
-        });
-        let topics = by_topic(entries, |name, partitions| {
-            TxnOffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
-        });
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(self.wire_id())
             .with_producer_id(self.producer.id.raw().into())
@@ -170,7 +155,7 @@ impl Coordinators {
             .with_member_id(wire_text(&consumed.member))
             .with_generation_id(consumed.epoch)
             .with_group_instance_id(consumed.instance.as_deref().map(wire_text))
-            .with_topics(topics);
+            .with_topics(consumed.request_topics());
         let code = |response: &messages::TxnOffsetCommitResponse| {
             first_error(
                 response
@@ -230,6 +215,9 @@ impl Coordinators {
             };
             if error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS) {
                 retry.poll_again(error, MARKERS_PAUSE).await?;
+            } else if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_ID) {
+                // The offsets are those of a deleted topic.
+                return Err(error);
             } else {
                 link.invalidate();
                 retry.failed(error).await?;

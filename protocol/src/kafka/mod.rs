@@ -5,6 +5,7 @@
 //! | `api` | the table API key → versions, and which of them are flexible |
 //! | `codec` | frames to requests and back: headers and bodies |
 //! | [`consumer_protocol`] | subscriptions and assignments inside JoinGroup and SyncGroup |
+//! | [`commit_topic_id`] | a topic's id inside OffsetCommit and TxnOffsetCommit |
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
@@ -21,6 +22,7 @@
 
 pub mod api;
 mod codec;
+pub mod commit_topic_id;
 pub mod compaction;
 pub mod consumer_protocol;
 pub mod corruption;

@@ -2,6 +2,8 @@
 
 use loggos_harness::wire::{Client, name, text};
 use loggos_harness::{STEADY, Server, eventually, loggos_ok};
+use loggos_protocol::ids::TopicId;
+use loggos_protocol::kafka::commit_topic_id;
 use loggos_protocol::kafka::messages::*;
 
 pub fn group(id: &str) -> GroupId {
@@ -116,6 +118,9 @@ fn classic_groups_return_kafka_s_error_codes() {
     );
     assert_eq!(commit(&mut client, "g", who, "01234567890", "there"), 12, "too long a note");
     assert_eq!(commit(&mut client, "g", who, "", "nowhere"), 3, "no such topic");
+    let mut late = commit_of("g", who, (1, ""), "there");
+    late.topics[0].unknown_tagged_fields = commit_topic_id::fields(TopicId::from_bytes([8; 16]));
+    assert_eq!(self::code(&client.call(9, &late)), 100, "an earlier topic of that name");
     assert_eq!(commit(&mut client, "g", (&id, generation - 1), "", "there"), 22, "an old generation");
     assert_eq!(commit(&mut client, "g", ("stranger", generation), "", "there"), 25, "nobody of that id");
     assert_eq!(commit(&mut client, "g", ("", -1), "", "there"), 25, "others are in it");

@@ -1,9 +1,15 @@
 //! Offsets on their way from a consumer into a transaction.
 
-use loggos_protocol::ids::{GroupId, LeaderEpoch, TopicPartition};
+use std::collections::BTreeMap;
 
-use super::requests::GroupCoordinator;
+use loggos_protocol::ids::{GroupId, LeaderEpoch, TopicPartition};
+use loggos_protocol::kafka::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+
+use super::requests::{GroupCoordinator, topic_fields};
 use crate::consumer::prefetch::{Offsets, Positions};
+use crate::wire::{by_topic, wire_text};
 
 /// Offsets for [`TransactionalProducer::send_offsets`](crate::TransactionalProducer::send_offsets), with the
 /// member that consumed them.
@@ -17,6 +23,7 @@ pub struct GroupOffsets {
     pub(crate) epoch: i32,
     pub(crate) instance: Option<String>,
     positions: Positions,
+    metadata: BTreeMap<TopicPartition, String>,
 }
 
 impl GroupOffsets {
@@ -30,6 +37,7 @@ impl GroupOffsets {
             epoch: -1,
             instance: None,
             positions: Positions::new(),
+            metadata: BTreeMap::new(),
         }
     }
 
@@ -40,10 +48,31 @@ impl GroupOffsets {
         position.map_or(LeaderEpoch::NONE, |at| at.epoch)
     }
 
+    pub(crate) fn request_topics(&self) -> Vec<TxnOffsetCommitRequestTopic> {
+        let entries = self.offsets.iter().map(|(id, offset)| {
+            let entry = TxnOffsetCommitRequestPartition::default()
+                .with_partition_index(id.partition.raw())
+                .with_committed_offset(offset.raw())
+                .with_committed_leader_epoch(self.leader_epoch(id).raw())
+                .with_committed_metadata(Some(wire_text(self.metadata.get(id).map_or("", String::as_str))));
+            (id, entry)
+        });
+        by_topic(entries, |name, partitions| {
+            TxnOffsetCommitRequestTopic::default()
+                .with_unknown_tagged_fields(topic_fields(&self.positions, &name))
+                .with_name(name)
+                .with_partitions(partitions)
+        })
+    }
+
     pub(super) fn of_member(broker: &GroupCoordinator, positions: Positions) -> Self {
+        let metadata = positions
+            .iter()
+            .filter_map(|(id, at)| Some((id.clone(), broker.baseline.metadata(id, at.topic)?)));
         Self {
             group: broker.group.clone(),
             offsets: positions.iter().map(|(partition, at)| (partition.clone(), at.offset)).collect(),
+            metadata: metadata.collect(),
             positions,
             member: broker.member.clone(),
             epoch: broker.epoch,

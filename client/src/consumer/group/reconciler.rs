@@ -18,9 +18,7 @@ use crate::config::OffsetReset;
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::Reply;
 use crate::consumer::planted::Bug;
-use crate::consumer::prefetch::{
-    Assignment, Baseline, Chunks, Cursor, Positions, Prefetch, State, uncommitted,
-};
+use crate::consumer::prefetch::{Assignment, Chunks, Cursor, Positions, Prefetch, State, uncommitted};
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
 
@@ -48,13 +46,13 @@ pub struct Reconciler {
     prefetch: Arc<Prefetch>,
     queue: Chunks,
     assignment: watch::Sender<BTreeSet<TopicPartition>>,
-    baseline: Baseline,
     /// The subscription of the baseline.
     observed: Option<Subscription>,
     hooks: Hooks,
     /// Assigned partitions that wait for the hook.
     starting: Vec<Arc<Cursor>>,
-    /// Partitions that began by `Latest`, until that start is committed. Another lookup would skip records.
+    /// Partitions whose start by `Latest`, or baseline, is not committed yet. Another lookup would skip
+    /// records.
     unanchored: Vec<Arc<Cursor>>,
     /// Revoked partitions that wait for the application's next poll.
     stopping: Vec<Arc<Cursor>>,
@@ -104,13 +102,13 @@ impl Assignee for Reconciler {
         let names = subscription.names();
         let metadata = member.broker.metadata(names).await?;
         self.observed = Some(subscription.clone());
-        self.baseline.is_complete = names.is_none();
+        member.broker.baseline.is_complete = names.is_none();
         for (name, topic) in &metadata.topics {
             if matches!(topic.error, ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
-                self.baseline.observe(name, topic.id, topic.partitions.len());
+                member.broker.baseline.observe(name, topic.id, topic.partitions.len());
             }
         }
-        self.baseline.retain(|topic| names.is_none_or(|names| names.contains(topic)));
+        member.broker.baseline.retain(|topic| names.is_none_or(|names| names.contains(topic)));
         Ok(())
     }
 
@@ -191,7 +189,6 @@ impl Reconciler {
             prefetch,
             queue,
             assignment,
-            baseline: Baseline::default(),
             observed: None,
             starting: Vec::new(),
             unanchored: Vec::new(),
@@ -261,8 +258,13 @@ impl Reconciler {
         let missing = member.target.iter().filter(|(partition, _)| self.prefetch.cursor(partition).is_err());
         let missing: Assignment = missing.map(|(partition, topic)| (partition.clone(), *topic)).collect();
         let committed = member.broker.committed(&missing.keys().cloned().collect()).await?;
-        let starts =
-            self.prefetch.start_positions(&missing, &committed, &self.baseline, START_TIMEOUT).await?;
+        let is_latest = self.prefetch.config.reset == OffsetReset::Latest;
+        let outdated =
+            if is_latest { member.broker.inherit_baseline(&missing).await? } else { BTreeSet::new() };
+        let starts = self
+            .prefetch
+            .start_positions(&missing, &committed, &member.broker.baseline, START_TIMEOUT)
+            .await?;
         if starts.len() < missing.len() {
             member.next_heartbeat = member.next_heartbeat.min(Instant::now() + RETRY_PAUSE);
         }
@@ -270,9 +272,9 @@ impl Reconciler {
             return Ok(());
         }
         for (partition, start) in starts {
-            let is_committed = committed.contains_key(&partition);
+            let is_committed = committed.contains_key(&partition) && !outdated.contains(&partition);
             let cursor = self.prefetch.assign(partition, &self.queue, start, is_committed);
-            if !is_committed && self.prefetch.config.reset == OffsetReset::Latest {
+            if !is_committed && is_latest {
                 self.unanchored.push(Arc::clone(&cursor));
             }
             self.starting.push(cursor);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
@@ -17,11 +18,11 @@ use loggos_protocol::kafka::messages::{
     self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribeConfigsRequest,
     OffsetCommitRequest, OffsetFetchRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, commit_topic_id};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
-use crate::consumer::prefetch::{Assignment, Position, Positions};
+use crate::consumer::prefetch::{Assignment, Baseline, Position, Positions};
 use crate::coordinator_link::{CoordinatorLink, Key};
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
@@ -60,6 +61,8 @@ pub struct GroupCoordinator {
     pub instance: Option<String>,
     /// When the member's lease ends, if it has one. No request is waited for beyond that.
     pub lease: Option<Instant>,
+    /// Empty unless the reset policy is `Latest`.
+    pub baseline: Baseline,
     link: CoordinatorLink,
     session_timeout: Option<Duration>,
     /// When the ids of recently committed topics were looked up.
@@ -77,6 +80,7 @@ impl GroupCoordinator {
             epoch: JOIN_EPOCH,
             instance,
             lease: None,
+            baseline: Baseline::default(),
             link,
             session_timeout: None,
             verified: BTreeMap::new(),
@@ -137,8 +141,8 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// The partitions whose topics have been created again. A commit names its topic, so it would give the
-    /// new topic an offset of the old one.
+    /// The partitions whose topics have been created again. A broker that ignores the id in a commit would
+    /// give the new topic an offset of the old one.
     async fn recreated(&mut self, positions: &Positions) -> Result<BTreeSet<TopicPartition>, ClientError> {
         let now = Instant::now();
         self.verified.retain(|_, at| now - *at < TOPIC_ID_AGE_MAX);
@@ -188,15 +192,19 @@ impl GroupCoordinator {
             return Ok(deleted);
         }
         let entries = offsets.iter().filter(|(at, _)| !deleted.contains(at)).map(|(partition, position)| {
+            let metadata = self.baseline.metadata(partition, position.topic);
             let entry = OffsetCommitRequestPartition::default()
                 .with_partition_index(partition.partition.raw())
                 .with_committed_offset(position.offset.raw())
                 .with_committed_leader_epoch(position.epoch.raw())
-                .with_committed_metadata(Some(StrBytes::default()));
+                .with_committed_metadata(Some(metadata.map(StrBytes::from_string).unwrap_or_default()));
             (partition, entry)
         });
         let topics = by_topic(entries, |name, partitions| {
-            OffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
+            OffsetCommitRequestTopic::default()
+                .with_unknown_tagged_fields(topic_fields(offsets, &name))
+                .with_name(name)
+                .with_partitions(partitions)
         });
         let request = OffsetCommitRequest::default()
             .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
@@ -209,7 +217,8 @@ impl GroupCoordinator {
         let group = &self.group;
         for topic in &response.topics {
             for partition in &topic.partitions {
-                if ErrorCode::new(partition.error_code) == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                let code = ErrorCode::new(partition.error_code);
+                if matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID) {
                     deleted.insert(partition_of(&topic.name, partition.partition_index));
                 } else {
                     check(partition.error_code, format_args!("committing offsets of group '{group}'"))
@@ -225,8 +234,33 @@ impl GroupCoordinator {
         &mut self,
         partitions: &BTreeSet<TopicPartition>,
     ) -> Result<Positions, ClientError> {
+        let offsets = self.fetch_offsets(partitions, true).await?;
+        Ok(offsets.into_iter().map(|(partition, (position, _))| (partition, position)).collect())
+    }
+
+    /// Learns the group's baseline for the topics of `partitions`. Returns those of them whose committed
+    /// offsets should have it, and don't.
+    pub async fn inherit_baseline(
+        &mut self,
+        partitions: &Assignment,
+    ) -> Result<BTreeSet<TopicPartition>, ClientError> {
+        let (keepers, mut outdated) = (Baseline::keepers(partitions.keys()), BTreeSet::new());
+        // Another member's transactions may keep these offsets unstable.
+        for (partition, (_, metadata)) in self.fetch_offsets(&keepers, false).await? {
+            self.baseline.inherit(&partition.topic, &metadata);
+            let own = partitions.get(&partition).and_then(|topic| self.baseline.metadata(&partition, *topic));
+            outdated.extend(own.is_some_and(|own| own != metadata.as_str()).then_some(partition));
+        }
+        Ok(outdated)
+    }
+
+    async fn fetch_offsets(
+        &mut self,
+        partitions: &BTreeSet<TopicPartition>,
+        require_stable: bool,
+    ) -> Result<BTreeMap<TopicPartition, (Position, StrBytes)>, ClientError> {
         if partitions.is_empty() {
-            return Ok(Positions::new());
+            return Ok(BTreeMap::new());
         }
         let topics = indexes_by_topic(partitions, |name, indexes| {
             OffsetFetchRequestTopics::default().with_name(name).with_partition_indexes(indexes)
@@ -238,14 +272,15 @@ impl GroupCoordinator {
             .with_member_epoch(if member.is_some() { self.epoch } else { -1 })
             .with_member_id(member)
             .with_topics(Some(topics));
-        let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
+        let request =
+            OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(require_stable);
         let timeout = self.cluster.config().request_timeout;
         let response = self.send(&request, OFFSETS_VERSION, timeout).await?;
         let mut check = |code| {
             check(code, format_args!("fetching the offsets of group '{}'", self.group))
                 .inspect_err(|_| self.link.invalidate())
         };
-        let mut offsets = Positions::new();
+        let mut offsets = BTreeMap::new();
         for group in response.groups {
             check(group.error_code)?;
             for topic in group.topics {
@@ -255,7 +290,8 @@ impl GroupCoordinator {
                         let id = partition_of(&topic.name, partition.partition_index);
                         let epoch = LeaderEpoch::new(partition.committed_leader_epoch);
                         let offset = Offset::new(partition.committed_offset);
-                        offsets.insert(id, Position { topic: TopicId::NONE, epoch, offset });
+                        let position = Position { topic: TopicId::NONE, epoch, offset };
+                        offsets.insert(id, (position, partition.metadata.unwrap_or_default()));
                     }
                 }
             }
@@ -332,4 +368,12 @@ pub fn is_transient(error: &ClientError) -> bool {
                     | ErrorCode::UNKNOWN_TOPIC_ID
             )
         )
+}
+
+/// The tagged fields with a topic's id. A member releases a deleted topic before it starts the next of that
+/// name, so all its positions have the same id.
+pub(super) fn topic_fields(positions: &Positions, topic: &messages::TopicName) -> BTreeMap<i32, Bytes> {
+    let first = positions.range(partition_of(topic, 0)..).next();
+    let first = first.filter(|(partition, _)| partition.topic.as_str() == topic.as_str());
+    commit_topic_id::fields(first.map_or(TopicId::NONE, |(_, position)| position.topic))
 }

@@ -1,9 +1,15 @@
-//! The partitions that existed when a member subscribed. All records of any other partition were written
+//! The partitions that existed when a group subscribed. All records of any other partition were written
 //! since, so `Latest` must not skip them. Pure.
+//!
+//! A member knows only what existed when it subscribed itself. So the group keeps the lowest count for later
+//! members, in the metadata of the offset of each topic's first partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::ids::{TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName, TopicPartition};
+
+const FIRST: PartitionId = PartitionId::new(0);
+const METADATA_PREFIX: &str = "partitions=";
 
 #[derive(Debug, Default)]
 pub struct Baseline {
@@ -25,8 +31,33 @@ impl Baseline {
 
     pub fn is_added(&self, partition: &TopicPartition, topic: TopicId) -> bool {
         let index = usize::try_from(partition.partition.raw()).unwrap_or(0);
-        self.topics
-            .get(&partition.topic)
-            .map_or(self.is_complete, |(id, count)| *id != topic || index >= *count)
+        self.count(&partition.topic, topic).is_some_and(|count| index >= count)
+    }
+
+    /// The partitions whose offsets have the group's counts for the topics of `partitions`.
+    pub fn keepers<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> BTreeSet<TopicPartition> {
+        partitions.map(|at| TopicPartition::new(at.topic.clone(), FIRST)).collect()
+    }
+
+    /// Takes over an earlier member's count from the metadata of a committed offset.
+    pub fn inherit(&mut self, topic: &TopicName, metadata: &str) {
+        if let Some(Ok(earlier)) = metadata.strip_prefix(METADATA_PREFIX).map(str::parse::<usize>)
+            && let Some((_, count)) = self.topics.get_mut(topic)
+        {
+            *count = earlier.min(*count);
+        }
+    }
+
+    /// The metadata to commit with a partition's offset.
+    pub fn metadata(&self, partition: &TopicPartition, topic: TopicId) -> Option<String> {
+        let count = (partition.partition == FIRST).then(|| self.count(&partition.topic, topic))??;
+        Some(format!("{METADATA_PREFIX}{count}"))
+    }
+
+    fn count(&self, name: &TopicName, topic: TopicId) -> Option<usize> {
+        match self.topics.get(name) {
+            Some((id, count)) => Some(if *id == topic { *count } else { 0 }),
+            None => self.is_complete.then_some(0),
+        }
     }
 }

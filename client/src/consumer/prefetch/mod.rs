@@ -7,7 +7,7 @@
 //! | `fetcher`, `session`, `request` | fetch sessions with the partitions' leaders |
 //! | `queue`, `receiver` | fetched batches, and the delivery of their records |
 //! | `lease` | until when a member may deliver |
-//! | `baseline` | which partitions were added under a running member |
+//! | `baseline` | which partitions were added under a group |
 
 mod baseline;
 mod cursor;

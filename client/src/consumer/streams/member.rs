@@ -23,7 +23,7 @@ use super::readers::Readers;
 use super::rebalance::{Action, Claims, Event, Rebalance};
 use super::stream::MessageStream;
 use super::watches::Watches;
-use crate::config::StreamsConfig;
+use crate::config::{OffsetReset, StreamsConfig};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::{Reply, next_commit};
 use crate::consumer::prefetch::{
@@ -445,22 +445,30 @@ impl Member {
 
     /// Starts reading the claimed partitions whose start offsets can be found, and returns them.
     async fn begin(&mut self, claims: Claims) -> Result<Claims, ConsumerError> {
-        let mut records = self.registry.committed_of(&self.member.group, claims.keys()).await?;
+        let mut wanted = Baseline::keepers(claims.keys());
+        wanted.extend(claims.keys().cloned());
+        let mut records = self.registry.committed_of(&self.member.group, &wanted).await?;
         records
             .retain(|partition, record| self.topics.get(&partition.topic).is_none_or(|id| record.is_of(*id)));
-        let position = |record: OffsetRecord| Position {
+        records.iter().for_each(|(at, record)| self.baseline.inherit(&at.topic, &record.metadata));
+        let position = |record: &OffsetRecord| Position {
             topic: TopicId::NONE,
             epoch: record.leader_epoch,
             offset: record.offset,
         };
-        let committed: Positions = records.into_iter().map(|(at, record)| (at, position(record))).collect();
+        let committed: Positions =
+            records.iter().map(|(at, record)| (at.clone(), position(record))).collect();
         let partitions =
             claims.keys().filter_map(|at| Some((at.clone(), *self.topics.get(&at.topic)?))).collect();
         let starts =
             self.prefetch.start_positions(&partitions, &committed, &self.baseline, OFFSETS_DEADLINE).await?;
-        // A new start offset is committed at once: if this member dies, the next owner skips nothing.
+        // A new start offset or baseline is committed at once, so that the next owner skips nothing.
         let mut new = starts.clone();
-        new.retain(|partition, start| start.is_set() && !committed.contains_key(partition));
+        new.retain(|partition, start| {
+            let own = self.metadata(partition, start.topic);
+            start.is_set()
+                && records.get(partition).is_none_or(|record| own.is_some_and(|own| own != record.metadata))
+        });
         self.write_offsets(&new).await?;
         // A revocation whose commit failed may have been called off.
         self.revoked.retain(|cursor| !starts.contains_key(&cursor.partition));
@@ -499,12 +507,17 @@ impl Member {
         written
     }
 
+    fn metadata(&self, partition: &TopicPartition, topic: TopicId) -> Option<String> {
+        self.baseline.metadata(partition, topic).filter(|_| self.config.group.reset == OffsetReset::Latest)
+    }
+
     /// Writes offsets to the registry, except those of deleted topics.
     async fn write_offsets(&self, positions: &Positions) -> Result<(), ConsumerError> {
         let records = positions.iter().filter_map(|(partition, at)| {
             let topic =
                 *self.topics.get(&partition.topic).filter(|id| [at.topic, TopicId::NONE].contains(id))?;
-            Some((partition.clone(), OffsetRecord::new(topic, (at.offset, at.epoch), String::new(), now())))
+            let metadata = self.metadata(partition, topic).unwrap_or_default();
+            Some((partition.clone(), OffsetRecord::new(topic, (at.offset, at.epoch), metadata, now())))
         });
         let records = records.collect();
         Ok(self.registry.commit_as(&self.member, &records).await?)
