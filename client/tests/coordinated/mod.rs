@@ -6,9 +6,14 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use loggos_client::lock::{LeaseState, LockOptions, LockService, Mode};
-use loggos_client::{ConsumerConnector, MessageStream, Offset, OffsetSpec, Offsets, StreamsConfig};
+use loggos_client::{
+    ConsumerConnector, ConsumerError, MessageStream, Offset, OffsetReset, OffsetSpec, Offsets, StreamsConfig,
+};
 use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::Record;
 use loggos_registry::{NewTopic, Registry};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -153,4 +158,51 @@ fn a_stream_whose_session_has_expired_delivers_nothing() {
     awake.block_on(async { next(&mut server.stream(&stub).await.1).await });
     assert!(first.metrics().prefetched_bytes > 0);
     assert!((0..3).all(|_| stream.next().now_or_never().is_none()), "two owners");
+}
+
+#[tokio::test]
+async fn a_stream_that_is_not_polled_keeps_only_the_partition_of_its_message() {
+    let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);
+    let (_first, mut stream) = server.stream(&stub).await;
+    let busy = next(&mut stream).await.partition;
+    // This member sorts first, so its two streams get both partitions.
+    let mut config = server.config(&stub);
+    config.group.fetch.cluster.client_id = "0".to_owned();
+    let second = ConsumerConnector::connect(config).await.expect("a member");
+    let _streams = second.create_message_streams(TOPIC, 2).await.expect("streams");
+    eventually("the idle partition has moved", || !second.assignment().is_empty()).await;
+    assert!(second.assignment().iter().all(|(partition, _)| *partition != busy));
+    stream.next().now_or_never();
+    eventually("both have moved", || second.assignment().len() == 2).await;
+}
+
+#[tokio::test]
+async fn a_commit_reports_once_that_the_partition_of_its_message_was_lost() {
+    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+    let mut config = server.config(&stub);
+    config.group.rebalance_timeout = Duration::from_secs(1);
+    let connector = ConsumerConnector::connect(config).await.expect("a member");
+    next(&mut connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0)).await;
+    eventually("the partitions are given up", || connector.metrics().partitions == 0).await;
+    assert!(matches!(connector.commit().await, Err(ConsumerError::Fenced { .. })));
+    connector.commit().await.expect("nothing is left to commit");
+}
+
+#[tokio::test]
+async fn a_new_stream_starts_a_partition_that_is_newer_than_its_group_at_the_beginning() {
+    let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);
+    let registry = Registry::connect(&server.address, DEADLINE).await.expect("a session");
+    let mut config = server.config(&stub);
+    config.group.reset = OffsetReset::Latest;
+    let node = path::offset(&config.group.group, &topic(), PartitionId::new(0));
+    let connector = ConsumerConnector::connect(config).await.expect("a member");
+    let (at, metadata) = ((Offset::ZERO, LeaderEpoch::NONE), "partitions=1".to_owned());
+    let record = OffsetRecord::new(TopicId::new(topic_id()), at, metadata, loggos_registry::clock::now());
+    for (end, _) in node.match_indices('/').skip(1) {
+        registry.session().create_if_absent(&node[..end], b"").await.expect("an ancestor");
+    }
+    registry.session().create_if_absent(&node, &record.to_bytes()).await.expect("an offset");
+    let _streams = connector.create_message_streams(TOPIC, 1).await.expect("a stream");
+    connector.settled().await.expect("a running member");
+    assert_eq!(connector.position(&partition(1)), Some(Offset::ZERO));
 }

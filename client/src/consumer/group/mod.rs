@@ -300,13 +300,7 @@ impl GroupConsumer {
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         self.handle.prefetch.store(|progress| progress.delivered);
         let cursors = self.handle.prefetch.cursors();
-        let has_lost = self.receiver.has_lost_records();
-        self.handle.commit_stored(cursors).await?;
-        if has_lost {
-            Err(ConsumerError::Fenced { group: self.handle.prefetch.config.group.clone() })
-        } else {
-            Ok(())
-        }
+        self.handle.prefetch.report_lost(self.handle.commit_stored(cursors).await)
     }
 
     /// Commits as [`commit`](Self::commit) does, without waiting. A failure is logged.

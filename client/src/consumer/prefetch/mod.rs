@@ -59,6 +59,8 @@ pub struct Prefetch {
     /// Notified when the application has finished with the records of a revoked partition.
     pub finished: Arc<Notify>,
     cursors: Mutex<BTreeMap<TopicPartition, Arc<Cursor>>>,
+    /// Lost partitions that the next commit reports.
+    lost: Mutex<BTreeMap<TopicPartition, Arc<Cursor>>>,
     queues: Mutex<Vec<Chunks>>,
     lease: Arc<Lease>,
     link: Link,
@@ -78,8 +80,8 @@ impl Prefetch {
                 fetcher.send();
             }
         });
-        let (finished, cursors, queues) = Default::default();
-        Arc::new(Self { consumer, config, finished, cursors, queues, lease, link, _task: task })
+        let (finished, cursors, lost, queues) = Default::default();
+        Arc::new(Self { consumer, config, finished, cursors, lost, queues, lease, link, _task: task })
     }
 
     /// Creates a queue, and returns its reading end.
@@ -158,10 +160,25 @@ impl Prefetch {
     pub fn remove<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>, state: State) {
         for cursor in partitions.into_iter().filter_map(|at| self.cursors.lock().remove(at)) {
             cursor.enter(state);
+            if state == State::Lost && cursor.progress().expects_commit() {
+                self.lost.lock().insert(cursor.partition.clone(), cursor);
+            }
             match state {
                 State::Lost => self.counters().partitions_lost += 1,
                 _ => self.counters().partitions_revoked += 1,
             }
+        }
+    }
+
+    /// Fails a commit, once, if it has missed delivered records because their partitions were lost.
+    pub fn report_lost(&self, commit: Result<(), ConsumerError>) -> Result<(), ConsumerError> {
+        if !matches!(commit, Ok(()) | Err(ConsumerError::Fenced { .. })) {
+            return commit;
+        }
+        let lost = std::mem::take(&mut *self.lost.lock());
+        match lost.values().any(|cursor| cursor.progress().expects_commit()) {
+            true => Err(ConsumerError::Fenced { group: self.config.group.clone() }),
+            false => commit,
         }
     }
 

@@ -112,6 +112,14 @@ impl Progress {
         self.state == State::Lost && self.uncommitted().is_some()
     }
 
+    /// Whether the application may count on a commit of records that were delivered.
+    pub fn expects_commit(&self) -> bool {
+        match self.is_processing {
+            true => self.committed.is_none_or(|committed| committed.offset != self.delivered.offset),
+            false => self.stored.offset != self.delivered.offset,
+        }
+    }
+
     /// The epoch with which the leader of epoch `leader` is to check the fetch position (KIP-320). Each
     /// leader checks once, because it never truncates its own log.
     pub fn epoch_to_validate(&self, leader: LeaderEpoch) -> LeaderEpoch {

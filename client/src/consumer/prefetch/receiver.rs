@@ -56,11 +56,6 @@ impl Receiver {
         }
     }
 
-    /// Whether the application has records of a partition that the member has lost.
-    pub fn has_lost_records(&self) -> bool {
-        self.processing.iter().any(|cursor| cursor.progress().state == State::Lost)
-    }
-
     /// Whether the reader has had its time slice. It must yield then.
     pub fn take_yield(&mut self, now: Instant) -> bool {
         self.yield_at.take_if(|at| *at <= now).is_some()

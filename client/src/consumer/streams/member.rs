@@ -1,7 +1,7 @@
 //! The task of a member of a member-run group: it performs the actions that `rebalance` decides.
 //!
 //! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current
-//! step. Only a revocation that waits for the application's next poll lets commands pass.
+//! step. A revoked partition is released once its own stream has been polled, while the rebalance goes on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,6 +42,8 @@ const READS: usize = 64;
 const OWNER_DEADLINE: Duration = Duration::from_secs(60);
 /// How often the streams are checked for readers that hang.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a revoked partition waits for a poll before a warning.
+const SLOW_RELEASE: Duration = Duration::from_secs(10);
 
 /// A command from the connector.
 #[derive(Debug)]
@@ -87,8 +89,8 @@ pub struct Member {
     /// Cached subscriptions. An entry is dropped when its node changes.
     known: BTreeMap<MemberId, Subscription>,
     topics: BTreeMap<TopicName, TopicId>,
-    /// The cursors of revoked partitions, until their offsets are committed.
-    revoked: Vec<Arc<Cursor>>,
+    /// Revoked partitions until they are released, each with when to warn of the delay.
+    revoked: BTreeMap<TopicPartition, Option<Instant>>,
     watches: Watches,
     /// The member ids of earlier sessions. A racing call may have registered one in the newer session.
     former: Vec<MemberId>,
@@ -126,7 +128,7 @@ impl Member {
             failures: 0,
             known: BTreeMap::new(),
             topics: BTreeMap::new(),
-            revoked: Vec::new(),
+            revoked: BTreeMap::new(),
             watches: Watches::new(),
             former: Vec::new(),
             waiting: JoinSet::new(),
@@ -141,7 +143,7 @@ impl Member {
         sessions.mark_unchanged();
         let (mut commit_at, mut review_at) = (next_commit(self.config.group.auto_commit), Instant::now());
         loop {
-            while !sessions.has_changed().unwrap_or(true) && !self.awaits_application() {
+            while !sessions.has_changed().unwrap_or(true) && !self.awaits_release() {
                 let Some(action) = self.actions.pop_front() else { break };
                 if let Some(event) = self.perform(action).await {
                     self.step(event);
@@ -162,8 +164,9 @@ impl Member {
                     None => break,
                 },
                 () = self.watches.changed() => self.apply_changes().await,
-                () = self.prefetch.finished.notified() => {}
+                () = self.prefetch.finished.notified() => self.continue_release().await,
                 () = sleep_until(review_at), if !self.readers.is_empty() => {
+                    self.continue_release().await;
                     review_at = deadline_after(REVIEW_INTERVAL);
                     self.review_readers();
                 }
@@ -182,15 +185,13 @@ impl Member {
         self.prefetch.close();
     }
 
-    /// Whether the next action would release a partition whose records are being processed.
-    fn awaits_application(&self) -> bool {
-        let is_busy = |cursor: &Arc<Cursor>| {
-            cursor.progress().is_processing
-                && cursor.queue.unattended_for() < self.config.group.rebalance_timeout
-        };
-        matches!(self.actions.front(), Some(Action::Revoke(_)))
-            && !self.is_closing
-            && self.revoked.iter().any(is_busy)
+    /// Only a registered member can commit and release.
+    fn awaits_release(&self) -> bool {
+        matches!(self.actions.front(), Some(Action::Deregister)) && !self.revoked.is_empty()
+    }
+
+    fn revoked_cursors(&self) -> impl Iterator<Item = Arc<Cursor>> {
+        self.revoked.keys().filter_map(|partition| self.prefetch.cursor(partition).ok())
     }
 
     fn review_readers(&mut self) {
@@ -210,9 +211,10 @@ impl Member {
         self.machine.step(std::time::Instant::now(), event, &mut actions);
         for action in &actions {
             if let Action::Revoke(partitions) = action {
-                let cursors = partitions.iter().filter_map(|partition| self.prefetch.cursor(partition).ok());
-                self.revoked.extend(cursors.filter(|cursor| cursor.progress().state < State::Revoking));
-                self.revoked.iter().for_each(|cursor| cursor.enter(State::Revoking));
+                for partition in partitions {
+                    self.revoked.entry(partition.clone()).or_insert(Some(deadline_after(SLOW_RELEASE)));
+                }
+                self.revoked_cursors().for_each(|cursor| cursor.enter(State::Revoking));
             }
         }
         self.actions.extend(actions);
@@ -220,7 +222,8 @@ impl Member {
         let partitions =
             reading.filter_map(|(at, number)| Some((at.clone(), self.readers.get(&at.topic, *number)?.0)));
         let is_stable = self.machine.is_stable() && self.renumbered.is_empty();
-        let is_acquiring = !is_stable && !self.revoked.iter().any(|cursor| cursor.progress().is_processing);
+        let is_acquiring =
+            !is_stable && !self.revoked_cursors().any(|cursor| cursor.progress().is_processing);
         let status = Status { partitions: partitions.collect(), is_stable, is_acquiring };
         if is_stable {
             self.failures = 0;
@@ -239,7 +242,7 @@ impl Member {
         self.former.push(former);
         self.watches.clear();
         self.lease = JoinSet::new();
-        self.abandon(&self.revoked.iter().map(|cursor| cursor.partition.clone()).collect());
+        self.abandon(&self.revoked.keys().cloned().collect());
         self.waiting.abort_all();
         self.known.clear();
         if !self.readers.is_empty() {
@@ -277,6 +280,7 @@ impl Member {
             }
             Command::Close => {
                 self.is_closing = true;
+                self.continue_release().await;
                 self.step(Event::Leave);
             }
         }
@@ -303,7 +307,7 @@ impl Member {
         let done = match action {
             Action::Register => self.register().await.map(|()| Event::Registered),
             Action::Read => self.read().await.map(Event::Read),
-            Action::Revoke(partitions) => self.revoke(&partitions).await.map(|()| Event::Revoked),
+            Action::Revoke(_) => self.release().await.map(|_| Event::Revoked),
             Action::Abandon(partitions) => {
                 self.abandon(&partitions);
                 return None;
@@ -342,7 +346,7 @@ impl Member {
     }
 
     fn abandon(&mut self, partitions: &BTreeSet<TopicPartition>) {
-        self.revoked.retain(|cursor| !partitions.contains(&cursor.partition));
+        self.revoked.retain(|partition, _| !partitions.contains(partition));
         self.prefetch.remove(partitions, State::Lost);
     }
 
@@ -412,19 +416,58 @@ impl Member {
         Ok(Registries { consumers: self.known.clone(), topics })
     }
 
-    /// Commits the offsets, and then releases the partitions.
-    async fn revoke(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
-        self.commit(&self.revoked).await?;
+    /// Commits and releases the revoked partitions whose messages are not being processed. Returns whether
+    /// there were any.
+    async fn release(&mut self) -> Result<bool, ConsumerError> {
+        let mut partitions: BTreeSet<_> = self.revoked.keys().cloned().collect();
+        let (mut cursors, mut lost) = (Vec::new(), Vec::new());
+        for cursor in self.revoked_cursors() {
+            if cursor.queue.is_closed()
+                || cursor.queue.unattended_for() >= self.config.group.rebalance_timeout
+            {
+                lost.push(cursor.partition.clone());
+            } else if !self.is_closing && cursor.progress().is_processing {
+                partitions.remove(&cursor.partition);
+                continue;
+            }
+            cursors.push(cursor);
+        }
+        if partitions.is_empty() {
+            return Ok(false);
+        }
+        self.commit(&cursors).await?;
         // Never commit these again: after the release, the next owner may have advanced.
-        self.prefetch
-            .remove(std::mem::take(&mut self.revoked).iter().map(|cursor| &cursor.partition), State::Closed);
+        self.prefetch.remove(&lost, State::Lost);
+        self.prefetch.remove(&partitions, State::Closed);
         if !self.renumbered.is_empty() {
             self.step(Event::Changed);
         }
-        Ok(self.registry.release(&self.member, partitions).await?)
+        self.registry.release(&self.member, &partitions).await?;
+        self.revoked.retain(|partition, _| !partitions.contains(partition));
+        Ok(true)
     }
 
-    async fn claim(&mut self, claims: Claims) -> Result<BTreeSet<TopicPartition>, ConsumerError> {
+    async fn continue_release(&mut self) {
+        let released = self.release().await;
+        let due = self.revoked.iter_mut().filter_map(|(partition, warn_at)| {
+            warn_at.take_if(|at| *at <= Instant::now()).map(|_| partition.to_string())
+        });
+        let partitions = due.collect::<Vec<_>>().join(" ");
+        if !partitions.is_empty() {
+            let cause = released
+                .as_ref()
+                .err()
+                .map_or("their streams are not polled".to_owned(), ToString::to_string);
+            tracing::warn!(group = %self.member.group, partitions, cause, "revoked partitions are not released yet");
+        }
+        if matches!(released, Ok(true)) {
+            self.step(Event::Changed);
+        }
+    }
+
+    async fn claim(&mut self, mut claims: Claims) -> Result<BTreeSet<TopicPartition>, ConsumerError> {
+        // Another stream of this member may still work on it.
+        claims.retain(|partition, _| !self.revoked.contains_key(partition));
         let threads = claims.into_iter().map(|(partition, stream)| {
             (partition, ThreadId::new(&self.member.consumer, stream).as_str().to_owned())
         });
@@ -470,8 +513,6 @@ impl Member {
                 && records.get(partition).is_none_or(|record| own.is_some_and(|own| own != record.metadata))
         });
         self.write_offsets(&new).await?;
-        // A revocation whose commit failed may have been called off.
-        self.revoked.retain(|cursor| !starts.contains_key(&cursor.partition));
         for (partition, start) in &starts {
             if let Some((_, queue)) = self.readers.get(&partition.topic, claims[partition]) {
                 self.prefetch.assign(partition.clone(), queue, *start, true).enter(State::Reading);

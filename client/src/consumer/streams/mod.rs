@@ -162,12 +162,13 @@ impl ConsumerConnector {
     /// commit leaves out the latest.
     ///
     /// # Errors
-    /// `Registry` after retries, and the next commit includes this one; `Fenced`; `Closed`.
+    /// `Registry` after retries, and the next commit includes this one; `Fenced` if the messages' partitions
+    /// were lost; `Closed`.
     #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         // Marked before the command is queued, so that a rebalance in progress commits them too.
         self.prefetch.store(|progress| progress.delivered);
-        self.commit_stored(self.prefetch.cursors()).await
+        self.prefetch.report_lost(self.commit_stored(self.prefetch.cursors()).await)
     }
 
     /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`.

@@ -61,7 +61,7 @@ pub enum Action {
     Register,
     /// Read the registries.
     Read,
-    /// Stop reading these, commit their offsets, and then release them.
+    /// Stop reading these, commit their offsets, and then release them. Until then, no claim gets them.
     Revoke(BTreeSet<TopicPartition>),
     /// Stop reading these without a commit: other members may own them already.
     Abandon(BTreeSet<TopicPartition>),
