@@ -132,6 +132,9 @@ impl Assignee for Reconciler {
             .drain(..)
             .filter(|_| self.is_transactional)
             .for_each(|cursor| cursor.deliver_position());
+        if member.broker.is_session_timeout_stale() {
+            member.broker.learn_session_timeout().await?;
+        }
         Ok(())
     }
 

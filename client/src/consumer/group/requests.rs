@@ -39,6 +39,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Kafka's default, and its lowest value for a group unless the brokers are configured otherwise.
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const SESSION_TIMEOUT_KEY: &str = "consumer.session.timeout.ms";
+const SESSION_TIMEOUT_AGE_MAX: Duration = Duration::from_secs(60);
 const GROUP_RESOURCE: i8 = 32;
 /// For how long commits trust a topic's id.
 const TOPIC_ID_AGE_MAX: Duration = Duration::from_secs(1);
@@ -64,7 +65,8 @@ pub struct GroupCoordinator {
     /// Empty unless the reset policy is `Latest`.
     pub baseline: Baseline,
     link: CoordinatorLink,
-    session_timeout: Option<Duration>,
+    /// With when it was read.
+    session_timeout: Option<(Duration, Instant)>,
     /// When the ids of recently committed topics were looked up.
     verified: BTreeMap<TopicName, Instant>,
 }
@@ -111,7 +113,12 @@ impl GroupCoordinator {
     }
 
     pub fn session_timeout(&self) -> Duration {
-        self.session_timeout.unwrap_or(DEFAULT_SESSION_TIMEOUT)
+        self.session_timeout.map_or(DEFAULT_SESSION_TIMEOUT, |(timeout, _)| timeout)
+    }
+
+    /// An operator may lower it. A request that was denied is not repeated.
+    pub fn is_session_timeout_stale(&self) -> bool {
+        self.session_timeout.is_some_and(|(_, at)| at.elapsed() >= SESSION_TIMEOUT_AGE_MAX)
     }
 
     /// Reads the group's config, because no heartbeat tells the session timeout.
@@ -137,7 +144,7 @@ impl GroupCoordinator {
             .flat_map(|result| &result.configs)
             .find(|config| config.name.as_str() == SESSION_TIMEOUT_KEY);
         let millis = config.and_then(|config| config.value.as_ref()?.parse().ok());
-        self.session_timeout = Some(millis.map_or(DEFAULT_SESSION_TIMEOUT, Duration::from_millis));
+        self.session_timeout = millis.map(|millis| (Duration::from_millis(millis), Instant::now()));
         Ok(())
     }
 
