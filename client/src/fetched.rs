@@ -143,9 +143,13 @@ impl FetchedBatches {
         self.aborted.upcoming.iter().any(|&(first, id)| id == producer.raw() && first <= offset.raw())
     }
 
-    /// Decodes whole batches, until their records have used up `budget` bytes of memory.
-    pub(crate) fn decode_within(&mut self, budget: &mut usize) -> Result<Vec<Record>, ClientError> {
-        let mut found = Vec::new();
+    /// Decodes whole batches, until their records have used up `budget` bytes of memory. After an error,
+    /// `found` has the records before it.
+    pub(crate) fn decode_within(
+        &mut self,
+        budget: &mut usize,
+        found: &mut Vec<Record>,
+    ) -> Result<(), ClientError> {
         while *budget > 0 && self.next_batch()? {
             for record in self.current.take().into_iter().flatten() {
                 let record = record?;
@@ -161,7 +165,7 @@ impl FetchedBatches {
                 }
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Advances to the next visible batch; false if there is none.
@@ -173,8 +177,8 @@ impl FetchedBatches {
             if self.aborted.hides(&batch) {
                 continue;
             }
-            self.leader_epoch = batch.header.leader_epoch;
             self.current = Some(records(&batch)?);
+            self.leader_epoch = batch.header.leader_epoch;
             return Ok(true);
         }
         Ok(false)

@@ -207,16 +207,24 @@ fn deliver(chunk: &mut Chunk, budget: &mut usize) -> Result<Option<Fetched>, Cli
         return Ok(None);
     }
     let Some(batches) = chunk.content.as_mut().map_err(|error| error.clone())? else { return Ok(None) };
-    let records = batches.decode_within(budget)?;
-    let next = match records.last().filter(|_| !batches.batches().is_empty()) {
+    let mut records = Vec::new();
+    let failure = match batches.decode_within(budget, &mut records) {
+        Err(error) if records.is_empty() => return Err(error),
+        decoded => decoded.err(),
+    };
+    let next = match records.last().filter(|_| failure.is_some() || !batches.batches().is_empty()) {
         Some(last) => Position { offset: last.offset.next(), epoch: batches.leader_epoch(), ..chunk.next },
         None => chunk.next,
     };
     chunk.cursor.progress().pass_to(next);
-    Ok(Some(Fetched {
+    let fetched = Fetched {
         records,
         next: next.offset,
         high_watermark: batches.high_watermark,
         log_start: batches.log_start,
-    }))
+    };
+    if let Some(error) = failure {
+        chunk.content = Err(error);
+    }
+    Ok(Some(fetched))
 }

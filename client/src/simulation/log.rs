@@ -19,7 +19,7 @@ pub struct Log {
     pub epoch: i32,
     /// The record at each offset.
     pub ids: Vec<u64>,
-    batches: Vec<Batch>,
+    pub batches: Vec<Batch>,
 }
 
 impl Log {

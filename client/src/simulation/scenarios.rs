@@ -228,3 +228,15 @@ fn a_commit_does_not_reach_a_recreated_topic() {
         assert!(world.lock().group.offsets.is_empty());
     });
 }
+
+#[test]
+fn a_reader_stops_right_before_a_corrupt_batch() {
+    simulate(0, |world| async move {
+        write(3).await;
+        world.lock().logs[0].batches[2].header.crc ^= 1;
+        let mut reader = Reader::new(SimpleConsumer::new(config("a").fetch), [(partition(0), Offset::ZERO)]);
+        assert_eq!(reader.poll(Duration::MAX).await.expect("records")[0].1.records.len(), 2);
+        assert!(matches!(reader.poll(Duration::MAX).await, Err(ClientError::Batch(_))));
+        assert_eq!(reader.position(&partition(0)), Some(Offset::new(2)));
+    });
+}
