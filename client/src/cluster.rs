@@ -556,8 +556,18 @@ impl Cluster {
 
     /// Logs a failure that no caller sees: once as a warning if its cause persists, and else at debug level.
     pub(crate) fn warn(&self, operation: &'static str, error: &ClientError) {
+        self.warn_for_topic(operation, None, error);
+    }
+
+    pub(crate) fn warn_for_topic(
+        &self,
+        operation: &'static str,
+        topic: Option<&TopicName>,
+        error: &ClientError,
+    ) {
         let now = Instant::now().into_std();
-        let is_new = self.inner.warnings.lock().as_mut().is_some_and(|all| all.admit(operation, error, now));
+        let is_new =
+            self.inner.warnings.lock().as_mut().is_some_and(|all| all.admit(operation, topic, error, now));
         match is_new {
             true => tracing::warn!(%error, "{operation} failed"),
             false => tracing::debug!(%error, "{operation} failed"),

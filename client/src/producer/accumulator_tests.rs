@@ -433,7 +433,7 @@ fn expiry_without_a_leader_is_reported_and_the_next_record_looks_for_one() {
     world.accumulator.route(5 * MILLI, |_| None);
     world.step(Step::Pass(3_600_000), 0);
     let failures = world.accumulator.take_effects().expect("effects").failures;
-    assert!(matches!(failures[..], [ClientError::Undelivered { .. }]));
+    assert!(matches!(failures[..], [(_, ClientError::Undelivered { .. })]));
     world.step(Step::Push(0), 1);
     assert!(world.accumulator.take_effects().expect("effects").wake_supervisor);
     assert_eq!(world.accumulator.leaderless().collect::<Vec<_>>(), [&at(0)]);

@@ -7,7 +7,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Record, RecordView, records};
-use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicPartition};
+use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::delivery::{Delivery, Outcome, Promise, RecordMeta};
@@ -122,7 +122,7 @@ pub struct Effects {
     /// The tasks that wait for resolved records.
     pub wakers: Vec<Waker>,
     /// The errors of failed batches. Their callers may never look at them.
-    pub failures: Vec<ClientError>,
+    pub failures: Vec<(TopicName, ClientError)>,
     /// Records were resolved, or buffer space was freed.
     pub has_freed: bool,
     pub wake_senders: bool,
@@ -224,7 +224,7 @@ impl Entry {
             };
             error = ClientError::OutcomeUnknown { partition: partition.clone(), reason };
         }
-        ledger.effects.failures.push(error.clone());
+        ledger.effects.failures.push((partition.topic.clone(), error.clone()));
         ledger.metrics.records_failed += self.records as u64;
         ledger.effects.wakers.extend(promise.resolve(Outcome::Failed(Box::new(error))));
         ledger.effects.has_freed = true;

@@ -82,10 +82,12 @@ impl Shared {
         result
     }
 
-    fn report(&self, failures: &[ClientError]) {
+    fn report(&self, failures: &[(TopicName, ClientError)]) {
         // A transaction reports them at its commit.
         if self.transactional.is_none() {
-            failures.iter().for_each(|error| self.cluster.warn("delivering records", error));
+            failures.iter().for_each(|(topic, error)| {
+                self.cluster.warn_for_topic("delivering records", Some(topic), error)
+            });
         }
     }
 
