@@ -6,14 +6,13 @@
 
 use std::time::Duration;
 
+use loggos_limits::Backoff;
 use tokio::runtime::Handle;
 
 use super::LockService;
 use loggos_registry::{RegistryError, Session};
 
-/// The first retry backoff. It doubles each time.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::from_millis(50, 1_000);
 
 /// The nodes to delete, which may not exist.
 #[derive(Clone, Debug)]
@@ -73,7 +72,7 @@ impl Drop for OwnedNode {
 async fn remove(session: Session, target: Target) -> bool {
     // Our nodes belong to this session or to an earlier one.
     let generation = *session.generation().borrow();
-    let mut pause = RETRY_PAUSE;
+    let mut pause = BACKOFF.first;
     loop {
         match attempt(&session, &target).await {
             Ok(()) => return true,
@@ -87,7 +86,7 @@ async fn remove(session: Session, target: Target) -> bool {
             }
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        pause = BACKOFF.after(pause);
         if *session.generation().borrow() != generation {
             return true;
         }
