@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.request
 from collections.abc import Sequence
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
@@ -79,8 +80,8 @@ def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()
     end = time.time() + 30
     while time.time() < end and proc.poll() is None:
         try:
-            host, port = k.split(":")
-            socket.create_connection((host, int(port)), 0.5).close()
+            # The Kafka port already accepts connections while the HTTP routes still respond with 503.
+            urllib.request.urlopen(f"http://{h}/readyz", timeout=5).close()
             return Server(proc, k, z, h, log.name)
         except OSError:
             time.sleep(0.02)
