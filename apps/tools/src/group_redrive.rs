@@ -9,7 +9,9 @@ use std::io::Write;
 
 use clap::Args;
 use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
-use loggos_client::{ClientError, Message, OffsetSpec, Producer, ProducerConfig, Record, SimpleConsumer};
+use loggos_client::{
+    ClientError, Marks, Message, OffsetSpec, Producer, ProducerConfig, Record, SimpleConsumer, Uncommitted,
+};
 use loggos_inspect::model::humanize::count;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition};
@@ -132,7 +134,7 @@ struct Redrive<'a> {
     republished: usize,
     skipped: usize,
     /// The source records that were fetched last.
-    fetched: Option<(TopicPartition, Vec<Record>)>,
+    fetched: Option<(TopicPartition, Vec<Record>, Marks)>,
 }
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
@@ -229,10 +231,15 @@ impl Redrive<'_> {
             if self.seen.contains(&key) {
                 continue;
             }
-            match (self.record_at(letter).await?.filter(|found| letter.is_about(topic, found)), &letter.copy)
-            {
-                (Some(record), _) if will_last(&record) => _ = offsets.insert(letter.offset),
-                (Some(record), _) => {
+            match (
+                self.record_at(letter).await?.filter(|(found, _)| letter.is_about(topic, found)),
+                &letter.copy,
+            ) {
+                // A republished record is committed, whatever becomes of its original.
+                (Some((record, uncommitted)), _) if uncommitted.is_some() || will_last(&record) => {
+                    _ = offsets.insert(letter.offset)
+                }
+                (Some((record, _)), _) => {
                     expiring.insert(letter.offset);
                     messages.push(message_of(record));
                 }
@@ -313,16 +320,20 @@ impl Redrive<'_> {
     }
 
     /// The record at a letter's offset. A broker would also reopen one that compaction has removed.
-    async fn record_at(&mut self, letter: &Letter) -> Result<Option<Record>, ClientError> {
-        let find = |(id, records): &(TopicPartition, Vec<Record>)| {
+    async fn record_at(
+        &mut self,
+        letter: &Letter,
+    ) -> Result<Option<(Record, Option<Uncommitted>)>, ClientError> {
+        let find = |(id, records, marks): &(TopicPartition, Vec<Record>, Marks)| {
             let index = records.binary_search_by_key(&letter.offset, |record| record.offset).ok()?;
-            (*id == letter.source).then(|| records[index].clone())
+            (*id == letter.source).then(|| (records[index].clone(), marks.of(letter.offset)))
         };
         if self.fetched.as_ref().and_then(find).is_none() {
             self.fetched =
                 match self.consumer.fetch_available(&letter.source, letter.offset, FETCH_BYTES).await {
                     Err(ClientError::OffsetOutOfRange { .. }) => None,
-                    fetched => Some((letter.source.clone(), fetched?.0.records)),
+                    Err(error) => return Err(error),
+                    Ok((fetched, marks)) => Some((letter.source.clone(), fetched.records, marks)),
                 };
         }
         Ok(self.fetched.as_ref().and_then(find))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use loggos_harness::brokers::now;
-use loggos_harness::share::{ACCEPT, GAP, Member, RELEASE, ack};
+use loggos_harness::share::{ACCEPT, GAP, Member, REJECT, RELEASE, ack};
 use loggos_harness::{DEADLINE, eventually};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use rdkafka::ClientConfig;
@@ -103,6 +103,26 @@ fn read_uncommitted_delivers_aborted_records_and_the_leader_finishes_markers() {
 }
 
 #[test]
+fn a_redrive_republishes_no_aborted_or_open_record_that_is_about_to_expire() {
+    let queue = Queue::with_topic("undone", 1, &[("retention.ms", "60000")], &[]);
+    let target = queue.add_dead_letter_topic(1, true);
+    let (producer, mut member) = (Transactions::new(&queue, "undone"), queue.join());
+    for commits in [false, true] {
+        producer.begin(&commits.to_string());
+        producer.end(commits);
+    }
+    producer.begin("open");
+    member.acquire(3);
+    member.acknowledge(&[0, 2, 4].map(|offset| ack(offset..=offset, REJECT)));
+    queue.wait_until_finished(5);
+    assert_eq!(
+        queue.cli("group redrive undone"),
+        format!("returned 2 records and republished 1 record of {target}\n")
+    );
+    assert_eq!(member.acquire(3), attempt([0, 4, 5], 1));
+}
+
+#[test]
 fn the_start_passes_a_released_batch_that_compaction_has_removed() {
     let queue = Queue::with_topic("compacted", 1, &COMPACT, &[]);
     produce_keyed(&queue, &["a", "b"], "old");
@@ -158,7 +178,7 @@ fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
     let queue = Queue::on(&tiered.bootstrap(), "cold", 1, &[], &[]);
     let (target, mut member) = (queue.add_dead_letter_topic(1, true), queue.join());
     assert_eq!(member.acquire(150), attempt(0..150, 1));
-    member.acknowledge(&[ack(0..=0, loggos_harness::share::REJECT), ack(1..=149, RELEASE)]);
+    member.acknowledge(&[ack(0..=0, REJECT), ack(1..=149, RELEASE)]);
     assert!(drain(&queue, &mut member, end) == Vec::from_iter((1..end).map(value)));
     assert_eq!(values(&queue.brokers.read(&target, 0)), [value(0)]);
 }
