@@ -38,8 +38,9 @@ pub enum Error {
     Body(String),
     #[error("the records have a {0}, so the request needs {0}_schema or {0}_schema_id")]
     NoSchema(&'static str),
-    #[error("the {part} of record {index}: {why}")]
-    Record { index: usize, part: &'static str, why: String },
+    /// It fails that record alone.
+    #[error("{0}")]
+    Record(String),
     #[error("{0}")]
     NotImplemented(&'static str),
     #[error("too many {0} are in flight; try again")]
@@ -75,7 +76,7 @@ impl Error {
             Self::MediaType(_) => 41501,
             Self::NoSchema("key") => 42201,
             Self::NoSchema(_) => 42202,
-            Self::Body(_) | Self::Record { .. } => 42203,
+            Self::Body(_) | Self::Record(_) => 42203,
             Self::NotImplemented(_) => 50101,
             Self::Busy(_) | Self::Unavailable(_) => 50301,
             Self::Client(error) => code_of(error),

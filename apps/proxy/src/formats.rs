@@ -1,5 +1,6 @@
 //! Turns the body of a produce request into records. Pure.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -20,10 +21,21 @@ const RECORDS_MAX: usize = 100_000;
 const HEADERS_MAX: usize = 1_000;
 /// What a header takes in memory besides its text.
 const HEADER_BYTES: usize = size_of::<RecordHeader>();
+/// A reason may quote a record or its schema, and each record can have one.
+const REASON_BYTES_MAX: usize = 400;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A record, and its partition if the request names one.
 pub type Addressed = (Option<PartitionId>, Message);
+
+/// The records of a request.
+#[derive(Default)]
+pub struct Records {
+    /// An invalid one is empty.
+    pub all: Vec<Addressed>,
+    /// The reasons, by index.
+    pub invalid: BTreeMap<usize, String>,
+}
 
 /// How a v2 request spells keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,9 +112,8 @@ fn schema_id<'de, D: de::Deserializer<'de>>(from: D) -> std::result::Result<Opti
 }
 
 #[derive(Deserialize)]
-struct Request<'a> {
-    #[serde(borrow)]
-    records: Bounded<Record<'a>, RECORDS_MAX>,
+struct Request<T> {
+    records: Bounded<T, RECORDS_MAX>,
 }
 
 /// An unknown field is an error, or a misspelt `value` would become a tombstone.
@@ -134,12 +145,63 @@ pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
         .map_err(|error| Error::Body(error.to_string()))
 }
 
-/// The records of a v2 request, with the schemas of its keys and values.
-pub fn v2(body: &Bytes, format: Format, schemas: &[Option<Registered>; 2]) -> Result<Vec<Addressed>> {
-    let Request { records: Bounded(given) } = parse(body)?;
-    let (mut records, mut bytes) = (Vec::with_capacity(given.len()), 0);
-    for (index, record) in given.into_iter().enumerate() {
-        let invalid = |part, why: &dyn fmt::Display| Error::Record { index, part, why: why.to_string() };
+/// A v2 request.
+pub struct V2 {
+    pub body: Bytes,
+    pub format: Format,
+    /// Those of the keys and of the values.
+    pub schemas: [Option<Registered>; 2],
+    /// The one in the path.
+    pub partition: Option<PartitionId>,
+}
+
+impl V2 {
+    pub fn records(&self) -> Result<Records> {
+        // Only a request with a malformed record pays for parsing each by itself.
+        if let Ok(Request { records: Bounded(given) }) = parse(&self.body) {
+            return self.collect(given.into_iter().map(Ok));
+        }
+        let Request::<&RawValue> { records: Bounded(given) } = parse(&self.body)?;
+        self.collect(given.into_iter().map(|json| serde_json::from_str(json.get())))
+    }
+
+    fn collect<'a>(
+        &self,
+        given: impl ExactSizeIterator<Item = serde_json::Result<Record<'a>>>,
+    ) -> Result<Records> {
+        let (mut all, mut invalid, mut bytes) = (Vec::with_capacity(given.len()), BTreeMap::new(), 0);
+        for (index, record) in given.enumerate() {
+            match self.record(index, record) {
+                Ok(record) => {
+                    bytes += size(&record.1);
+                    all.push(record);
+                }
+                Err(Error::Record(why)) => {
+                    let why = &why[..why.floor_char_boundary(REASON_BYTES_MAX)];
+                    bytes += why.len();
+                    invalid.insert(index, why.to_owned());
+                    all.push(Addressed::default());
+                }
+                Err(error) => return Err(error),
+            }
+            // A schema's defaults can make a record far longer than its JSON.
+            if bytes > BODY_MAX {
+                return Err(Error::TooLarge);
+            }
+        }
+        Ok(Records { all, invalid })
+    }
+
+    fn record(&self, index: usize, record: serde_json::Result<Record<'_>>) -> Result<Addressed> {
+        let Self { body, format, schemas, partition } = self;
+        let invalid = |part: &str, why: &dyn fmt::Display| {
+            Error::Record(format!("the {part} of record {index}: {why}"))
+        };
+        let record = record.map_err(|why| invalid("fields", &why))?;
+        let own = record.partition.map(PartitionId::new);
+        if own.zip(*partition).is_some_and(|(own, partition)| own != partition) {
+            return Err(invalid("partition", &"the path names another"));
+        }
         let base64 = |part, text: &str| {
             let decoded = BASE64_STANDARD.decode(text).map(Bytes::from);
             decoded.map_err(|error| invalid(part, &format_args!("it is not base64: {error}")))
@@ -171,14 +233,8 @@ pub fn v2(body: &Bytes, format: Format, schemas: &[Option<Registered>; 2]) -> Re
                 message.headers.push(RecordHeader { key: key.into(), value });
             }
         }
-        // A schema's defaults can make a record far longer than its JSON.
-        bytes += size(&message);
-        if bytes > BODY_MAX {
-            return Err(Error::TooLarge);
-        }
-        records.push((record.partition.map(PartitionId::new), message));
+        Ok((partition.or(own), message))
     }
-    Ok(records)
 }
 
 /// A record for each line that is not blank, with all else from `template`.
@@ -208,13 +264,19 @@ fn size(message: &Message) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
 
+    /// The records, or the first reason against one.
     fn read(format: Format, body: impl Into<Bytes>) -> Result<Vec<Message>> {
-        Ok(v2(&body.into(), format, &[None, None])?.into_iter().map(|(_, message)| message).collect())
+        let request = V2 { body: body.into(), format, schemas: [None, None], partition: None };
+        let Records { all, mut invalid } = request.records()?;
+        let messages = all.into_iter().map(|(_, message)| message).collect();
+        invalid.pop_first().map_or(Ok(messages), |(_, why)| Err(Error::Record(why)))
     }
 
     #[test]
@@ -256,12 +318,19 @@ mod tests {
 
     #[test]
     fn no_body_panics() {
-        let valid =
-            br#"{"records":[{"key":"YQ==","value":"\ud800","partition":1,"headers":[{"key":"h"}]},{}]}"#;
+        let valid = br#"{"value_schema_id":"1","records":[{"key":"YQ==","value":"\ud800","partition":1,"headers":[{"key":"h"}]},{}]}"#;
         let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
-        for _ in 0..5_000 {
+        let (began, seconds) = (Instant::now(), loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0));
+        for _ in (0u64..).take_while(|inputs| *inputs < 5_000 || began.elapsed().as_secs() < seconds) {
             let mut body = valid.to_vec();
-            body[random.random_range(0..valid.len())] = valid[random.random_range(0..valid.len())];
+            for _ in 0..random.random_range(1..4) {
+                let [to, from] = [body.len(), valid.len()].map(|length| {
+                    let start = random.random_range(0..length);
+                    start..length.min(start + random.random_range(0..8))
+                });
+                body.splice(to, valid[from].iter().copied());
+            }
+            drop(parse::<Schemas>(&body));
             accepted +=
                 [Format::Json, Format::Binary].iter().flat_map(|format| read(*format, body.clone())).count();
         }

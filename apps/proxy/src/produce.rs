@@ -13,13 +13,13 @@ use serde::Serialize;
 use crate::body::{self, off_thread};
 use crate::call::Call;
 use crate::error::{Error, Result};
-use crate::formats::{self, Addressed, Format, Registered, Schemas};
+use crate::formats::{self, Format, Records, Registered, Schemas, V2};
 use crate::writer;
 
 loggos_metrics::declare! {
     PRODUCED_TOTAL: Counter(Count) = "loggos_http_produced_records_total", "Records that were written over HTTP";
     FAILED_TOTAL: Counter(Count) = "loggos_http_failed_records_total",
-        "Records that were sent over HTTP, and that the brokers did not acknowledge";
+        "Records that were sent over HTTP, and were invalid or not acknowledged";
 }
 
 /// Longer bodies are parsed on another thread.
@@ -30,6 +30,8 @@ const V2_TYPES: &str = "Content-Type must be application/vnd.kafka.FORMAT.v2+jso
 /// Confluent's codes for a record that must not be sent again, and for one that may.
 const REJECTED: u32 = 50002;
 const RETRIABLE: u32 = 50003;
+/// That of a record which could not be encoded.
+const NO_PARTITION: i32 = -1;
 
 #[derive(Serialize)]
 struct Reply<'a> {
@@ -52,7 +54,8 @@ pub async fn v2(call: Call, body: Body) -> Result<Response> {
     call.accept_only(&[])?;
     let (topic, partition) = (call.topic()?, call.partition()?);
     let format = match call.media_type().as_str() {
-        "application/json" | "application/octet-stream" => Format::Binary,
+        // Confluent also takes `application/json` for base64, which would corrupt a value such as "test".
+        "application/octet-stream" => Format::Binary,
         other => Format::of(other).ok_or(Error::MediaType(V2_TYPES))?,
     };
     let (body, mut schemas) = (body::read(&call, body).await?, [None, None]);
@@ -67,16 +70,9 @@ pub async fn v2(call: Call, body: Body) -> Result<Response> {
     }
     let ids = schemas.each_ref().map(|schema| schema.as_ref().map(|(id, _)| *id));
     // `body` counts as in flight until the records are written, also if they are copies.
-    let text = body.clone();
-    let parse = move || formats::v2(&text, format, &schemas);
+    let request = V2 { body: body.clone(), format, schemas, partition };
     let is_light = body.len() <= INLINE_BYTES && ids == [None, None];
-    let mut records = if is_light { parse()? } else { off_thread(parse).await? };
-    for (index, (own, _)) in records.iter_mut().enumerate() {
-        if own.zip(partition).is_some_and(|(own, partition)| own != partition) {
-            return Err(Error::Record { index, part: "partition", why: "the path names another".to_owned() });
-        }
-        *own = partition.or(*own);
-    }
+    let records = if is_light { request.records()? } else { off_thread(move || request.records()).await? };
     write(&call, &topic, &records, ids).await
 }
 
@@ -117,33 +113,29 @@ pub async fn plain(call: Call, body: Body) -> Result<Response> {
     }
     let partition = call.one("partition", options::partition)?;
     let body = body::read(&call, body).await?;
-    let records = match LINES_TYPES.contains(&media_type.as_str()) {
+    let all = match LINES_TYPES.contains(&media_type.as_str()) {
         true => formats::lines(&body, &(partition, message))?,
         false => vec![(partition, Message { value: Some(body), ..message })],
     };
-    write(&call, &topic, &records, [None, None]).await
+    write(&call, &topic, &Records { all, ..Records::default() }, [None, None]).await
 }
 
-async fn write(
-    call: &Call,
-    topic: &TopicName,
-    records: &[Addressed],
-    ids: [Option<i32>; 2],
-) -> Result<Response> {
+async fn write(call: &Call, topic: &TopicName, records: &Records, ids: [Option<i32>; 2]) -> Result<Response> {
     let written = writer::write(&call.cluster, topic, records).await?;
     let reasons: Vec<String> =
         written.iter().map(|one| one.failure.iter().map(Error::to_string).collect()).collect();
-    let mut offsets = vec![Outcome::default(); records.len()];
+    let mut offsets = vec![Outcome::default(); records.all.len()];
+    let rejected =
+        |partition, why| Outcome { partition, offset: None, error_code: Some(REJECTED), error: Some(why) };
+    FAILED_TOTAL.increment(records.invalid.len() as u64);
+    for (index, why) in &records.invalid {
+        offsets[*index] = rejected(NO_PARTITION, why.as_str());
+    }
     for (one, reason) in written.iter().zip(&reasons) {
         PRODUCED_TOTAL.increment(one.offsets.len() as u64);
         FAILED_TOTAL.increment((one.invalid.len() + one.indexes.len() - one.offsets.len()) as u64);
         for (index, why) in &one.invalid {
-            offsets[*index] = Outcome {
-                partition: one.partition.raw(),
-                offset: None,
-                error_code: Some(REJECTED),
-                error: Some(why),
-            };
+            offsets[*index] = rejected(one.partition.raw(), why.as_str());
         }
         let code = if one.failure.as_ref().is_some_and(Error::is_transient) { RETRIABLE } else { REJECTED };
         for (nth, index) in one.indexes.iter().enumerate() {
@@ -153,10 +145,11 @@ async fn write(
             offsets[*index] = Outcome { partition: one.partition.raw(), offset, error_code, error };
         }
     }
+    let invalid = records.invalid.values().next().cloned().map(Error::Record);
     // A client that goes by the status alone must retry as long as that can save a record.
-    let failure = written
+    let failure = invalid
         .iter()
-        .flat_map(|one| one.rejection.iter().chain(&one.failure))
+        .chain(written.iter().flat_map(|one| one.rejection.iter().chain(&one.failure)))
         .max_by_key(|error| error.is_transient());
     let [key_schema_id, value_schema_id] = ids;
     let reply = Json(Reply { offsets, key_schema_id, value_schema_id, error: failure.map(Error::json) });

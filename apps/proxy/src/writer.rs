@@ -20,7 +20,7 @@ use loggos_runtime::options::now;
 use tokio::time::Instant;
 
 use crate::error::{Error, Result};
-use crate::formats::Addressed;
+use crate::formats::{Addressed, Records};
 use crate::topics;
 
 /// Just below the default of `max.message.bytes`. Batches shrink if the topic takes less.
@@ -45,8 +45,26 @@ pub struct Written {
     pub rejection: Option<Error>,
 }
 
+impl Written {
+    fn pending((partition, indexes): (PartitionId, Vec<usize>)) -> Self {
+        Self {
+            partition,
+            indexes,
+            offsets: Vec::new(),
+            failure: None,
+            invalid: BTreeMap::new(),
+            rejection: None,
+        }
+    }
+}
+
 /// An error means that nothing was written.
-pub async fn write(cluster: &Cluster, name: &TopicName, records: &[Addressed]) -> Result<Vec<Written>> {
+pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Result<Vec<Written>> {
+    let Records { all: records, invalid } = records;
+    // A request with nothing but invalid records creates no topic.
+    if !invalid.is_empty() && invalid.len() == records.len() {
+        return Ok(Vec::new());
+    }
     let highest = records.iter().filter_map(|(partition, _)| *partition).max();
     let topic = look_up(cluster, name, highest).await?;
     // Records without a key stay together, and so in order.
@@ -55,21 +73,30 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &[Addressed]) -
     let any = led.get(now().raw() as usize % led.len().max(1)).copied().unwrap_or(PartitionId::new(0));
     let count = topic.partitions.len().max(1) as i32;
     let mut indexes: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
-    for (index, (partition, message)) in records.iter().enumerate() {
+    for (index, (partition, message)) in
+        records.iter().enumerate().filter(|(index, _)| !invalid.contains_key(index))
+    {
         let partition = partition.or_else(|| Some(of_key(message.key.as_ref()?, count))).unwrap_or(any);
         indexes.entry(partition).or_default().push(index);
     }
-    if let Some(unknown) = indexes.keys().find(|id| !topic.partitions.contains_key(id)) {
-        return Err(topics::unknown_partition(name, *unknown));
+    let (known, mut unknown): (Vec<_>, Vec<_>) = indexes
+        .into_iter()
+        .map(Written::pending)
+        .partition(|one| topic.partitions.contains_key(&one.partition));
+    if let Some(one) = unknown.first().filter(|_| known.is_empty()) {
+        return Err(topics::unknown_partition(name, one.partition));
     }
-    let write = |(partition, indexes)| async move {
-        let (offsets, invalid) = Default::default();
-        let mut written = Written { partition, indexes, offsets, failure: None, invalid, rejection: None };
-        let target = TopicPartition { topic: name.clone(), partition };
+    for one in &mut unknown {
+        one.failure = Some(topics::unknown_partition(name, one.partition));
+    }
+    let write = |mut written: Written| async move {
+        let target = TopicPartition { topic: name.clone(), partition: written.partition };
         written.failure = write_partition(cluster, &target, records, &mut written).await.err();
         written
     };
-    Ok(join_all(indexes.into_iter().map(write)).await)
+    let mut written = join_all(known.into_iter().map(write)).await;
+    written.append(&mut unknown);
+    Ok(written)
 }
 
 /// The topic, from the cache if that has `partition`. It is created if the brokers and the ACLs allow that.

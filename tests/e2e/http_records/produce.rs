@@ -13,6 +13,7 @@ use super::fixture::{Http, NDJSON, Site, column, ok};
 fn records_are_produced_in_all_formats_and_bad_requests_write_nothing() {
     let site = Site::open(&[]);
     situations(&site);
+    a_bad_record_fails_alone(&site.http);
     plain_bodies(&site.http);
     large_requests_are_split_to_fit_the_topic(&site);
     bad_requests(&site.http);
@@ -106,13 +107,33 @@ fn schema_formats_are_encoded_and_decoded(http: &Http) {
     let code = |body: Value| http.v2("avro", "avro", &body).1["error_code"].clone();
     assert_eq!(code(json!({ "records": [{ "value": 1 }] })), 42202);
     assert_eq!(code(json!({ "value_schema": avro, "records": [{ "key": 1 }] })), 42201);
-    assert_eq!(
-        code(json!({ "value_schema": avro, "records": [{ "value": { "name": null } }, { "value": 1 }] })),
-        42203
-    );
+    assert_eq!(code(json!({ "value_schema": avro, "records": [{ "value": 1 }] })), 42203);
     assert_eq!(code(json!({ "value_schema_id": "999", "records": [] })), 42205);
     assert_eq!(code(json!({ "value_schema": "\"int\"", "records": [] })), 42205);
     assert_eq!(column(&http.get("/topics/avro/records")["records"], "offset"), json!([0, 1, 2]));
+}
+
+fn a_bad_record_fails_alone(http: &Http) {
+    let cases = [
+        ("alone", json!({ "value": "x" }), 42203, "the value of record 1"),
+        ("alone", json!({ "vlaue": 1 }), 42203, "unknown field"),
+        ("alone", json!(7), 42203, "the fields of record 1"),
+        ("alone", json!({ "headers": [{ "key": "h", "value": "?" }] }), 42203, "not base64"),
+        ("alone", json!({ "partition": 9 }), 40402, "9"),
+        ("alone/partitions/0", json!({ "partition": 1 }), 42203, "the path names another"),
+    ];
+    for (round, (path, bad, code, reason)) in cases.iter().enumerate() {
+        let body = json!({ "value_schema": "\"int\"", "records": [{ "value": 1 }, bad, { "value": 2 }] });
+        let reply = http.v2("avro", path, &body).1;
+        assert_eq!(column(&reply["offsets"], "offset"), json!([2 * round, null, 2 * round + 1]), "{reply}");
+        assert_eq!(column(&reply["offsets"], "error_code"), json!([null, 50002, null]));
+        assert!(
+            reply["error_code"] == *code && reply["offsets"][1]["error"].to_string().contains(reason),
+            "{reply}"
+        );
+    }
+    let stored = &http.get("/topics/alone/records?decode=true")["records"];
+    assert_eq!(column(stored, "value"), Value::from([1, 2].repeat(cases.len())));
 }
 
 fn plain_bodies(http: &Http) {
@@ -145,6 +166,12 @@ fn bad_requests(http: &Http) {
     for (path, headers, body, code) in [
         ("/topics/never", &[("Content-Type", "text/plain")][..], "{}", 41501),
         ("/topics/never", &[("Content-Type", "application/vnd.kafka+json")], "{", 42203),
+        (
+            "/topics/never",
+            &[("Content-Type", "application/json")],
+            r#"{"records":[{"value":"test"}]}"#,
+            41501,
+        ),
         ("/topics/never", &v2, "{", 42203),
         ("/topics/never", &v2, r#"{"records":[{"vlaue":1}]}"#, 42203),
         ("/topics/never/records", &v2, "{}", 41501),
@@ -152,7 +179,7 @@ fn bad_requests(http: &Http) {
         ("/topics/never/records?kye=1", &[], "", 40001),
         ("/topics/never/records?key=%ff", &[], "", 40001),
         ("/topics/a%20b/records", &[], "", 40001),
-        ("/topics/plain", &v2, r#"{"records":[{"value":1},{"value":1,"partition":-1}]}"#, 40402),
+        ("/topics/plain", &v2, r#"{"records":[{"value":1,"partition":-1}]}"#, 40402),
         ("/topics/plain/partitions/0", &v2, r#"{"records":[{"value":1,"partition":1}]}"#, 42203),
         ("/consumers/group", &[], "", 50101),
         ("/v3/clusters/c/topics/t/records", &[], "", 50101),
