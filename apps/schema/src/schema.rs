@@ -77,13 +77,12 @@ impl Schema {
         Identity { canonical: hash([self.text()]), normal, compiled: normal }
     }
 
-    /// An estimate of its bytes in memory, in constant time. That of a JSON Schema grows when it first
-    /// validates.
+    /// An estimate of its bytes in memory, in constant time.
     pub fn memory(&self) -> usize {
         match &self.0 {
             Parsed::Avro(schema) => schema.memory,
             Parsed::Protobuf(schema) => schema.memory,
-            Parsed::Json(schema) => schema.memory(),
+            Parsed::Json(schema) => schema.memory,
         }
     }
 

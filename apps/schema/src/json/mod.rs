@@ -38,8 +38,8 @@ pub struct Schema {
     height: Result<usize, ParseError>,
     /// It is built for the first record.
     validator: OnceLock<Validator>,
-    /// Without the validator.
-    memory: usize,
+    /// With the validator, since a cache doesn't notice when that is built.
+    pub memory: usize,
 }
 
 fn document(text: &str) -> Result<Value<'_>, ParseError> {
@@ -71,16 +71,14 @@ impl Schema {
         };
         Ok(Self {
             title: root.get("title").and_then(Value::as_str).map(str::to_owned),
-            memory: text.capacity() + graph.iter().map(Node::memory).sum::<usize>(),
+            memory: text.capacity()
+                + graph.iter().map(Node::memory).sum::<usize>()
+                + validator::memory(&graph),
             text,
             graph,
             height,
             validator: OnceLock::new(),
         })
-    }
-
-    pub fn memory(&self) -> usize {
-        self.memory + self.validator.get().map_or(0, |validator| validator.memory)
     }
 
     pub fn text(&self) -> &str {
@@ -132,10 +130,9 @@ impl Schema {
         )
     }
 
-    /// A stored schema that is not understood takes any JSON.
     pub fn encode(&self, json: &str) -> Result<Vec<u8>, EncodeError> {
         let bytes = Value::from_json(json)?.to_string().into_bytes();
-        if self.height.is_ok() { self.validate(&bytes) } else { self.decode(&bytes).map(drop) }?;
+        self.validate(&bytes)?;
         Ok(bytes)
     }
 

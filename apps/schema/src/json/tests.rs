@@ -52,7 +52,8 @@ fn invalid_keywords_are_rejected_only_in_new_schemas() {
     {
         assert!(matches!(parse_with(text, &[]), Err(ParseError::Invalid(_))), "{text}");
         let stored = Schema::parse(text, &[], Strictness::Lenient).unwrap();
-        assert_eq!(stored.encode("{ \"a\": 1.10 }").unwrap(), br#"{"a":1.10}"#);
+        assert_eq!(stored.decode(b"{ \"a\": 1.10 }").unwrap().to_string(), r#"{"a":1.10}"#);
+        assert!(stored.encode("{}").is_err_and(|error| error.to_string().contains("cannot check")));
         assert!(stored.validate(b"{}").is_err_and(|error| error.to_string().contains("cannot check")));
         assert_eq!(kinds(&parse("{}"), &stored, Policy::Strict), "SCHEMA_NOT_UNDERSTOOD");
     }
@@ -216,6 +217,23 @@ fn records_are_json_and_are_validated() {
     assert_eq!(outcome.as_deref(), Some(r#"$/n: value is not of type "integer""#));
 }
 
+#[test]
+fn generated_records_keep_every_digit_and_character() {
+    let schema = parse("{'additionalProperties':{'items':{'type':'number'}}}");
+    for seed in 0..10 * loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(100) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let key: String =
+            (0..4).filter_map(|_| char::from_u32(rng.random::<u32>() >> rng.random_range(11..30))).collect();
+        let escaped = Vec::from_iter(key.encode_utf16().map(|unit| format!("\\u{unit:04x}"))).concat();
+        let (whole, fraction) = (rng.random::<i128>() >> rng.random_range(0..128), rng.random::<u64>());
+        let numbers = format!(":[{whole},{whole}.{fraction}0,{whole}e{}]}}", rng.random::<i16>());
+        let text = format!("{{ \"{escaped}\" {numbers}");
+        let again = schema.encode(&schema.decode(text.as_bytes()).expect(&text).to_string()).expect(&text);
+        let quoted = again[1..].strip_suffix(numbers.as_bytes()).expect(&text);
+        assert_eq!(serde_json::from_slice::<String>(quoted).expect(&text), key);
+    }
+}
+
 fn random_value(rng: &mut StdRng, depth: usize) -> Json {
     let len = rng.random_range(0..3);
     match rng.random_range(0..if depth < 2 { 8 } else { 4 }) {
@@ -346,7 +364,7 @@ fn contains_evaluates_items_only_from_2020_on() {
 #[test]
 fn no_compatible_pair_has_a_counterexample() {
     let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(300);
-    let (mut compatible, mut tried) = (0, 0);
+    let (mut compatible, mut tried, mut equal) = (0, 0, 0);
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
         let Some(pair) = random_pair(rng) else { continue };
@@ -365,6 +383,7 @@ fn no_compatible_pair_has_a_counterexample() {
             let again = pair[0].1.encode(&pair[0].1.decode(text.as_bytes()).expect("JSON").to_string());
             let again = again.ok().map(|bytes| serde_json::from_slice::<Json>(&bytes).expect("JSON"));
             assert_eq!(again.as_ref(), expected.then_some(value));
+            equal += u64::from(*expected);
         }
         for (old, new) in [(0, 1), (1, 0)] {
             if kinds(&pair[old].1, &pair[new].1, Policy::Strict).is_empty() {
@@ -376,8 +395,8 @@ fn no_compatible_pair_has_a_counterexample() {
             }
         }
     }
-    println!("{compatible} compatible pairs, {tried} values");
-    assert!(compatible > seeds / 2 && tried > 20 * seeds);
+    println!("{compatible} compatible pairs, {tried} values, {equal} equal records");
+    assert!(compatible > seeds / 2 && tried > 20 * seeds && equal > 10 * seeds);
 }
 
 #[test]

@@ -42,9 +42,17 @@ impl<'i> jsonschema::Keyword<'i> for Step {
 }
 
 #[derive(Debug)]
-pub struct Validator {
-    built: Result<jsonschema::Validator, DecodeError>,
-    pub memory: usize,
+pub struct Validator(Result<jsonschema::Validator, DecodeError>);
+
+/// An estimate for the validator of this graph.
+pub fn memory(graph: &[Node]) -> usize {
+    let nodes: usize = graph.iter().map(|node| NODE_BYTES + 2 * node.memory()).sum();
+    nodes + PATTERN_BYTES.min(patterns(graph) * USUAL_PATTERN_BYTES)
+}
+
+fn patterns(graph: &[Node]) -> usize {
+    let keywords = graph.iter().flat_map(|node| &node.keywords);
+    keywords.filter(|(name, _)| name.starts_with("pattern")).map(|(_, own)| own.size()).sum()
 }
 
 pub fn unusable(error: impl std::fmt::Display) -> DecodeError {
@@ -53,10 +61,7 @@ pub fn unusable(error: impl std::fmt::Display) -> DecodeError {
 
 impl Validator {
     pub fn new(graph: &[Node]) -> Self {
-        let keywords = graph.iter().flat_map(|node| &node.keywords);
-        let patterns: usize =
-            keywords.filter(|(name, _)| name.starts_with("pattern")).map(|(_, own)| own.size()).sum();
-        let bytes = PATTERN_BYTES / patterns.max(2);
+        let bytes = PATTERN_BYTES / patterns(graph).max(2);
         let definitions: Map<_, _> =
             graph.iter().enumerate().map(|(at, node)| (at.to_string(), document(node))).collect();
         let root = json!({ "$ref": "#/$defs/0", "$defs": definitions });
@@ -77,13 +82,12 @@ impl Validator {
             .with_pattern_options(linear)
             .build(&root)
             .or_else(|_| options().with_pattern_options(backtracking).build(&root).map_err(unusable));
-        let nodes: usize = graph.iter().map(|node| NODE_BYTES + 2 * node.memory()).sum();
-        Self { built, memory: nodes + patterns * bytes.min(USUAL_PATTERN_BYTES) }
+        Self(built)
     }
 
     /// `height` is how many schemas within each other can apply to one value.
     pub fn check(&self, value: &Value<'_>, bytes: usize, height: usize) -> Result<(), DecodeError> {
-        let validator = self.built.as_ref().map_err(Clone::clone)?;
+        let validator = self.0.as_ref().map_err(Clone::clone)?;
         let instance = instance(value, LEVELS_MAX / height.max(1)).ok_or_else(|| {
             DecodeError::Invalid(
                 "the data and its schema together are nested too deeply to be checked".into(),
