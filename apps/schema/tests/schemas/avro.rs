@@ -18,8 +18,8 @@ fn reasons(reader: &str, writer: &str) -> Vec<String> {
 
 #[test]
 fn generated_schemas_and_their_data_survive_a_round_trip() {
-    let mut exact = 0;
-    for seed in 0..1_500 {
+    let (seeds, mut equal) = (loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(1_500), 0);
+    for seed in 0..seeds {
         let [text, _] = generated::pair(seed);
         let Ok(schema) = Schema::parse(Format::Avro, &text, &[], Strictness::Strict) else { continue };
         let normal = avro(&schema.normalized());
@@ -31,15 +31,17 @@ fn generated_schemas_and_their_data_survive_a_round_trip() {
                 "{seed}"
             );
         }
-        let Some(data) = generated::data(&text, seed) else { continue };
-        let value = schema.decode(&payload(&data)).unwrap();
-        assert_eq!(normal.decode(&payload(&data)).unwrap().to_string(), value.to_string(), "{seed}");
-        let encoded = schema.encode(&[], &value.to_string(), JsonEncoding::Plain);
-        let encoded = encoded.unwrap_or_else(|error| panic!("{error}: {value} {text}"));
-        assert_eq!(schema.decode(&payload(&encoded)).unwrap().to_string(), value.to_string(), "{seed}");
-        exact += 1;
+        for data in (0..15).filter_map(|nth| generated::data(&text, 15 * seed + nth)) {
+            let value = schema.decode(&payload(&data)).unwrap();
+            assert_eq!(normal.decode(&payload(&data)).unwrap().to_string(), value.to_string(), "{seed}");
+            let encoded = schema.encode(&[], &value.to_string(), JsonEncoding::Plain);
+            let encoded = encoded.unwrap_or_else(|error| panic!("{error}: {value} {text}"));
+            assert_eq!(schema.decode(&payload(&encoded)).unwrap().to_string(), value.to_string(), "{seed}");
+            equal += 1;
+        }
     }
-    assert!(exact > 500, "{exact}");
+    println!("{equal} equal records");
+    assert!(equal > 10 * seeds);
 }
 
 #[test]

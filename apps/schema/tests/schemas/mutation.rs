@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::{generated, invariants};
+use crate::{generated, invariants, unions};
 
 const PROTOBUF: [&str; 2] = [
     r#"syntax = "proto3"; package a.b; import "google/protobuf/timestamp.proto"; option java_package = "x";
@@ -24,7 +24,8 @@ const JSON: [&str; 2] = [
     r##"{"title":"Order","type":"object","required":["id"],"additionalProperties":{"type":["string","null"]},"properties":{
     "id":{"type":"integer","minimum":0},"items":{"type":"object"},"sizes":{"type":"array","items":{"$ref":"#/$defs/n"}},
     "at":{"type":"string","format":"date-time","pattern":"^2"},"parent":{"$ref":"#"},"state":{"enum":["NEW","DONE"]},
-    "marks":{}},"$defs":{"n":{"oneOf":[{"type":"number","multipleOf":0.5},{"type":"null"}]}}}"##,
+    "marks":{},"tag":{"pattern":"^(?!x)"}},"patternProperties":{"^t.g$":{}},
+    "$defs":{"n":{"oneOf":[{"type":"number","multipleOf":0.5},{"type":"null"}]}}}"##,
     r#"{"$schema":"http://json-schema.org/draft-04/schema#","allOf":[{"not":{"maxLength":3}}],"items":[{},{}]}"#,
 ];
 /// Valid for the first schema of both formats.
@@ -77,15 +78,21 @@ fn texts<T: AsRef<str>>(format: Format, texts: impl IntoIterator<Item = T>) {
     mutate(&seeds, |format, text| invariants::schema(*format, text));
 }
 
-fn orders(format: Format, text: &str) {
+fn records(format: Format, text: &str, json: &str) {
     let schema = Schema::parse(format, text, &[], Strictness::Strict).unwrap();
-    let encoded = schema.encode(&[], ORDER, JsonEncoding::Plain).unwrap();
-    mutate(&[((), encoded), ((), ORDER.into())], |(), bytes| invariants::data(&schema, bytes));
+    let encoded = schema.encode(&[], json, JsonEncoding::Plain).unwrap();
+    mutate(&[((), encoded), ((), json.into())], |(), bytes| invariants::data(&schema, bytes));
+}
+
+/// A union of types that look alike in JSON, with Debezium's, and a record of it.
+fn union(seed: u64) -> (String, Option<Vec<u8>>) {
+    let (text, mut records) = unions::union(&mut SmallRng::seed_from_u64(seed), 0);
+    (text, records.pop())
 }
 
 #[test]
 fn avro_schemas() {
-    texts(Format::Avro, (0..200).flat_map(generated::pair));
+    texts(Format::Avro, (0..200).flat_map(generated::pair).chain((0..100).map(|seed| union(seed).0)));
 }
 
 #[test]
@@ -102,22 +109,35 @@ fn json_schemas() {
 fn avro_data() {
     let seed = |seed| {
         let [text, _] = generated::pair(seed);
+        let (text, data) = if seed < 300 { (text, None) } else { union(seed) };
         let schema = Schema::parse(Format::Avro, &text, &[], Strictness::Strict).ok()?;
-        let data = generated::data(&text, seed)?;
+        let data = data.or_else(|| generated::data(&text, seed))?;
         let json = schema.decode(&crate::payload(&data)).ok()?.to_string();
         Some((schema, if seed % 3 == 0 { json.into() } else { data }))
     };
-    mutate(&(0..300).filter_map(seed).collect::<Vec<_>>(), invariants::data);
+    mutate(&(0..500).filter_map(seed).collect::<Vec<_>>(), invariants::data);
 }
 
 #[test]
 fn protobuf_data() {
-    orders(Format::Protobuf, PROTOBUF[0]);
+    records(Format::Protobuf, PROTOBUF[0], ORDER);
+}
+
+#[test]
+fn protobuf_extensions_and_well_known_data() {
+    let text = "import 'google/protobuf/any.proto'; import 'google/protobuf/duration.proto';
+        import 'google/protobuf/struct.proto'; import 'confluent/type/decimal.proto';
+        message A { repeated google.protobuf.Any any = 1; optional google.protobuf.Value free = 2;
+        optional confluent.type.Decimal price = 3; optional group G = 4 { optional bool b = 5; } extensions 9; }
+        extend A { optional string more = 9; }";
+    let json = r#"{"any":[{"@type":"/A","price":1e3},{"@type":"/google.protobuf.Duration","value":"-1.5s"}],
+        "free":{"a":[1,null,"b"]},"price":-19.99,"g":{"b":true},"[more]":"a"}"#;
+    records(Format::Protobuf, text, json);
 }
 
 #[test]
 fn json_data() {
-    orders(Format::Json, JSON[0]);
+    records(Format::Json, JSON[0], ORDER);
 }
 
 #[test]

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_schema::{Format, JsonEncoding, Policy, Schema, Strictness};
 use prost::Message;
-use prost_reflect::{Cardinality, DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, Value};
+use prost_reflect::{
+    Cardinality, DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage, Value,
+};
 use rand::prelude::*;
+use serde_json::Value as Json;
 
 use crate::payload;
 
@@ -110,6 +113,66 @@ fn meaning(value: &Value) -> String {
     }
 }
 
+/// Whether our JSON says what the library has read. A round trip would miss a fault that the encoder undoes.
+fn agrees(json: &Json, value: &Value) -> bool {
+    let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
+    // Without a feature, serde_json may be off in the last digit.
+    let is_near = |number: f64, error: f64| {
+        text.parse::<f64>().is_ok_and(|own| {
+            own == number || (own.is_nan() && number.is_nan()) || (own / number - 1.0).abs() < error
+        })
+    };
+    match value {
+        Value::F32(number) => text.parse::<f32>().is_ok_and(|own| own.to_string() == number.to_string()),
+        Value::F64(number) => is_near(*number, 1e-15),
+        Value::String(string) => json == string,
+        Value::Bytes(bytes) => *json == BASE64_STANDARD.encode(bytes),
+        Value::EnumNumber(number @ (0 | 1)) => text == ["A", "B"][*number as usize],
+        Value::List(items) => json.as_array().is_some_and(|own| {
+            own.len() == items.len() && own.iter().zip(items).all(|(own, item)| agrees(own, item))
+        }),
+        Value::Map(entries) => {
+            let name = |key: &MapKey| {
+                key.as_i32().map_or_else(|| key.as_str().unwrap().to_owned(), |key| key.to_string())
+            };
+            json.as_object().is_some_and(|own| own.len() == entries.len())
+                && entries.iter().all(|(key, value)| agrees(&json[name(key)], value))
+        }
+        Value::Message(message) => message_agrees(json, message),
+        integer => text == integer.to_string(),
+    }
+}
+
+fn message_agrees(json: &Json, message: &DynamicMessage) -> bool {
+    let (of, field) = (message.descriptor(), |number| message.get_field_by_number(number).unwrap());
+    match (of.name(), json) {
+        ("Timestamp", Json::String(text)) => {
+            let time = text.parse::<chrono::DateTime<chrono::Utc>>().unwrap();
+            agrees(&time.timestamp().into(), &field(1))
+                && agrees(&time.timestamp_subsec_nanos().into(), &field(2))
+        }
+        ("Duration", Json::String(text)) => {
+            text.parse::<prost_types::Duration>().ok() == message.transcode_to().ok()
+        }
+        ("Int64Value" | "Struct" | "ListValue", _) => agrees(json, &field(1)),
+        ("Value", Json::Null) => message.has_field_by_number(1),
+        ("Value", _) => message.fields().any(|(_, value)| agrees(json, value)),
+        ("Any", _) if json["@type"].is_string() => {
+            let inner = of.parent_pool().get_message_by_name("Inner").unwrap();
+            let inner = DynamicMessage::decode(inner, field(2).as_bytes().unwrap().clone()).unwrap();
+            agrees(&json["@type"], &field(1)) && message_agrees(json, &inner)
+        }
+        _ => {
+            message.unknown_fields().next().is_none()
+                && of.fields().all(|field| {
+                    let is_present = message.has_field(&field) || !field.supports_presence();
+                    json.get(field.name())
+                        .map_or(!is_present, |own| is_present && agrees(own, &message.get_field(&field)))
+                })
+        }
+    }
+}
+
 #[test]
 fn compatible_changes_read_the_same_and_no_record_changes_silently() {
     let (seeds, kinds) =
@@ -144,17 +207,17 @@ fn compatible_changes_read_the_same_and_no_record_changes_silently() {
         for _ in 0..20 {
             let bytes = message(rng, &writer, false).encode_to_vec();
             for (schema, judge) in [(&old, &writer), (&new, &reader)] {
-                let json = schema.decode(&payload(&bytes)).map(|value| value.to_string());
-                let Some(again) =
-                    json.iter().find_map(|json| schema.encode(&[], json, JsonEncoding::Plain).ok())
-                else {
+                let Ok(json) = schema.decode(&payload(&bytes)).map(|value| value.to_string()) else {
                     reported += 1;
                     continue;
                 };
+                let again = schema.encode(&[], &json, JsonEncoding::Plain);
+                let again = again.unwrap_or_else(|error| panic!("{error}: {json} {case}"));
                 // The library keeps unknown fields, and its own encoding drops explicit zeros. A NaN equals
                 // nothing.
                 let read = |bytes: &[u8]| DynamicMessage::decode(judge.clone(), bytes).expect(&case);
                 let [before, after] = [&bytes, &again].map(|bytes| read(&read(bytes).encode_to_vec()));
+                assert!(message_agrees(&json.parse().expect("JSON"), &before), "{before}\n{json} {case}");
                 if before == before.clone() {
                     assert!(before == after, "{before}\n{after}\n{json:?} {case}");
                     equal += 1;
@@ -162,10 +225,8 @@ fn compatible_changes_read_the_same_and_no_record_changes_silently() {
             }
         }
     }
-    assert!(
-        compatible > seeds / 5 && equal > 20 * seeds && reported > seeds,
-        "{compatible} {equal} {reported}"
-    );
+    println!("{compatible} compatible pairs, {equal} equal records, {reported} reported");
+    assert!(compatible > seeds / 5 && equal > 20 * seeds && reported > seeds);
 }
 
 #[test]

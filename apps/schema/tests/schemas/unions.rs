@@ -28,7 +28,7 @@ const SCALARS: [(&str, &[&[u8]]); 13] = [
 const KEYS: [&str; 4] = ["a", "a", "int", "map"];
 
 /// A union, and all the values that are made of the samples.
-fn union(rng: &mut SmallRng, depth: usize) -> (String, Vec<Vec<u8>>) {
+pub fn union(rng: &mut SmallRng, depth: usize) -> (String, Vec<Vec<u8>>) {
     let (mut branches, mut values) = (Vec::<String>::new(), Vec::new());
     for _ in 0..rng.random_range(1..7) {
         let (text, own): (String, Vec<Vec<u8>>) = if depth < 2 && rng.random_ratio(2, 5) {
@@ -74,7 +74,8 @@ fn generated_records_come_back_byte_for_byte() {
             records += 1;
         }
     }
-    assert!(records > 10 * seeds, "{records}");
+    println!("{records} equal records");
+    assert!(records > 10 * seeds);
 }
 
 #[test]
