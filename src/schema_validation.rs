@@ -11,7 +11,7 @@ use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::batch::RawRecord;
 use loggos_protocol::ids::TopicName;
 use loggos_schema::{DecodeError, Frame, KEY_HEADER, Schema, SchemaId, VALUE_HEADER};
-use loggos_schema_registry::{Store, tagged};
+use loggos_schema_registry::{Store, Stored, tagged};
 
 pub struct Validator(pub Store);
 
@@ -82,47 +82,47 @@ impl Rule<'_> {
         let invalid = |error: DecodeError| Violation::Invalid(format!("the {part} is invalid: {error}"));
         let frame = Frame::read(data, record.last_header(self.header)).map_err(invalid)?;
         let last = self.last.as_ref().filter(|last| last.id == frame.id);
-        let schema = match last {
+        match last {
             Some(Accepted { schema: None, .. }) => return Ok(()),
-            Some(Accepted { schema, .. }) => schema.clone(),
-            None if self.decodes || self.strategy != SubjectNameStrategy::TopicName => {
-                Some(self.parse(frame.id)?)
+            Some(Accepted { schema: Some(schema), indexes, .. }) => {
+                if let Ok(payload) = frame.payload(schema.format())
+                    && payload.indexes == *indexes
+                {
+                    return if self.decodes { schema.validate(&payload).map_err(invalid) } else { Ok(()) };
+                }
             }
-            None => None,
-        };
-        let payload =
-            schema.as_ref().map(|schema| frame.payload(schema.format())).transpose().map_err(invalid)?;
-        let indexes = payload.as_ref().map_or(&[][..], |payload| &payload.indexes);
-        if last.is_none_or(|last| last.indexes != indexes) {
-            self.check_subject(frame.id, || schema.as_ref()?.record_name(indexes))?;
-            self.last = Some(Accepted { id: frame.id, schema: schema.clone(), indexes: indexes.to_vec() });
+            None => {}
         }
-        match schema.zip(payload) {
-            Some((schema, payload)) if self.decodes => schema.validate(&payload).map_err(invalid),
-            _ => Ok(()),
-        }
-    }
-
-    fn parse(&self, id: SchemaId) -> Result<Arc<Schema>, Violation> {
-        let unknown =
-            |why: &str| Violation::Unknown(format!("the {} has schema {id}, which {why}", self.part));
-        let stored = self.store.lookup(id).ok_or_else(|| unknown("is not registered"))?;
-        self.store.parse(&stored).map_err(|_| unknown("can't be parsed"))
-    }
-
-    /// The messages don't name the record's type, since the producer may have no right to see the schema.
-    fn check_subject(&self, id: SchemaId, name: impl FnOnce() -> Option<String>) -> Result<(), Violation> {
-        let Self { topic, part, .. } = self;
-        let (subject, shown) = match self.strategy {
-            SubjectNameStrategy::TopicName => (Some(format!("{topic}-{part}")), format!("{topic}-{part}")),
-            SubjectNameStrategy::RecordName => (name(), "<record name>".to_owned()),
-            SubjectNameStrategy::TopicRecordName => {
-                (name().map(|name| format!("{topic}-{name}")), format!("{topic}-<record name>"))
-            }
-        };
-        if subject.is_some_and(|subject| self.store.has_version(&subject, id)) {
+        let (id, stored) = (frame.id, self.find(&frame)?);
+        if !self.decodes && self.strategy == SubjectNameStrategy::TopicName {
+            self.last = Some(Accepted { id, schema: None, indexes: Vec::new() });
             return Ok(());
         }
-        Err(Violation::Unknown(format!("the {part} has schema {id}, which is no version of subject {shown}")))
+        let unparsed = |_| Violation::Unknown(format!("the {part} has schema {id}, which can't be parsed"));
+        let schema = self.store.parse(&stored).map_err(unparsed)?;
+        let payload = frame.payload(schema.format()).map_err(invalid)?;
+        self.last =
+            Some(Accepted { id, schema: Some(Arc::clone(&schema)), indexes: payload.indexes.clone() });
+        if self.decodes { schema.validate(&payload).map_err(invalid) } else { Ok(()) }
+    }
+
+    /// The error doesn't name the record's type, since the producer may have no right to see the schema.
+    fn find(&self, frame: &Frame<'_>) -> Result<Arc<Stored>, Violation> {
+        let (Self { store, topic, part, strategy, .. }, id) = (self, frame.id);
+        let subject = |record_name: &str| match strategy {
+            SubjectNameStrategy::TopicName => format!("{topic}-{part}"),
+            SubjectNameStrategy::RecordName => record_name.to_owned(),
+            SubjectNameStrategy::TopicRecordName => format!("{topic}-{record_name}"),
+        };
+        let record_name = |stored: &Stored| match strategy {
+            SubjectNameStrategy::TopicName => Some(String::new()),
+            _ => store.parse(stored).ok()?.record_name(&frame.payload(stored.format).ok()?.indexes),
+        };
+        store.in_subject(id, &|stored| Some(subject(&record_name(stored)?))).ok_or_else(|| {
+            let subject = subject("<record name>");
+            Violation::Unknown(format!(
+                "the {part} has schema {id}, which is no version of subject {subject}"
+            ))
+        })
     }
 }

@@ -15,7 +15,6 @@ struct Entry<V> {
 
 pub struct Cache<K, V> {
     entries: BTreeMap<K, Entry<V>>,
-    /// It is called at each use, since a value can grow.
     memory: fn(&V) -> usize,
     bytes: usize,
     bytes_max: usize,
@@ -33,11 +32,13 @@ impl<K: Ord, V: Clone> Cache<K, V> {
 
     pub fn get(&mut self, key: &K) -> Option<V> {
         let entry = self.entries.get_mut(key)?;
-        let (value, bytes) = (entry.value.clone(), ENTRY_BYTES + (self.memory)(&entry.value));
-        (self.uses, self.bytes) = (self.uses + 1, self.bytes - entry.bytes + bytes);
-        (entry.used, entry.bytes) = (self.uses, bytes);
-        self.evict();
-        Some(value)
+        self.uses += 1;
+        entry.used = self.uses;
+        Some(entry.value.clone())
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn insert(&mut self, key: K, value: V) {

@@ -236,13 +236,26 @@ impl State {
         entries.take_while(move |(key, _)| has_id(&key.0)).map(|(_, version)| &**version)
     }
 
-    /// It doesn't visit the other subjects, of which thousands may share a key's schema.
-    pub fn has_version(&self, subject: &str, id: SchemaId) -> bool {
-        let (term, name) = (Term::of(subject::context(subject), id), Arc::<str>::from(subject));
-        self.index
-            .range((term.clone(), Arc::clone(&name), i32::MIN)..=(term, name, i32::MAX))
-            .next()
-            .is_some()
+    /// The version with this id in the subject that `name` gives for its schema, in the first context that
+    /// has one. It doesn't visit the other subjects, of which thousands may share a key's schema.
+    pub fn in_subject(&self, id: SchemaId, name: &dyn Fn(&Stored) -> Option<String>) -> Option<&Version> {
+        let first_from = |context: &str, subject: &str| {
+            let start = (Term::of(context, id), Arc::<str>::from(subject), i32::MIN);
+            let (key, version) = self.index.range(start..).next()?;
+            (key.0 == Term::of(&version.schema.context, id)).then_some(&**version)
+        };
+        let default = self.with_id("", id).find(|one| one.schema.context.is_empty());
+        let mut start = ":.".to_owned();
+        let others = std::iter::from_fn(|| {
+            let one = first_from(&start, &start).filter(|one| !one.schema.context.is_empty())?;
+            // A semicolon sorts right after the colon that ends a context.
+            start = format!("{};", one.schema.context.trim_end_matches(':'));
+            Some(one)
+        });
+        default.into_iter().chain(others).find_map(|Version { schema, .. }| {
+            let subject = format!("{}{}", schema.context, name(schema)?);
+            first_from(&schema.context, &subject).filter(|one| one.subject == subject)
+        })
     }
 
     pub fn referrers<'a>(&'a self, target: &Version) -> impl Iterator<Item = &'a Version> + use<'a> {

@@ -25,6 +25,8 @@ use crate::topic::{LogId, Topic};
 
 loggos_metrics::declare! {
     LOADED: Gauge(Bytes) = "loggos_schemas_loaded_bytes", "Memory of the loaded schemas; new ones are rejected at 256 MiB";
+    CACHED: Gauge(Bytes) = "loggos_schemas_cache_bytes", "Estimated memory of the parsed schemas; the least recently used are evicted at 32 MiB";
+    MISSES: Counter(Count) = "loggos_schemas_cache_misses_total", "Stored schemas that were parsed because the cache lacked them";
     SKIPPED: Gauge(Count) = "loggos_schemas_skipped_records", "Records of _schemas that are unknown or broken";
     CONFLICTS: Counter(Count) = "loggos_schemas_conflicts_total", "Appends to _schemas that lost against another broker's, and were repeated";
 }
@@ -191,6 +193,7 @@ impl Store {
                 valid_at: Some(began),
             };
             self.0.parsed.lock().clear();
+            CACHED.set(0.0);
         }
         while end.is_some_and(|end| reader.loaded.state.end < end) {
             let fetched = attempt(topic.fetch(reader.loaded.state.end, RETRY_PAUSE)).await?;
@@ -221,18 +224,17 @@ impl Store {
         Some(runtime.spawn(async move { drop(store.catch_up().await) }))
     }
 
-    /// The loaded schema with this id in the default context, or with this GUID, preferably there.
-    pub fn lookup(&self, id: SchemaId) -> Option<Arc<Stored>> {
-        self.refresh();
-        let state = self.state();
-        let preferred = state.with_id("", id).find(|version| version.schema.context.is_empty());
-        preferred.or_else(|| state.with_id("", id).next()).map(|version| Arc::clone(&version.schema))
+    async fn refresh_and_wait(&self) {
+        if let Some(refreshing) = self.refresh() {
+            let _ = timeout(REFRESH_WAIT, refreshing).await;
+        }
     }
 
-    /// Whether that schema is a version of `subject`, even a soft-deleted one.
-    pub fn has_version(&self, subject: &str, id: SchemaId) -> bool {
+    /// The loaded schema with this id in the subject that `name` gives for it, even a soft-deleted one. All
+    /// contexts count, the default one first.
+    pub fn in_subject(&self, id: SchemaId, name: &dyn Fn(&Stored) -> Option<String>) -> Option<Arc<Stored>> {
         self.refresh();
-        self.state().has_version(subject, id)
+        self.state().in_subject(id, name).map(|version| Arc::clone(&version.schema))
     }
 
     /// Whether any context has this id among its loaded schemas.
@@ -256,10 +258,13 @@ impl Store {
         if let Some(known) = self.0.parsed.lock().get(&key) {
             return known;
         }
+        MISSES.increment(1);
         let parsed = register::parse(state, schema, Strictness::Lenient).map(Arc::new);
         // An import may still bring a missing reference.
         if !matches!(parsed, Err(Error::MissingReference(..))) {
-            self.0.parsed.lock().insert(key, parsed.clone());
+            let mut cache = self.0.parsed.lock();
+            cache.insert(key, parsed.clone());
+            CACHED.set(cache.bytes() as f64);
         }
         parsed
     }
@@ -360,9 +365,7 @@ impl Store {
 
     /// Only a miss needs the topic.
     pub(crate) async fn resolve(&self, lookup: Lookup<'_>, rights: &dyn Rights) -> Result<Resolution, Error> {
-        if let Some(refreshing) = self.refresh() {
-            let _ = timeout(REFRESH_WAIT, refreshing).await;
-        }
+        self.refresh_and_wait().await;
         let is_stalled = self.0.stalled.lock().is_some_and(|at| at.elapsed() < READ_TIMEOUT);
         let name = subject::split(lookup.subject).1;
         match self.state().resolve(lookup, rights) {
@@ -385,10 +388,12 @@ impl Store {
         subject: &str,
         rights: &dyn Rights,
     ) -> Result<Arc<Stored>, Error> {
+        self.refresh_and_wait().await;
         // Each produce request comes here, so a loaded id needs no catch-up, whichever subject has it.
-        let loaded = self.state().resolve(Lookup::new(id, subject), rights);
-        let subject = loaded.as_ref().map_or(subject, |(version, _)| &version.subject);
-        self.resolve(Lookup::new(id, subject), rights).await.map(|(version, _)| version.schema)
+        if let Ok((version, _)) = self.state().resolve(Lookup::new(id, subject), rights) {
+            return Ok(version.schema);
+        }
+        self.current().await?.resolve(Lookup::new(id, subject), rights).map(|(version, _)| version.schema)
     }
 
     #[boxed]

@@ -258,8 +258,10 @@ fn a_guid_resolves_in_the_callers_context_first() {
     let guid = SchemaId::Guid(state.get("t-value", 1).unwrap().schema.guid);
     let resolved = |context| state.resolve(Lookup::new(guid, context), &Unrestricted).unwrap().0.schema.id;
     assert_eq!([resolved(""), resolved(":.dev:"), resolved(":.other:")], [2, 1, 1]);
-    assert!(state.has_version("u-value", guid) && state.has_version("u-value", SchemaId::Id(2)));
-    assert!(!state.has_version("t", guid) && !state.has_version("t-value", SchemaId::Id(1)));
+    let has = |name: &str, id| state.in_subject(id, &|_| Some(name.to_owned())).is_some();
+    assert!(has("u-value", guid) && has("u-value", SchemaId::Id(2)));
+    assert!(has("t-value", SchemaId::Id(1)), "in the context .dev");
+    assert!(!has("t", guid) && !has("u-value", SchemaId::Id(1)));
 }
 
 #[test]

@@ -68,6 +68,7 @@ fn records_need_a_schema_of_their_subject() {
     let site = Site::open(&[]);
     ids_and_payloads_are_checked(&site);
     the_strategy_names_the_subject(&site);
+    the_subject_may_be_in_any_context(&site);
     a_compressed_batch_is_bounded(&site);
     transactions_are_validated(&site);
     a_mirror_copies_what_its_source_holds(&site);
@@ -129,6 +130,26 @@ fn the_strategy_names_the_subject(Site { server, http }: &Site) {
         let records = [value(&refund), value(&order), value(&refund), value(&negative)];
         assert_eq!(invalid(server, topic, Compression::None, &records), [1, 3], "{strategy}");
     }
+}
+
+fn the_subject_may_be_in_any_context(Site { server, http }: &Site) {
+    let flag = r#"{"type":"record","name":"Flag","fields":[{"name":"on","type":"boolean"}]}"#;
+    http.register(":.a:unrelated", "AVRO", STRING);
+    let second = http.register(":.a:same-guid", "AVRO", flag);
+    for (topic, strategy, subject) in
+        [("eu", "TopicName", ":.eu:eu-value"), ("us", "RecordName", ":.us:Flag")]
+    {
+        let strategy = format!("io.confluent.kafka.serializers.subject.{strategy}Strategy");
+        let configs = [PAYLOAD, ("confluent.value.subject.name.strategy", &strategy)];
+        Client::connect(server).create(topic, &[broker(server)], &configs);
+        let own = http.register(subject, "AVRO", flag);
+        assert_eq!(own["id"], 1, "which is a string in two other contexts");
+        let guid = SchemaId::Guid(Guid::parse(own["guid"].as_str().expect("a GUID")).expect("a GUID"));
+        let by_guid = [guid.framing(Format::Avro, &[]), vec![1]].concat();
+        let all = [framed(&own, &[1]), framed(&own, A), framed(&second, &[1]), by_guid];
+        assert_eq!(invalid(server, topic, Compression::None, &all.each_ref().map(|one| value(one))), [1, 2]);
+    }
+    ok(http.v2("avro", "eu", &json!({ "value_schema_id": 1, "records": [{ "value": { "on": true } }] })));
 }
 
 fn a_compressed_batch_is_bounded(site: &Site) {

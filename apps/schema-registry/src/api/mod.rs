@@ -148,3 +148,58 @@ async fn respond(
     };
     Ok(json.to_string().into())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use loggos_schema::{Guid, SchemaId};
+    use rand::prelude::*;
+
+    use super::*;
+    use crate::choice::Usage;
+    use crate::rights::Unrestricted;
+    use crate::state::{Lookup, State};
+
+    /// `Accept`, a path, and the keys and values of three records.
+    const VALID: [&str; 8] = [
+        "application/json;q=0.5, */*, application/vnd.schemaregistry.v1+json; q=1e9",
+        "/contexts/.eu/schemas/ids/1?subject=%3A.eu%3At-value&usage=key",
+        r#"{"keytype":"SCHEMA","subject":":.eu:t-value","version":1,"magic":1}"#,
+        r#"{"id":1,"schema":"int","references":[],"deleted":false}"#,
+        r#"{"keytype":"CONFIG","subject":"t-value","magic":0}"#,
+        r#"{"compatibilityLevel":"FULL","validateNewSchemas":false}"#,
+        r#"{"keytype":"NOOP","subject":":.eu:1","magic":0}"#,
+        r#"{"greatestId":1,"guid":"90015098-3cd2-4fb0-d696-3f7d28e17f72"}"#,
+    ];
+
+    #[test]
+    fn no_header_path_or_stored_record_panics() {
+        let (mut rng, mut resolved) = (SmallRng::seed_from_u64(1), 0u64);
+        let (began, seconds) = (Instant::now(), loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0));
+        for _ in (0u64..).take_while(|inputs| *inputs < 1_000 || began.elapsed().as_secs() < seconds) {
+            let mut texts = VALID.map(|text| text.as_bytes().to_vec());
+            for _ in 0..4 {
+                let text = texts.choose_mut(&mut rng).expect("some");
+                let [to, from] = [(); 2].map(|()| {
+                    let start = rng.random_range(0..text.len());
+                    start..text.len().min(start + rng.random_range(0..8))
+                });
+                let piece = if rng.random() { text[from].to_vec() } else { vec![rng.random()] };
+                text.splice(to, piece);
+            }
+            content_type(&String::from_utf8_lossy(&texts[0]));
+            let mut state = State::default();
+            texts[2..].chunks(2).for_each(|record| state.apply(Some(&record[0]), Some(&record[1])));
+            let uri = axum::http::Uri::try_from(&texts[1][..]).ok();
+            let Some(call) = uri.and_then(|uri| Call::new(&uri, Default::default()).ok()) else { continue };
+            let subject = call.subject(call.parameter("subject"));
+            for id in [SchemaId::Id(1), SchemaId::Guid(Guid::of("int", [], &[]))] {
+                assert!(state.in_subject(id, &|_| Some("absent".to_owned())).is_none());
+                let lookup = Lookup { usage: Some(Usage::Key), ..Lookup::new(id, &subject) };
+                resolved += u64::from(state.resolve(lookup, &Unrestricted).is_ok());
+            }
+        }
+        assert!(resolved > 100, "{resolved}");
+    }
+}
