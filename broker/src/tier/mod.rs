@@ -213,7 +213,14 @@ impl Tier {
 async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, TaskError> {
-    match tokio::time::timeout(WORK_DEADLINE, tasks::spawn_blocking(work)).await {
+    blocking_within(WORK_DEADLINE, work).await
+}
+
+async fn blocking_within<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
+    timeout: Duration,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, TaskError> {
+    match tokio::time::timeout(timeout, tasks::spawn_blocking(work)).await {
         Ok(Ok(done)) => done.map_err(|error| TaskError::Tiering(error.into())),
         _ => Err(TaskError::Timeout),
     }

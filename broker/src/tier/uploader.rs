@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::memory::{LARGE_BYTES, Memory, Reservation};
-use super::{TaskError, Tier, blocking, report};
+use super::{TaskError, Tier, WORK_DEADLINE, blocking, blocking_within, report};
 use crate::partition::Partition;
 use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
 use crate::tasks;
@@ -142,8 +142,12 @@ impl Uploader {
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
         let (mut in_flight, mut has_uploaded) = (VecDeque::new(), false);
         for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
-            let memory = tokio::time::timeout(super::WORK_DEADLINE, self.memory.reserve(bytes)).await;
-            let mut memory = memory.map_err(|_| TaskError::Timeout)?;
+            let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
+                Ok(memory) => memory,
+                Err(_) if in_flight.is_empty() => return Err(TaskError::Timeout),
+                // On a slow link, the parts in flight still arrive.
+                Err(_) => continue,
+            };
             let next = blocking(move || {
                 let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
@@ -178,7 +182,8 @@ impl Uploader {
     ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
         let (history, is_large) = (Arc::clone(&self.tier.history), built.content.len() as u64 >= LARGE_BYTES);
         let (is_fast, slow_link) = (Arc::clone(&self.is_link_fast), Arc::clone(&self.slow_link));
-        let put = blocking(move || {
+        let timeout = if history.store().has_timeouts() { Duration::MAX } else { WORK_DEADLINE };
+        let put = blocking_within(timeout, move || {
             let Built { name, content, head, root } = built;
             let bytes = content.len() as u64;
             let put = history.store().put(&name.to_string(), content.clone());

@@ -8,8 +8,9 @@ use loggos_protocol::ids::Timestamp;
 
 use crate::TierError;
 use crate::snapshot::{self, Header};
-use crate::store::{LIVENESS_REQUEST as REQUEST, Store, StoreError};
+use crate::store::{Store, StoreError};
 
+const REQUEST: &str = "liveness/request";
 const RESPONSE: &str = "liveness/response";
 /// The longest pause between two of an owner's polls.
 pub const POLL_MAX: Duration = Duration::from_secs(10);

@@ -1,5 +1,9 @@
 //! Buckets: MinIO and Azurite, with a proxy in front that makes them fail.
 
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::time::Duration;
+
 use bytes::Bytes;
 use loggos_harness::{Azurite, Minio, StoreFault, StoreProxy, eventually, http_get};
 use loggos_tier::store::{Store, StoreError, open};
@@ -190,4 +194,31 @@ fn a_misconfigured_bucket_is_named_and_nothing_is_evicted() {
         assert!(!log.contains(Minio::PASSWORD) && !log.contains("wrongsecret"), "{log}");
     }
     assert_eq!(proxy.count("PUT", "/parts/"), 0);
+}
+
+#[test]
+fn an_upload_outlasts_its_timeout_while_it_is_sent_but_not_afterwards() {
+    const CHUNKS: usize = 32;
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = Minio::url_at(listener.local_addr().expect("an address"), "a");
+    let server = std::thread::spawn(move || {
+        [(100, "HTTP/1.1 200 OK\r\nETag: 0\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"), (0, "")].map(
+            |(pause_ms, response)| {
+                let mut socket = BufReader::new(listener.accept().expect("a connection").0);
+                assert!((&mut socket).lines().any(|line| line.expect("a header").is_empty()));
+                let mut chunk = vec![0; 1 << 20];
+                for _ in 0..CHUNKS {
+                    socket.read_exact(&mut chunk).expect("the body");
+                    std::thread::sleep(Duration::from_millis(pause_ms));
+                }
+                socket.get_mut().write_all(response.as_bytes()).expect("a response");
+                socket
+            },
+        )
+    });
+    let store = open(&format!("{url}&timeout=500ms")).expect("a store");
+    let put = || store.put("parts/a", vec![0; CHUNKS << 20].into());
+    assert_eq!(put(), Ok(()));
+    assert!(put().is_err_and(|error| error.to_string().contains("timed out")));
+    server.join().expect("both bodies have arrived");
 }

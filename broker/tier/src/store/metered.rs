@@ -36,6 +36,10 @@ fn counted(operation: &'static str, outcome: Result<(), StoreError>) -> Result<(
 }
 
 impl<S: Store> Store for Metered<S> {
+    fn has_timeouts(&self) -> bool {
+        self.0.has_timeouts()
+    }
+
     fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
         counted("put", self.0.put(name, content))
     }
@@ -51,8 +55,8 @@ impl<S: Store> Store for Metered<S> {
         sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         match self.0.read(name, range, sink) {
-            // The owner polls for this object, which is usually absent.
-            absent @ Err(StoreError::NotFound(_)) if name == super::LIVENESS_REQUEST => {
+            // These objects are polled, and usually absent.
+            absent @ Err(StoreError::NotFound(_)) if name.starts_with(super::LIVENESS) => {
                 counted("get", Ok(())).and(absent)
             }
             outcome => counted("get", outcome),

@@ -22,7 +22,7 @@ pub use memory::MemoryStore;
 use metered::Metered;
 pub use retrying::Retrying;
 
-pub(crate) const LIVENESS_REQUEST: &str = "liveness/request";
+const LIVENESS: &str = "liveness/";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -132,6 +132,11 @@ pub trait Store: Debug + Send + Sync {
 
     /// Deletes objects; a missing one is no error.
     fn delete(&self, names: &[String]) -> Result<(), StoreError>;
+
+    /// Whether a call that makes no progress fails by itself. A directory can hang.
+    fn has_timeouts(&self) -> bool {
+        false
+    }
 
     /// As `read`, into memory.
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {

@@ -251,6 +251,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         true
     }
 
+    /// Notes that a download has got more bytes, so that it doesn't time out.
+    pub(super) fn note_progress(&mut self, key: &K, now: Moment) {
+        if let Some(Slot { state: State::Running { since, .. }, .. }) = self.slots.get_mut(key) {
+            *since = now;
+        }
+    }
+
     /// Notes the end of a download.
     pub(super) fn finish(&mut self, key: &K, attempt: u64, result: Result<T, Failure>, now: Moment) {
         self.has_changed = true;
@@ -519,6 +526,17 @@ mod tests {
         }
         driver.finish(hung, Ok(()));
         assert_eq!((driver.want((0, 0), 0), driver.cache.evicted.len()), (Ok(()), 1));
+    }
+
+    #[test]
+    fn a_slow_download_is_not_repeated() {
+        let mut driver = Driver::new(4);
+        let _ = driver.want((0, 0), 0);
+        driver.plan_after(1);
+        while driver.now < 2 * REQUEST_TIMEOUT_MS {
+            driver.cache.note_progress(&(0, 0), Moment::new(driver.now));
+            assert_eq!((driver.want((0, 0), 0), driver.step(1000, Ok(()))), (Err(Unready::Pending), 0));
+        }
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl ColdReads {
         let head = current().ok_or(Failure::Outdated)?;
         let result = match key.item {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
-            Item::Part(part) => match self.download_part(part, in_memory) {
+            Item::Part(part) => match self.download_part(&key, part, in_memory) {
                 Err(DownloadError::Tier(error))
                     if self.history.is_skipped(&head, (&part.location, part.end), &error)
                         && partition.tier_losses().iter().all(|loss| loss.offsets.end != part.end) =>
@@ -128,13 +128,19 @@ impl ColdReads {
     }
 
     /// Streams a part's batches into the cache, and checks them on the way.
-    fn download_part(&self, part: Part, in_memory: bool) -> Result<Arc<CachedPart>, DownloadError> {
+    fn download_part(
+        &self,
+        key: &Key,
+        part: Part,
+        in_memory: bool,
+    ) -> Result<Arc<CachedPart>, DownloadError> {
         let name = part.location.part.to_string();
         let mut writer = self.files.create(part.bytes, in_memory).map_err(DownloadError::Disk)?;
         let (mut crc, mut left, mut trailer, mut written) =
             (crc32fast::Hasher::new(), part.bytes, Vec::new(), Ok(()));
         let read = self.history.store().read(&name, Some(part.location.range()), &mut |chunk| {
             TIER_DOWNLOADED_BYTES_TOTAL.increment(chunk.len() as u64);
+            self.cache.lock().note_progress(key, clock::moment());
             let (batches, rest) = chunk.split_at(left.min(chunk.len() as u64) as usize);
             left -= batches.len() as u64;
             crc.update(batches);

@@ -6,8 +6,8 @@ mod transport;
 
 use std::fmt;
 use std::ops::{ControlFlow, Range};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,10 +20,12 @@ use super::{Object, Store, StoreError, redacted};
 
 /// The object with which conditional writes are probed. It stays, so that a later probe is one request.
 const PROBE: &str = "conditional-write-probe";
-/// An upload gets one more timeout for so many bytes, since the HTTP client doesn't show its progress.
-const BYTES_PER_TIMEOUT: f64 = (8 << 20) as f64;
-/// That allowance doubles with each upload that times out, up to this factor.
-const SLOWDOWN_MAX: u32 = 4;
+/// Sockets and proxies may hold so much of an upload that is sent, for which it gets a second timeout.
+const BUFFERED_BYTES: f64 = (8 << 20) as f64;
+/// While an upload is sent, the HTTP client's `TCP_USER_TIMEOUT` ends it after 30 s without progress. This
+/// limit is for systems without that option.
+const UPLOAD_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drives the connections away from the broker's threads, which renew its lease.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
@@ -39,7 +41,6 @@ pub(super) struct CloudStore {
     is_probed: AtomicBool,
     /// The longest wait for a response, or for its next bytes.
     timeout: Duration,
-    slowdown: AtomicU32,
 }
 
 impl fmt::Debug for CloudStore {
@@ -60,14 +61,7 @@ impl CloudStore {
         let (client, prefix, timeout) =
             options::client(url, loggos_trust::store_credentials::from_environment())
                 .map_err(|error| super::invalid(url, error))?;
-        Ok(Self {
-            client,
-            prefix,
-            url: redacted(url),
-            is_probed: AtomicBool::new(false),
-            timeout,
-            slowdown: AtomicU32::new(1),
-        })
+        Ok(Self { client, prefix, url: redacted(url), is_probed: AtomicBool::new(false), timeout })
     }
 
     /// Joins part by part, because `Path::join` escapes a slash.
@@ -75,26 +69,37 @@ impl CloudStore {
         name.split('/').fold(self.prefix.clone(), Path::join)
     }
 
-    async fn within<T>(&self, timeout: Duration, step: impl Future<Output = T>) -> Result<T, StoreError> {
-        let timed_out = |_| StoreError::Unavailable(format!("{}: timed out after {timeout:.0?}", self.url));
-        tokio::time::timeout(timeout, step).await.map_err(timed_out)
+    fn timed_out(&self, after: Duration) -> StoreError {
+        StoreError::Unavailable(format!("{}: timed out after {after:.0?}", self.url))
+    }
+
+    async fn within<T>(&self, step: impl Future<Output = T>) -> Result<T, StoreError> {
+        tokio::time::timeout(self.timeout, step).await.map_err(|_| self.timed_out(self.timeout))
     }
 
     fn write(&self, name: &str, content: Bytes, mode: PutMode) -> Result<(), StoreError> {
-        let mut options = PutOptions::from(mode);
-        options.extensions.insert(transport::Content(content.clone()));
-        let (size, slowdown) =
-            (content.len() as f64 / BYTES_PER_TIMEOUT, self.slowdown.load(Ordering::Relaxed));
-        let (timeout, began) = (self.timeout.mul_f64(1.0 + size * f64::from(slowdown)), Instant::now());
+        let (mut options, is_sending) = (PutOptions::from(mode), Arc::new(AtomicBool::new(false)));
+        options
+            .extensions
+            .insert(transport::Content { bytes: content.clone(), is_sending: Arc::clone(&is_sending) });
+        let timeout = self.timeout.mul_f64(1.0 + (content.len() as f64 / BUFFERED_BYTES).min(1.0));
+        let (path, began, mut sent_after) = (self.path(name), Instant::now(), Duration::ZERO);
         block_on(async {
-            let response =
-                self.within(timeout, self.client.put_opts(&self.path(name), content.into(), options)).await;
-            if response.is_err() {
-                self.slowdown.store(SLOWDOWN_MAX.min(2 * slowdown), Ordering::Relaxed);
-            } else if began.elapsed() < self.timeout.mul_f64(size / 4.0) {
-                self.slowdown.store(1, Ordering::Relaxed);
-            }
-            match response? {
+            let mut put = self.client.put_opts(&path, content.into(), options);
+            let response = loop {
+                if let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, &mut put).await {
+                    break response;
+                }
+                let elapsed = began.elapsed();
+                if is_sending.load(Ordering::Relaxed) {
+                    sent_after = elapsed;
+                }
+                // The buffers of a slow link drain as slowly as they were filled.
+                if elapsed >= (2 * sent_after).min(UPLOAD_TIMEOUT_MAX) + timeout {
+                    return Err(self.timed_out(timeout));
+                }
+            };
+            match response {
                 Ok(_) => Ok(()),
                 Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
                     Err(StoreError::Exists(name.to_owned()))
@@ -120,6 +125,10 @@ impl CloudStore {
 }
 
 impl Store for CloudStore {
+    fn has_timeouts(&self) -> bool {
+        true
+    }
+
     fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
         self.write(name, content, PutMode::Overwrite)
     }
@@ -161,12 +170,11 @@ impl Store for CloudStore {
         let failed = |error: Error| errors::classify(&self.url, Some(name), &error);
         block_on(async {
             let options = GetOptions { range, ..GetOptions::default() };
-            let mut chunks =
-                match self.within(self.timeout, self.client.get_opts(&self.path(name), options)).await? {
-                    Err(error) if errors::is_beyond_end(&error) => return Ok(()),
-                    response => response.map_err(failed)?.into_stream(),
-                };
-            while let Some(chunk) = self.within(self.timeout, chunks.next()).await? {
+            let mut chunks = match self.within(self.client.get_opts(&self.path(name), options)).await? {
+                Err(error) if errors::is_beyond_end(&error) => return Ok(()),
+                response => response.map_err(failed)?.into_stream(),
+            };
+            while let Some(chunk) = self.within(chunks.next()).await? {
                 if sink(&chunk.map_err(failed)?).is_break() {
                     break;
                 }
@@ -181,7 +189,7 @@ impl Store for CloudStore {
             // `visit` runs outside, since it may call the store.
             block_on(async {
                 next = self
-                    .within(self.timeout, objects.next())
+                    .within(objects.next())
                     .await?
                     .transpose()
                     .map_err(|error| errors::classify(&self.url, None, &error))?;
@@ -197,7 +205,7 @@ impl Store for CloudStore {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         block_on(async {
             let mut deleted = self.client.delete_stream(futures::stream::iter(paths).boxed());
-            while let Some(outcome) = self.within(self.timeout, deleted.next()).await? {
+            while let Some(outcome) = self.within(deleted.next()).await? {
                 match outcome.map_err(|error| errors::classify(&self.url, Some(""), &error)) {
                     Ok(_) | Err(StoreError::NotFound(_)) => {}
                     Err(error) => return Err(error),

@@ -1,25 +1,54 @@
-//! What `object_store` lacks at the level of HTTP: a checksum on each upload, and retries of a listing's
-//! later pages alone.
+//! What `object_store` lacks at the level of HTTP: a checksum and the progress of each upload, and retries of
+//! a listing's later pages alone.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use md5::{Digest, Md5};
-use object_store::ClientOptions;
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
+use object_store::{ClientOptions, PutPayload};
 
 use crate::store::retrying::{RETRIES, backoff};
 
 const SHA256_HEX_LEN: usize = 64;
+/// The HTTP client takes an upload in chunks of this size, as the socket has room.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// An extension of an upload's request, whose body can't be read back.
 #[derive(Clone)]
-pub(super) struct Content(pub Bytes);
+pub(super) struct Content {
+    pub bytes: Bytes,
+    pub is_sending: Arc<AtomicBool>,
+}
+
+/// The HTTP client drops it once the socket has the last byte.
+struct Sending(Content);
+
+impl AsRef<[u8]> for Sending {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.bytes
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        self.0.is_sending.store(false, Ordering::Relaxed);
+    }
+}
+
+impl Content {
+    fn into_payload(self) -> PutPayload {
+        self.is_sending.store(true, Ordering::Relaxed);
+        let bytes = Bytes::from_owner(Sending(self));
+        bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect()
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connector {
@@ -41,13 +70,12 @@ struct Transport {
 }
 
 impl Transport {
-    async fn add_checksum(&self, request: &mut HttpRequest) -> object_store::Result<()> {
-        let Some(Content(content)) = request.extensions_mut().remove() else { return Ok(()) };
+    async fn add_checksum(&self, request: &mut HttpRequest, content: &[u8]) -> object_store::Result<()> {
         let headers = request.headers_mut();
         if headers.get("x-amz-content-sha256").is_some_and(|hash| hash.len() == SHA256_HEX_LEN) {
             return Ok(());
         }
-        let checksum = BASE64_STANDARD.encode(Md5::digest(&content));
+        let checksum = BASE64_STANDARD.encode(Md5::digest(content));
         headers.insert("content-md5", checksum.parse().expect("base64 is valid in a header"));
         let signature = headers.get("authorization").and_then(|value| value.to_str().ok());
         let account =
@@ -72,9 +100,14 @@ impl Transport {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        self.add_checksum(&mut request)
-            .await
-            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        if let Some(content) = request.extensions_mut().remove::<Content>() {
+            self.add_checksum(&mut request, &content.bytes)
+                .await
+                .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            if content.bytes.len() > CHUNK_BYTES {
+                *request.body_mut() = content.into_payload().into();
+            }
+        }
         let mut query = request.uri().query().unwrap_or_default().split('&');
         if query.any(|pair| pair.starts_with("continuation-token=") || pair.starts_with("marker=")) {
             for failures in 0..RETRIES {
