@@ -23,6 +23,8 @@ use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
 const DIRECTORY: &str = "cache";
 /// The index of 4 GiB then takes 4 MiB, and a lookup one read.
 const INDEX_INTERVAL: u64 = 16 << 10;
+/// Writes end at multiples of this, so that the kernel takes large pages and clears none of them.
+const WRITE_ALIGNMENT: u64 = 128 << 10;
 const VERIFY_BYTES: u64 = 256 << 10;
 
 /// The directory of the cached parts, which exists only once there is one.
@@ -56,6 +58,7 @@ impl PartFiles {
             path,
             file: None,
             memory: Vec::new(),
+            len,
             written: 0,
             next_batch: 0,
             header: Vec::new(),
@@ -82,7 +85,9 @@ pub struct PartWriter {
     files: Arc<OpenFiles>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
+    /// The bytes that are in no file yet.
     memory: Vec<u8>,
+    len: u64,
     written: u64,
     next_batch: u64,
     /// What has arrived of that batch's header.
@@ -98,10 +103,16 @@ impl PartWriter {
     /// # Errors
     /// The disk's.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match &self.file {
-            Some(file) => file.write_all_at(&[IoSlice::new(bytes)], self.written)?,
-            None => self.memory.extend_from_slice(bytes),
+        let (end, mut unwritten) = (self.written + bytes.len() as u64, bytes);
+        let aligned_end = if end < self.len { end - end % WRITE_ALIGNMENT } else { end };
+        if let Some(file) = self.file.as_ref().filter(|_| aligned_end > self.written) {
+            let (aligned, rest) = bytes.split_at((aligned_end - self.written) as usize);
+            let position = self.written - self.memory.len() as u64;
+            file.write_all_at(&[IoSlice::new(&self.memory), IoSlice::new(aligned)], position)?;
+            self.memory.clear();
+            unwritten = rest;
         }
+        self.memory.extend_from_slice(unwritten);
         // An invalid header ends the indexing, which `finish` notices.
         while self.header.len() < HEADER_LEN
             && let at = self.next_batch + self.header.len() as u64 - self.written
@@ -147,7 +158,9 @@ impl PartWriter {
         let base = self
             .offsets
             .take()
-            .filter(|offsets| offsets.end == end && self.next_batch == self.written)?
+            .filter(|offsets| {
+                offsets.end == end && self.next_batch == self.written && self.written == self.len
+            })?
             .start;
         let file = SegmentFile::new(Arc::clone(&self.files), self.path.clone(), self.written);
         let is_on_disk = self.file.take().is_some();

@@ -31,7 +31,7 @@ const MEMORY: (u64, i64) = (2 * (PART_BYTES as u64 + (64 << 10)), 10_000);
 const AHEAD_BYTES_MAX: u64 = 512 << 20;
 /// The most that is kept of parts that only one reader has read. The kernel then rarely writes a replay to
 /// the disk, where it would slow down producers.
-const READ_ONCE_BYTES_MAX: u64 = 256 << 20;
+const READ_ONCE_BYTES_MAX: u64 = 128 << 20;
 /// A part counts as at least this share of the cache, which bounds the memory for small ones.
 const PARTS_MAX: u64 = 2048;
 const SLOTS_MAX: usize = 1 << 16;

@@ -258,15 +258,15 @@ impl ColdReads {
         Ok(())
     }
 
-    /// Requests the parts after `part`: twice as many for each one before it that is still cached. So a seek
+    /// Requests the parts after `part`: many more for each one before it that is still cached. So a seek
     /// downloads no more than it needs, and read-ahead shrinks when the cache is short.
     fn read_ahead(&self, evicted: &Evicted<'_>, part: Part, is_half_read: bool) {
         let behind = self.with_cache(|cache| {
             let mut start = part.end;
             let adjoins = |known: &Part| known.end == std::mem::replace(&mut start, known.start);
-            evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(3).count()
+            evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(2).count()
         });
-        let count = if behind == 0 { usize::from(is_half_read) } else { AHEAD_PARTS_MAX.min(1 << behind) };
+        let count = [2 * usize::from(is_half_read), AHEAD_PARTS_MAX / 2, AHEAD_PARTS_MAX][behind];
         let (mut next, mut listed) = (part.end, Arc::<Page>::default());
         for distance in 1..=count {
             let in_list =

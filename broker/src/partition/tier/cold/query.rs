@@ -7,7 +7,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_tier::{Entry, Head, History, Page};
 
 /// The most parts that are read ahead of a reader.
-pub(super) const AHEAD_PARTS_MAX: usize = 8;
+pub(super) const AHEAD_PARTS_MAX: usize = 24;
 
 /// Its result holds for every later head of the manifest, since the tier has all offsets before `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
