@@ -2,9 +2,11 @@
 //! no longer be committed. What is garbage once stays garbage, so a collection may take any time and run
 //! beside later rounds, forks and a restore. It needs no clock.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 
@@ -12,7 +14,7 @@ use crate::pack::{self, PackName};
 use crate::round::PartitionKey;
 use crate::snapshot::{self, Header, Snapshot};
 use crate::store::StoreError;
-use crate::{Entry, Head, History, PARTS, PartName, TierError};
+use crate::{Entry, Head, History, PARTS, Page, PartName, TierError};
 
 /// The dropped snapshots of one collection, and the orphans of one scan. The next ones go on.
 const DROPPED_MAX: usize = 16;
@@ -190,7 +192,11 @@ impl Collector {
         let (store, roots) = (pass.history.store(), pass.roots);
         let (mut reached, mut unknown) = (Reached::default(), BTreeSet::new());
         let mut lost = None;
-        for (&(_, partition), head) in self.heads(roots) {
+        // Heads with gaps go last, so that they don't hide a loss that another head hasn't accepted.
+        let with_gaps = self.heads(roots).filter(|(_, head)| head.gaps.is_some());
+        for (&(_, partition), head) in
+            self.heads(roots).filter(|(_, head)| head.gaps.is_none()).chain(with_gaps)
+        {
             pass.check()?;
             match reached.add(pass.history, head) {
                 // Its other parts may be those of any topic that it was forked from.
@@ -202,11 +208,13 @@ impl Collector {
             }
         }
         let (mut listed, mut orphans, mut repeats) = (BTreeSet::new(), Vec::new(), false);
-        let mut missing = reached.0.len();
+        let mut missing = reached.starts.len() - reached.accepted.len();
         store.list(PARTS, &mut |object| {
             let Some(part) = PartName::parse(&object.name) else { return };
             listed.insert(part.topic_id);
-            missing = missing.saturating_sub(usize::from(reached.start_of(&part).is_some()));
+            missing = missing.saturating_sub(usize::from(
+                reached.start_of(&part).is_some() && !reached.accepted.contains(&part),
+            ));
             if reached.start_of(&part).is_some() || unknown.contains(&part.partition) {
                 return;
             }
@@ -217,12 +225,12 @@ impl Collector {
             }
         })?;
         let has_more = repeats || orphans.len() >= ORPHANS_MAX;
-        (self.listed, self.repeats, self.lost) = (listed, repeats, lost);
+        (self.listed, self.repeats, self.lost) = (listed, repeats, lost.or(reached.lost.clone()));
         let (packs, numbers) = (pack::list(store.as_ref())?, snapshot::numbers(store.as_ref())?);
         let needed: BTreeSet<_> = self.kept.values().flat_map(|kept| &kept.packs).collect();
         missing += needed.into_iter().filter(|pack| !packs.contains_key(pack)).count();
         missing += self.kept.keys().filter(|number| !numbers.contains(number)).count();
-        pass.outcome.missing = Some(missing + unknown.len());
+        pass.outcome.missing = Some(missing.max(reached.lost.is_some().into()));
         pass.delete(orphans)?;
         pass.delete(packs.keys().filter(|pack| self.is_garbage(pack, roots)))?;
         (pass.outcome.has_scanned, pass.outcome.has_more) = (!has_more, pass.outcome.has_more || has_more);
@@ -278,13 +286,15 @@ impl Manifest<'_> {
                 }
             }
             // An interrupted collection may have deleted its pages; a scan finds the rest.
-            unless_lost(visit_parts(history, head, &rest, |part| {
+            let page = |entry: &Entry| history.page(&entry.location);
+            unless_lost(visit_parts(page, head, &rest, |part| {
                 span = span.start.min(part.start)..span.end.max(part.end);
                 parts.insert(part.location.part);
             }))?;
         }
         for (_, head) in self.kept {
-            visit_parts(history, head, &span, |part| {
+            let page = |entry: &Entry| kept_page(history, entry, |_| ());
+            visit_parts(page, head, &span, |part| {
                 parts.remove(&part.location.part);
             })?;
         }
@@ -292,25 +302,27 @@ impl Manifest<'_> {
     }
 }
 
-/// Fails at a lost page, since what is salvaged may lack parts that the page reaches.
-fn walk(
-    history: &History,
-    head: &Head,
-    visit: impl FnMut(&Entry) -> ControlFlow<(), bool>,
-) -> Result<Option<()>, TierError> {
-    History::walk_pages(head, |entry| history.page(&entry.location), visit)
+/// A page of a head that stays. A substitute may list too much, so it never names garbage.
+fn kept_page(history: &History, entry: &Entry, on_loss: impl Fn(&TierError)) -> Result<Arc<Page>, TierError> {
+    match history.page(&entry.location) {
+        Err(error) if error.is_data_loss() => {
+            on_loss(&error);
+            history.substitute(entry)?.map(Arc::new).ok_or(error)
+        }
+        page => page,
+    }
 }
 
 /// Visits a head's parts that overlap `offsets`.
 fn visit_parts(
-    history: &History,
+    page: impl Fn(&Entry) -> Result<Arc<Page>, TierError>,
     head: &Head,
     offsets: &Range<Offset>,
     mut visit: impl FnMut(&Entry),
 ) -> Result<(), TierError> {
     let overlaps = |start, end| offsets.start.max(start) < offsets.end.min(end);
     if overlaps(head.start, head.end) {
-        walk(history, head, |entry| {
+        History::walk_pages::<(), _>(head, page, |entry| {
             let is_within = overlaps(entry.start, entry.end);
             if is_within && entry.level == 0 {
                 visit(entry);
@@ -331,7 +343,13 @@ fn unless_lost<T>(result: Result<T, TierError>) -> Result<Option<T>, TierError> 
 /// The parts that heads reach, by a hash of their names. Each has an offset from which its manifest is
 /// entered up to it, so that shared pages are read once.
 #[derive(Debug, Default)]
-struct Reached(BTreeMap<(u64, u64), Offset>);
+struct Reached {
+    starts: BTreeMap<(u64, u64), Offset>,
+    /// Those whose loss a restore or a fork has accepted.
+    accepted: BTreeSet<PartName>,
+    /// Why a page in any other is unreadable.
+    lost: Option<TierError>,
+}
 
 impl Reached {
     fn hash(part: &PartName) -> (u64, u64) {
@@ -339,7 +357,7 @@ impl Reached {
     }
 
     fn start_of(&self, part: &PartName) -> Option<Offset> {
-        self.0.get(&Self::hash(part)).copied()
+        self.starts.get(&Self::hash(part)).copied()
     }
 
     fn has(&self, start: Offset, last: &PartName) -> bool {
@@ -350,15 +368,29 @@ impl Reached {
         if head.root.is_none_or(|root| self.has(head.start, &root.part)) {
             return Ok(());
         }
+        let is_accepted =
+            |entry: &Entry| head.skips(entry.end) && head.gaps.is_some_and(|gaps| gaps.is_exact());
+        let lost = Cell::new(self.lost.take());
+        let page = |entry: &Entry| {
+            kept_page(history, entry, |error| {
+                if !is_accepted(entry) {
+                    lost.set(Some(error.clone()));
+                }
+            })
+        };
         // A page lies in the last part that it covers.
-        let entered = walk(history, head, |entry| {
+        let entered = History::walk_pages::<(), _>(head, page, |entry| {
             let is_new = !self.has(entry.start.max(head.start), &entry.location.part);
             if entry.level == 0 {
-                let start = self.0.entry(Self::hash(&entry.location.part)).or_insert(head.start);
+                if is_accepted(entry) && self.start_of(&entry.location.part).is_none() {
+                    self.accepted.insert(entry.location.part);
+                }
+                let start = self.starts.entry(Self::hash(&entry.location.part)).or_insert(head.start);
                 *start = head.start.min(*start);
             }
             ControlFlow::Continue(is_new)
         });
+        self.lost = lost.into_inner();
         entered.map(drop)
     }
 }

@@ -1,17 +1,44 @@
 //! A partition's head: the only mutable state of its tier. Pure.
 
+use std::ops::Range;
+
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
 use crate::{Entry, Location, PartName, Stamp};
 
-/// The losses that a restore or a fork has accepted: so many `offsets` within `start..end`.
+/// A head has a fixed size, so the closest of any more gaps share a range.
+const GAPS_MAX: usize = 4;
+
+/// The losses that a restore or a fork has accepted: so many `offsets` within the `ranges`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gaps {
-    pub start: Offset,
-    pub end: Offset,
+    ranges: [(Offset, Offset); GAPS_MAX],
     pub offsets: i64,
+}
+
+impl Gaps {
+    /// `None` without any of the ordered `losses`.
+    pub fn of(losses: &[Range<Offset>]) -> Option<Self> {
+        let mut firsts = Vec::from_iter(1..losses.len());
+        firsts.sort_by_key(|at| losses[at - 1].end.raw() - losses[*at].start.raw());
+        firsts.truncate(GAPS_MAX - 1);
+        firsts.extend([0, losses.len()]);
+        firsts.sort_unstable();
+        let mut ranges = [(Offset::ZERO, Offset::ZERO); GAPS_MAX];
+        for (range, bounds) in ranges.iter_mut().zip(firsts.windows(2)) {
+            let run = &losses[bounds[0]..bounds[1]];
+            *range = (run.first()?.start, run.last()?.end);
+        }
+        let offsets = losses.iter().map(|loss| loss.end.raw() - loss.start.raw()).sum();
+        Some(Self { ranges, offsets })
+    }
+
+    /// Whether its ranges have only accepted losses.
+    pub fn is_exact(&self) -> bool {
+        self.ranges.iter().map(|(start, end)| end.raw() - start.raw()).sum::<i64>() == self.offsets
+    }
 }
 
 /// The tier has the offsets `start..end`. The default is the head of a partition without a node.
@@ -43,7 +70,7 @@ pub struct Head {
     /// The last part of another topic or generation, which no listing finds if its successor is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PartName>,
-    /// Readers skip the lost parts in this range.
+    /// Readers skip the lost parts in these ranges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gaps: Option<Gaps>,
     /// The offset of the last DeleteRecords, by which a round tells that from retention.
@@ -79,7 +106,7 @@ impl Head {
 
     /// Whether readers skip the part that ends at `end`, if it is lost.
     pub fn skips(&self, end: Offset) -> bool {
-        self.gaps.is_some_and(|gaps| gaps.start < end && end <= gaps.end)
+        self.gaps.is_some_and(|gaps| gaps.ranges.iter().any(|range| range.0 < end && end <= range.1))
     }
 
     /// The entry that stands for its whole manifest.

@@ -24,6 +24,8 @@ pub struct History {
     cache: Arc<Mutex<PageCache>>,
     /// The roots that stand in for lost pages.
     salvaged: Mutex<PageCache>,
+    /// Those of them that no failed upload can have written.
+    unrivalled: Mutex<PageCache>,
 }
 
 /// Two generations approximate LRU: a hit moves a page to the young one, and a full young one gets old.
@@ -53,7 +55,7 @@ impl PageCache {
 
 impl History {
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, cache: Arc::default(), salvaged: Mutex::default() }
+        Self { store, cache: Arc::default(), salvaged: Mutex::default(), unrivalled: Mutex::default() }
     }
 
     /// The same store and cache, with retries.

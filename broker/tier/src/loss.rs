@@ -32,10 +32,9 @@ impl fmt::Display for Loss {
     }
 }
 
-/// The range around ordered losses.
+/// The gaps of ordered losses.
 pub fn gaps(losses: &[Loss]) -> Option<Gaps> {
-    let offsets = losses.iter().map(|loss| loss.offsets.end.raw() - loss.offsets.start.raw()).sum();
-    Some(Gaps { start: losses.first()?.offsets.start, end: losses.last()?.offsets.end, offsets })
+    Gaps::of(&Vec::from_iter(losses.iter().map(|loss| loss.offsets.clone())))
 }
 
 /// The losses that a head doesn't skip; all of them, if it skips more than was accepted.
@@ -98,6 +97,20 @@ mod tests {
     use super::*;
     use crate::history::tests::{builder, upload};
     use crate::store::{MemoryStore, Store};
+
+    #[test]
+    fn readers_skip_no_part_between_accepted_losses() {
+        let skipped = |lost: &[i64]| {
+            let loss =
+                |at: &i64| Loss { offsets: Offset::new(at - 1)..Offset::new(*at), cause: String::new() };
+            let head = Head { gaps: gaps(&Vec::from_iter(lost.iter().map(loss))), ..Head::default() };
+            Vec::from_iter((0..100).filter(|end| head.skips(Offset::new(*end))))
+        };
+        for lost in [&[][..], &[7], &[1, 90], &[1, 2, 3, 20, 21, 40, 90, 91]] {
+            assert_eq!(skipped(lost), lost);
+        }
+        assert_eq!(skipped(&[1, 20, 22, 40, 90]), [1, 20, 21, 22, 40, 90]);
+    }
 
     #[test]
     fn any_lost_part_costs_only_its_offsets_until_it_is_uploaded_again_or_put_back() {

@@ -364,3 +364,17 @@ fn a_replaced_owner_deletes_nothing_that_its_successor_needs() {
     (0..3).for_each(|_| drop(old.collect(&history, &old_roots, true, &|| true)));
     assert!(cluster.needed().is_subset(&cluster.objects()));
 }
+
+#[test]
+fn a_lost_page_keeps_no_deleted_records_in_the_store() {
+    let (mut cluster, key) = with_history();
+    let head = cluster.heads[&key];
+    let parts = cluster.history().parts_from(&head, head.start, usize::MAX).unwrap();
+    cluster.heads.insert(key, head.starting_at(parts[20].start));
+    (0..2).for_each(|_| cluster.snapshot(0));
+    let (mut needed, lost) = (cluster.needed(), parts[26].location.part.to_string());
+    assert!(needed.remove(&lost) && !needed.contains(&parts[0].location.part.to_string()));
+    cluster.store.delete(&[lost]).unwrap();
+    assert_eq!(cluster.collect(true).missing, Some(1));
+    assert_eq!(cluster.objects(), needed);
+}

@@ -86,6 +86,34 @@ impl History {
         Ok((Head { end, bytes: root.entries.iter().map(|entry| entry.bytes).sum(), ..*head }, root))
     }
 
+    /// All that a lost page can have listed, with its own part last; `None` if that is in doubt.
+    pub(crate) fn substitute(&self, lost: &Entry) -> Result<Option<Page>, TierError> {
+        let Some(root) = self.unrivalled_predecessor(&lost.location)? else { return Ok(None) };
+        let start = root.entries.last().map_or(lost.end, |last| last.end);
+        let entries = [&root.entries[..], &[Entry { level: 0, start, ..*lost }]].concat();
+        Ok((start < lost.end).then(|| Page { entries, ..Page::default() }))
+    }
+
+    /// The root of the part just before a lost page's, unless a failed upload has the same sequence number.
+    fn unrivalled_predecessor(&self, lost: &Location) -> Result<Option<Arc<Page>>, TierError> {
+        if let Some(known) = self.unrivalled.lock().get(lost) {
+            return Ok(Some(known));
+        }
+        let (part, mut rivals) = (lost.part, Vec::new());
+        let precedes = |other: &PartName| {
+            other.lineage() == part.lineage()
+                && Some(other.stamp.sequence) == part.stamp.sequence.checked_sub(1)
+        };
+        self.store.list(&part.directory(), &mut |object| {
+            rivals.extend(PartName::parse(&object.name).filter(precedes))
+        })?;
+        let [only] = rivals[..] else { return Ok(None) };
+        Ok(self
+            .trailer(&only)?
+            .map(Arc::new)
+            .inspect(|root| self.unrivalled.lock().insert(*lost, Arc::clone(root))))
+    }
+
     fn salvage(&self, head: &Head, lost: &Entry) -> Result<Page, TierError> {
         let own = if lost.location.len == 0 { self.trailer(&lost.location.part)? } else { None };
         let mut page = match own {
