@@ -122,6 +122,11 @@ impl Context {
             let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
             disabling::check(change(before)?, must_stay)
         };
+        if let Some(topic) = topic.as_ref().filter(|_| has_history == Some(true) && !validate_only)
+            && let Ok(after) = change(Configs::clone(&topic.configs))
+        {
+            self.tier.snapshot_before_change(&topic.configs, &after).await;
+        }
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
             for key in after
                 .keys()

@@ -12,6 +12,8 @@ use loggos_protocol::kafka::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+use loggos_tier::catalog::Purpose;
+use loggos_tier::round::REPARTITION;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -73,7 +75,11 @@ impl Audited for DeleteRecordsRequest {
 }
 
 pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    let deadline = Instant::now() + admin_timeout(request.timeout_ms);
+    let timeout = admin_timeout(request.timeout_ms);
+    let deadline = Instant::now() + timeout;
+    if request.topics.iter().any(|topic| needs_snapshot(context, topic)) {
+        let _ = tokio::time::timeout(timeout / 2, context.tier.snapshot_before(Purpose::Deletion)).await;
+    }
     // Each deletion blocks on the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
@@ -99,6 +105,22 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
         topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
     }
     DeleteRecordsResponse::default().with_topics(topics)
+}
+
+/// Whether it deletes records that the tier is to keep for an undelete.
+fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
+    let name = names::topic(&topic.name);
+    let deletes_tiered = |requested: &DeleteRecordsPartition| {
+        context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index)).is_ok_and(
+            |partition| {
+                partition.has_head()
+                    && partition
+                        .deletion_point(Offset::new(requested.offset))
+                        .is_ok_and(|offset| offset > partition.log_start())
+            },
+        )
+    };
+    !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
 fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecordsPartition) -> Deleted {

@@ -28,11 +28,13 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{LeaderEpoch, Timestamp};
 use loggos_registry::{Registry, RegistryError, clock};
 use loggos_tier::catalog::{self, Purpose};
+use loggos_tier::snapshot::RETENTION_KEYS;
 use loggos_tier::store::Store;
 use loggos_tier::{Head, History, heads};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::config::Configs;
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
 use crate::partition::tier::TieringError;
@@ -52,6 +54,8 @@ const WORK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// The longest that a deletion or a shutdown waits for its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Config changes within this time share a snapshot, since one request may alter hundreds of topics.
+const SHARED_SNAPSHOT_AGE: Duration = Duration::from_secs(5);
 const LEASE_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether this cluster may write to the store.
@@ -101,6 +105,8 @@ pub struct Tier {
     partitions: Mutex<PartitionSet>,
     /// Whether there are any, so that the tasks sleep otherwise.
     is_used: watch::Sender<bool>,
+    /// When a config change last waited for a snapshot.
+    config_snapshot: Mutex<Option<Instant>>,
 }
 
 impl Tier {
@@ -115,6 +121,7 @@ impl Tier {
             incomplete_listing: Mutex::default(),
             partitions: Mutex::default(),
             is_used: watch::Sender::new(false),
+            config_snapshot: Mutex::default(),
         })
     }
 
@@ -174,6 +181,17 @@ impl Tier {
         };
         if let Some(reason) = reason {
             tracing::warn!(?purpose, reason, "the last snapshot in the tier may lack the newest records");
+        }
+    }
+
+    /// The same before a change of a tiered topic's configs, if that can delete records.
+    pub(crate) async fn snapshot_before_change(&self, before: &Configs, after: &Configs) {
+        let deletes = disabling::is_under_way(after)
+            || RETENTION_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
+        let last = *self.config_snapshot.lock();
+        if deletes && last.is_none_or(|last| last.elapsed() >= SHARED_SNAPSHOT_AGE) {
+            self.snapshot_before(Purpose::Deletion).await;
+            *self.config_snapshot.lock() = Some(Instant::now());
         }
     }
 

@@ -7,14 +7,16 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp
 use serde::{Deserialize, Serialize};
 
 use crate::pack::{PackRange, Tail};
-use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary};
+use crate::snapshot::{
+    self, Header, Inexact, Nodes, PartitionSnapshot, Pin, PinCause, Rest, Snapshot, Summary,
+};
 use crate::{Head, decisions};
 
 const HOUR_MS: i64 = 3_600_000;
 /// The pinned snapshots of each cause. The catalog and the collector's memory grow with them.
 const PINS_MAX: usize = 100;
 /// Kafka Streams purges the topics with this suffix all the time.
-const REPARTITION: &str = "-repartition";
+pub const REPARTITION: &str = "-repartition";
 const REWRITTEN: &str = "its compacted log was uploaded anew during the round";
 
 pub type PartitionKey = (TopicId, PartitionId);
@@ -72,6 +74,8 @@ pub struct Draft {
     pub is_for_shutdown: bool,
     /// What was deleted since the previous snapshot.
     pub deletion: Option<PinCause>,
+    /// The offsets of the topics among that.
+    pub deleted_offsets: i64,
 }
 
 impl Draft {
@@ -118,6 +122,10 @@ impl Draft {
             }
         }
         self.deletion = self.deletion.max(deletion(previous, &self.snapshot));
+        let remaining = self.snapshot.by_key();
+        let deleted = before.iter().filter(|(key, _)| !remaining.contains_key(*key));
+        self.deleted_offsets = deleted
+            .fold(0, |sum: i64, (_, old)| sum.saturating_add(old.tail.end.raw() - old.head.start.raw()));
     }
 
     /// Gives the snapshot the header that follows `newest`, except for its token. Returns whether it is worth
@@ -151,6 +159,7 @@ impl Draft {
         }
         if let Some((last, cause)) = all.last_mut().zip(self.deletion) {
             last.add_pin(cause, summary.time, 0);
+            last.pin = last.pin.map(|pin| Pin { offsets: self.deleted_offsets, ..pin });
         }
         all.push(summary);
         let kept = keeping.apply(&all);
@@ -265,10 +274,12 @@ impl Keeping {
             }
         }
         for (_, pins) in pinned.iter_mut().filter(|(cause, _)| **cause != PinCause::Restore) {
-            // The one that follows another most closely adds the least.
+            // Of the older half, that of the smallest topics goes, or else the one closest to another.
             while pins.len() > PINS_MAX
-                && let Some(at) =
-                    (1..pins.len()).min_by_key(|at| pins[*at].time.raw().abs_diff(pins[at - 1].time.raw()))
+                && let Some(at) = (1..pins.len() - PINS_MAX / 2).min_by_key(|at| {
+                    let (one, before) = (pins[*at], pins[at - 1]);
+                    (one.pin.map(|pin| pin.offsets), one.time.raw().abs_diff(before.time.raw()))
+                })
             {
                 pins.remove(at);
             }
@@ -428,6 +439,21 @@ mod tests {
             kept = KEEPING.apply(&[kept, vec![next]].concat());
         }
         assert!(kept.len() <= PINS_MAX + 4 && kept.iter().any(|one| one.number == 7));
+    }
+
+    #[test]
+    fn deleting_many_small_topics_leaves_the_pin_of_a_large_one() {
+        let (mut previous, partition) = (Snapshot::default(), PartitionId::new(0));
+        for number in 1..=200 {
+            let head = Head { end: Offset::new(if number == 2 { 1000 } else { 1 }), ..Head::default() };
+            let mut draft = draft_of((TopicId::from_bytes([number; 16]), partition), head);
+            draft.snapshot.header.time = Timestamp::new(number.into());
+            draft.add_tails(&previous, &BTreeMap::new());
+            draft.number_after(&previous.header, None, KEEPING);
+            previous = draft.snapshot;
+        }
+        let is_kept = |number| previous.header.kept.iter().any(|one| one.number == number);
+        assert!(is_kept(2) && (150..=200).all(is_kept) && previous.header.kept.len() <= PINS_MAX + 4);
     }
 
     #[test]

@@ -59,6 +59,9 @@ pub struct Pin {
     pub time: Timestamp,
     /// What an earlier owner has promised, which holds even if this one keeps snapshots for less.
     pub hours_min: u32,
+    /// The offsets of the topics that were deleted.
+    #[serde(default)]
+    pub offsets: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,11 +76,12 @@ pub enum PinCause {
 
 impl Summary {
     pub fn add_pin(&mut self, cause: PinCause, time: Timestamp, hours_min: u32) {
-        let old = self.pin.unwrap_or(Pin { cause, time, hours_min });
+        let old = self.pin.unwrap_or(Pin { cause, time, hours_min, offsets: 0 });
         self.pin = Some(Pin {
             cause: cause.max(old.cause),
             time: time.max(old.time),
             hours_min: hours_min.max(old.hours_min),
+            ..old
         });
     }
 }
