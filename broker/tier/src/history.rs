@@ -2,7 +2,7 @@
 
 mod salvage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -26,6 +26,8 @@ pub struct History {
     salvaged: Mutex<PageCache>,
     /// Those of them that no failed upload can have written.
     unrivalled: Mutex<PageCache>,
+    /// What `check` has found intact.
+    checked: Mutex<BTreeSet<Location>>,
 }
 
 /// Two generations approximate LRU: a hit moves a page to the young one, and a full young one gets old.
@@ -55,7 +57,13 @@ impl PageCache {
 
 impl History {
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, cache: Arc::default(), salvaged: Mutex::default(), unrivalled: Mutex::default() }
+        Self {
+            store,
+            cache: Arc::default(),
+            salvaged: Mutex::default(),
+            unrivalled: Mutex::default(),
+            checked: Mutex::default(),
+        }
     }
 
     /// The same store and cache, with retries.
@@ -93,6 +101,23 @@ impl History {
         let name = location.part.to_string();
         let bytes = self.store.get(&name, Some(location.range()))?;
         if crc32fast::hash(&bytes) == location.crc { Ok(bytes) } else { Err(TierError::Corrupt(name)) }
+    }
+
+    /// Checks the bytes at a location without holding them, unless it has found them intact before.
+    pub(crate) fn check(&self, location: &Location) -> Result<(), TierError> {
+        if self.checked.lock().contains(location) {
+            return Ok(());
+        }
+        let (name, mut crc) = (location.part.to_string(), crc32fast::Hasher::new());
+        self.store.read(&name, Some(location.range()), &mut |chunk| {
+            crc.update(chunk);
+            ControlFlow::Continue(())
+        })?;
+        if crc.finalize() != location.crc {
+            return Err(TierError::Corrupt(name));
+        }
+        self.checked.lock().insert(*location);
+        Ok(())
     }
 
     /// A head's root, or what is left of it. It is empty for an empty head.

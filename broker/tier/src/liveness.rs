@@ -44,18 +44,31 @@ pub fn timeout(newest: &Header, now: Timestamp) -> Duration {
     }
 }
 
-/// Whether the owner responds, or writes a snapshot, within `timeout`.
-pub fn probe(store: &dyn Store, timeout: Duration) -> Result<bool, TierError> {
-    // Any change counts, since another restore may replace the request.
-    let signs = || Ok::<_, TierError>((read(store, RESPONSE)?, snapshot::numbers(store)?.pop()));
-    let before = signs()?;
-    store.put(REQUEST, format!("{:032x}", rand::random::<u128>()).into())?;
-    let began = Instant::now();
-    while began.elapsed() < timeout {
-        std::thread::sleep(RESPONSE_POLL);
-        if signs()? != before {
-            return Ok(true);
-        }
+/// The owner's last response and snapshot before a request. Any change counts, since another restore may
+/// replace the request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Probe(Option<Bytes>, Option<u64>);
+
+impl Probe {
+    fn observe(store: &dyn Store) -> Result<Self, TierError> {
+        Ok(Self(read(store, RESPONSE)?, snapshot::numbers(store)?.pop()))
     }
-    Ok(false)
+
+    pub fn send(store: &dyn Store) -> Result<Self, TierError> {
+        let before = Self::observe(store)?;
+        store.put(REQUEST, format!("{:032x}", rand::random::<u128>()).into())?;
+        Ok(before)
+    }
+
+    /// Whether the owner has responded or written a snapshot since, or does so within `timeout`.
+    pub fn is_alive(&self, store: &dyn Store, timeout: Duration) -> Result<bool, TierError> {
+        let began = Instant::now();
+        while Self::observe(store)? == *self {
+            if began.elapsed() >= timeout {
+                return Ok(false);
+            }
+            std::thread::sleep(RESPONSE_POLL);
+        }
+        Ok(true)
+    }
 }

@@ -15,6 +15,8 @@ use crate::{Entry, Head, History, PartName, TierError};
 pub const UNKNOWN_END: Offset = Offset::new(i64::MAX);
 /// By default, S3 archives no smaller object.
 const ARCHIVED_BYTES_MIN: u64 = 128 << 10;
+/// A partition of over so many bytes is read by so many threads.
+const PARALLEL_READS: (u64, usize) = (64 << 20, 4);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
@@ -54,13 +56,23 @@ pub fn placeholders(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<Batch> {
         .collect()
 }
 
-/// Compares a head's parts with a listing. It finds a corrupt body only if it `reads_all`.
+/// Compares a head's parts with a listing. It finds a new corrupt body only if it `reads_all`.
 pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>, TierError> {
     let (leaves, store, mut lengths) = (history.leaves(head, head.start)?, history.store(), BTreeMap::new());
     for directory in BTreeSet::from_iter(leaves.iter().map(|leaf| leaf.location.part.directory())) {
         store.list(&directory, &mut |object| {
             lengths.extend(PartName::parse(&object.name).map(|part| (part, object.len)))
         })?;
+    }
+    if reads_all && head.bytes > PARALLEL_READS.0 {
+        // The loop below reads only the parts that have failed here.
+        std::thread::scope(|scope| {
+            for share in leaves.chunks(leaves.len() / PARALLEL_READS.1 + 1) {
+                let is_outage =
+                    |leaf: &Entry| history.check(&leaf.location).is_err_and(|error| !error.is_data_loss());
+                let _ = std::thread::Builder::new().spawn_scoped(scope, move || share.iter().any(is_outage));
+            }
+        });
     }
     // A listing doesn't show the storage class, but lifecycle rules archive the oldest objects first.
     let (mut losses, mut readable_len) = (Vec::new(), 0);
@@ -72,7 +84,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
             Some(len) if *len < leaf.location.range().end || leaf.level == Entry::LOST => {
                 probe().and(Err(TierError::Corrupt(name)))
             }
-            Some(_) if reads_all => history.body(&leaf).map(drop),
+            Some(_) if reads_all || head.skips(leaf.end) => history.check(&leaf.location),
             Some(&len)
                 if readable_len == 0 || (readable_len < ARCHIVED_BYTES_MIN && len >= ARCHIVED_BYTES_MIN) =>
             {

@@ -285,7 +285,7 @@ impl World {
                 old: choice.snapshot.topics[name].partitions[&PARTITION].clone(),
                 topic_id: source.map_or(then.id, |_| TopicId::from_bytes(self.random.random())),
                 writer: (self.newest.generation + u32::from(source.is_none()), EPOCH),
-                reads_all: false,
+                reads_all: true,
             };
             let mut converted = converter.convert(&conversion, self.random.random()).unwrap();
             converted.losses.retain(|_| self.bug != Some(Bug::HidesLosses));

@@ -5,6 +5,7 @@
 use loggos_protocol::ids::Timestamp;
 
 use crate::catalog::Catalog;
+use crate::liveness::{self, Probe};
 use crate::snapshot::{self, Header, Nodes, PinCause, Snapshot};
 use crate::store::{Store, StoreError};
 use crate::{PARTS, TierError};
@@ -28,7 +29,9 @@ pub enum Refusal {
         "the store belongs to another cluster, {0}; give --tier an empty bucket or prefix, or take this one over with `loggos restore`"
     )]
     OtherCluster(String),
-    #[error("cluster {0} was restored from the store and owns it now")]
+    #[error(
+        "cluster {0} was restored from the store and owns it now; if that was a mistake, stop it and run `loggos tier reset`"
+    )]
     Replaced(String),
     #[error(
         "the store has snapshot {0} of this cluster's id, which the registry doesn't know: a clone of the cluster uses the store, the registry is an old copy, or a restore is unfinished"
@@ -66,7 +69,7 @@ pub fn check(store: &dyn Store, cluster_id: &str, catalog: &Catalog) -> Result<V
         Verdict::Refused(refusal(found.cluster_id))
     } else if (highest, found.token) == (known.number, known.token) {
         Verdict::Owner
-    } else if highest == known.number + 1 && catalog.pending == Some(found.token) {
+    } else if highest > known.number && catalog.pending == Some(found.token) {
         Verdict::Created(found)
     } else if highest < known.number {
         Verdict::Refused(Refusal::MissingSnapshot(known.number))
@@ -99,6 +102,22 @@ pub fn after_loss(store: &dyn Store, known: &Header, is_reset: bool) -> Result<O
     before.kept.sort_by_key(|summary| summary.number);
     before.kept.dedup_by_key(|summary| summary.number);
     Ok((is_reset || is_harmless).then_some(before))
+}
+
+/// The header after which a cluster may [`claim`] its store back from one that was restored from it. `None`
+/// if that one runs, or the store never was this cluster's.
+pub fn after_takeover(
+    store: &dyn Store,
+    known: &Header,
+    now: Timestamp,
+) -> Result<Option<Header>, TierError> {
+    let Some((newest, own_claim)) = snapshot::newest_header(store)?.zip(known.claims.last()) else {
+        return Ok(None);
+    };
+    let was_owner = newest.claims.contains(own_claim)
+        && snapshot::load_header(store, *own_claim)?.cluster_id == known.cluster_id;
+    let may_claim = was_owner && !Probe::send(store)?.is_alive(store, liveness::timeout(&newest, now))?;
+    Ok(may_claim.then_some(newest))
 }
 
 /// Tries to take the number after `before` for a new owner, and pins the kept snapshots. Only a listing
@@ -142,7 +161,7 @@ pub fn claim_for_restore(
 ) -> Result<Header, TierError> {
     let mut next = 1;
     for _ in 0..CLAIM_ATTEMPTS {
-        let highest = snapshot::numbers(store)?.last().copied().unwrap_or_default();
+        let highest = snapshot::highest_number(store)?.unwrap_or_default();
         let missing = || StoreError::NotFound(snapshot::name(next));
         let mut before = snapshot::newest_header(store)?.ok_or_else(missing)?;
         if before.number >= highest
@@ -151,7 +170,7 @@ pub fn claim_for_restore(
         {
             return Ok(before);
         }
-        // Each corrupt header after it may have been a claim.
+        // Each lost header after it may have been a claim.
         let skipped = highest.saturating_sub(before.number);
         before.generation = before.generation.saturating_add(u32::try_from(skipped).unwrap_or(u32::MAX));
         before.number += skipped;

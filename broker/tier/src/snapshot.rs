@@ -19,6 +19,8 @@ use crate::{Head, TierError};
 
 /// The directory of all snapshots.
 pub const SNAPSHOTS: &str = "snapshots";
+/// Has the number of the last snapshot, whose loss no listing would show.
+const LAST_NUMBER: &str = "last-snapshot";
 const MAGIC: &[u8; 8] = b"LGSNAP01";
 const ZSTD_LEVEL: i32 = 3;
 /// The reason for the short tail of a paused topic. Snapshots of every release have this text.
@@ -249,6 +251,21 @@ pub fn numbers(store: &dyn Store) -> Result<Vec<u64>, TierError> {
     })?;
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Records that the store has got this snapshot.
+pub fn record_number(store: &dyn Store, number: u64) -> Result<(), TierError> {
+    Ok(store.put(LAST_NUMBER, number.to_string().into())?)
+}
+
+/// The highest number that was taken, even if its object is lost; `None` without any snapshot.
+pub fn highest_number(store: &dyn Store) -> Result<Option<u64>, TierError> {
+    let Some(listed) = numbers(store)?.pop() else { return Ok(None) };
+    let recorded = match store.get(LAST_NUMBER, None).map_err(TierError::from) {
+        Err(error) if error.is_data_loss() => None,
+        content => serde_json::from_slice::<u32>(&content?).ok().map(u64::from),
+    };
+    Ok(recorded.max(Some(listed)))
 }
 
 /// The newest header that is intact; `None` without one.

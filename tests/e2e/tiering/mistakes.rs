@@ -7,7 +7,7 @@ use loggos_harness::{eventually, loggos};
 use loggos_registry::clock;
 use tokio::runtime::Runtime;
 
-use super::fixture::{Tiered, files, value};
+use super::fixture::{EARLIEST, Tiered, files, value};
 use super::restore::{ON_REQUEST, restored, store, take_exact_snapshot};
 use crate::support::scratch::Scratch;
 
@@ -186,4 +186,68 @@ fn lost_objects_and_a_lost_bucket_are_uploaded_again_from_the_disk() {
     let new = restored(1, &url, &ON_REQUEST, &[]);
     assert_has(&new, "orders", 0..20);
     assert_has(&new, "quiet", 0..5);
+}
+
+#[test]
+fn a_restore_lists_a_corrupt_part_and_the_loss_of_the_newest_snapshot() {
+    let mut old = Tiered::lone(&ON_REQUEST);
+    old.create("orders", "");
+    for _ in 0..2 {
+        old.produce("orders", 10);
+        old.wait_until_uploaded("orders");
+    }
+    (0..2).for_each(|_| take_exact_snapshot(&old.servers[0]));
+    old.servers[0].kill();
+    let part = old.objects("parts").remove(0);
+    let mut content = fs::read(&part).expect("a part");
+    content[100] ^= 1;
+    fs::write(part, content).expect("written");
+    let (new, line) = (Tiered::start(1, Some(&old.url), &ON_REQUEST), format!("restore {}", old.url));
+    run(&new, &format!("{line} --dry-run --quick"), 0, &["was not read"]);
+    fs::remove_file(old.objects("snapshots").pop().expect("a snapshot")).expect("removed");
+    Scratch::new().run(&format!("tier verify {} --quick", old.url), 1, &["snapshots/"]);
+    for option in ["--dry-run", "--force"] {
+        run(&new, &format!("{line} {option}"), 1, &["orders-0, offsets 0-9", "a later snapshot"]);
+    }
+    assert_has(&new, "orders", 10..20);
+}
+
+#[test]
+fn records_that_are_deleted_or_expired_before_the_next_round_can_be_forked() {
+    let cluster = Tiered::lone(&SPARING);
+    take_exact_snapshot(&cluster.servers[0]);
+    for (topic, mistake) in
+        [("a", "delete-records a --before 10 --execute"), ("b", "alter b --config retention.ms=1")]
+    {
+        cluster.cli(&format!("topic create {topic} --partitions 1"));
+        cluster.produce(topic, 10);
+        cluster.cli(&format!("topic {mistake}"));
+        let then = clock::now();
+        eventually("the records are gone", || cluster.offset(topic, EARLIEST) == 10);
+        (0..2).for_each(|_| take_exact_snapshot(&cluster.servers[0]));
+        cluster.cli(&format!("topic fork {topic} {topic}-again --at @{then}"));
+        assert_has(&cluster, &format!("{topic}-again"), 0..10);
+    }
+}
+
+#[test]
+fn an_owner_takes_its_store_back_once_the_restored_cluster_has_stopped() {
+    let often = ["--set", "loggos.tier.snapshot.interval.ms=500"];
+    let mut production = Tiered::lone(&often);
+    production.create("orders", "");
+    production.produce("orders", 10);
+    production.wait_until_evicted("orders");
+    take_exact_snapshot(&production.servers[0]);
+    let trial = restored(1, &production.url, &often, &[]);
+    trial.cli("topic delete orders");
+    take_exact_snapshot(&trial.servers[0]);
+    run(&production, "tier snapshot", 1, &["owns it now"]);
+    production.produce("orders", 10);
+    run(&production, "tier reset --execute", 1, &["stop it"]);
+    drop(trial);
+    run(&production, "tier reset --execute", 0, &["The cluster owns"]);
+    production.wait_until_evicted("orders");
+    wait_until_repaired(&production);
+    production.servers[0].kill();
+    assert_has(&restored(1, &production.url, &ON_REQUEST, &[]), "orders", 0..20);
 }

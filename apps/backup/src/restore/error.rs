@@ -52,9 +52,15 @@ pub enum RestoreError {
     #[error("the snapshot has no topic {0}; an earlier one may, with --at")]
     NoTopic(String),
     #[error(
-        "cluster {0} owns the store and is running. Rehearse with --read-only, stop that cluster, or take the store from it for good with --force"
+        "cluster {0} owns the store and is running. Rehearse with --read-only, stop that cluster, or take the store from it with --force"
     )]
     OwnerRuns(String),
+    #[error("nothing was restored; rehearse with --read-only")]
+    Unconfirmed,
+    #[error(
+        "the owner has dropped snapshot {0} meanwhile. Give --at 10m for one that stays; a drill that has begun needs empty data directories"
+    )]
+    Dropped(u64),
     #[error(
         "the newest snapshot may have only parts of transactions ({reason}), and the last consistent one is from {date}. Choose: --at now, --at @{consistent}, or --skip-topic"
     )]

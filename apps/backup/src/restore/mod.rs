@@ -18,8 +18,7 @@ pub mod target;
 mod writer;
 
 use std::collections::BTreeSet;
-use std::io::Write;
-
+use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,9 +34,10 @@ use loggos_runtime::options;
 use loggos_runtime::{instant, terminal};
 use loggos_tier::catalog::{self, Catalog};
 use loggos_tier::choice::{self, Choice, ChoiceError, Missing, Wanted};
+use loggos_tier::liveness::{self, Probe};
 use loggos_tier::snapshot::{self, Header, Summary};
 use loggos_tier::store::{Retrying, blocking};
-use loggos_tier::{History, liveness, ownership, store};
+use loggos_tier::{History, ownership, store};
 use loggos_trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
@@ -49,13 +49,15 @@ use target::{Target, TargetOptions};
 /// The node of the [`Progress`].
 const PROGRESS: &str = "/tier/restore";
 const STORED_MISSING_MAX: usize = 1000;
+/// How often a drill or a dry run moves on to a later snapshot of a running owner.
+const CATCH_UPS_MAX: usize = 2;
 
 const STEPS: &str = "\
 Steps:
   1. Start the new cluster on empty data directories, with the same --tier URL. If the old one was secured, add
      --secure --secret FILE with a copy of its secret. Keep clients away.
   2. loggos restore URL --dry-run --data-dir DIR    shows what comes back, and what is missing
-  3. loggos restore URL --data-dir DIR              takes the store from the old cluster, for good
+  3. loggos restore URL --data-dir DIR              takes the store from the old cluster
 
 For a drill, add --read-only. After a failure, repeat the command. If records are missing, it restores the rest, lists
 them and exits with 1.";
@@ -81,9 +83,9 @@ pub struct Options {
     #[arg(long, conflicts_with = "read_only")]
     force: bool,
 
-    /// Read every part, instead of looking the older ones up in a listing
+    /// Look the history up in a listing instead of reading it, which misses corrupt parts
     #[arg(long)]
-    verify: bool,
+    quick: bool,
 
     #[command(flatten)]
     scope: Scope,
@@ -167,6 +169,16 @@ fn say(line: &str) {
     let _ = writeln!(terminal::stdout(), "{line}");
 }
 
+/// Only the operator can tell a silent owner from a stopped one. A script goes ahead.
+fn confirm_takeover() -> bool {
+    if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+        return true;
+    }
+    say("Has that cluster stopped? Type yes to take its store:");
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).is_ok() && line.trim() == "yes"
+}
+
 impl Restore {
     /// Returns what is missing.
     async fn run(&self) -> Result<Vec<String>, RestoreError> {
@@ -193,7 +205,14 @@ impl Restore {
             say("Nothing was changed.");
             return Ok(missing);
         }
-        target.await_leaders(&ends, options.wait).await?;
+        let served = target.await_leaders(&ends, options.wait).await;
+        if served.is_err()
+            && is_read_only
+            && let Some(begun) = self.progress().await?
+        {
+            self.check_is_kept(begun.snapshot).await?;
+        }
+        served?;
         if let Some(greatest) = target.skip_schema_ids().await? {
             say(&format!(
                 "Schema ids up to {greatest} are skipped, since the old cluster may have given them."
@@ -237,10 +256,17 @@ impl Restore {
             newest.cluster_id == target.cluster_id && newest.claims.last() == Some(&newest.number);
         let mut generation = newest.generation.saturating_add(u32::from(!has_claimed));
         let planned = self.plan(&newest.kept, brokers, begun).await?;
-        if self.writes() && !has_claimed && !options.force {
-            self.check_owner_is_gone(newest).await?;
-        }
+        let probe = match self.writes() && !has_claimed && !options.force {
+            true => Some(self.probe_owner(newest).await?),
+            false => None,
+        };
         let mut prepared = self.prepare(planned, generation).await?;
+        if let Some(probe) = probe {
+            // The owner may have returned while the history was read.
+            self.check_is_silent(newest, probe, Duration::ZERO).await?;
+        } else if !self.writes() && begun.is_none() {
+            prepared = self.catch_up(prepared, newest.number, brokers, generation).await?;
+        }
         let mut catalog = Catalog { is_read_only: true, ..Catalog::default() };
         target.check_empty(&prepared.plan, begun.is_some()).await?;
         if self.writes() {
@@ -259,14 +285,12 @@ impl Restore {
         say(&plan.summary());
         let (offsets, lowered) = plan.offsets(&heads.ends);
         plan.notes.iter().chain(&lowered).for_each(|note| say(note));
-        if !options.verify {
-            say("Older parts are only looked up in a listing; --verify also finds the corrupt ones");
+        if options.quick {
+            say("The history was not read; `loggos tier verify` finds corrupt parts");
         }
         if options.dry_run && !options.scope.read_only && !has_claimed {
             let (owner, age) = (&newest.cluster_id, humanize::elapsed(newest.time, clock::now()));
-            say(&format!(
-                "Cluster {owner} wrote its last snapshot {age} ago, and would lose the store for good"
-            ));
+            say(&format!("Cluster {owner} wrote its last snapshot {age} ago, and would lose the store"));
         }
         missing.extend(heads.missing.iter().map(ToString::to_string));
         let mut seen = BTreeSet::new();
@@ -291,9 +315,9 @@ impl Restore {
         !self.options.dry_run && !self.options.scope.read_only
     }
 
-    /// A snapshot that would have been taken, had its header been intact.
+    /// A snapshot that would have been taken, had it not been lost.
     async fn unreadable_after(&self, newest: &Header) -> Result<Option<Missing>, RestoreError> {
-        let highest = self.on_store(snapshot::numbers).await?.pop();
+        let highest = self.on_store(snapshot::highest_number).await?;
         let is_wanted = self.options.at.is_none_or(|at| at > newest.time);
         let Some(number) = highest.filter(|number| is_wanted && *number > newest.number) else {
             return Ok(None);
@@ -302,14 +326,53 @@ impl Restore {
         Ok(header.err().map(|error| Missing::Snapshot(error.to_string())))
     }
 
-    async fn check_owner_is_gone(&self, newest: &Header) -> Result<(), RestoreError> {
+    async fn probe_owner(&self, newest: &Header) -> Result<Probe, RestoreError> {
         let (owner, timeout) = (&newest.cluster_id, liveness::timeout(newest, clock::now()));
         say(&format!("Waiting {} s to see whether cluster {owner} still runs", timeout.as_secs()));
-        if newest.owner.is_none() {
-            say("It is of release 0.2.0, which gives no sign while it is idle");
+        let probe = self.on_store(Probe::send).await?;
+        self.check_is_silent(newest, probe.clone(), timeout).await?;
+        let age = humanize::elapsed(newest.time, clock::now());
+        let doubt = newest
+            .owner
+            .map_or("an idle cluster of release 0.2.0", |_| "a cluster that can't reach the store");
+        say(&format!("Its last snapshot is {age} old. It doesn't respond, but neither does {doubt}"));
+        if blocking(confirm_takeover).await { Ok(probe) } else { Err(RestoreError::Unconfirmed) }
+    }
+
+    async fn check_is_silent(
+        &self,
+        newest: &Header,
+        probe: Probe,
+        timeout: Duration,
+    ) -> Result<(), RestoreError> {
+        let is_alive = self.on_store(move |store| probe.is_alive(store, timeout)).await?;
+        if is_alive { Err(RestoreError::OwnerRuns(newest.cluster_id.clone())) } else { Ok(()) }
+    }
+
+    /// A running owner drops a snapshot within minutes, so this chooses again. It reads only the new parts.
+    async fn catch_up(
+        &self,
+        mut prepared: Prepared,
+        mut number: u64,
+        brokers: &Brokers,
+        generation: u32,
+    ) -> Result<Prepared, RestoreError> {
+        for _ in 0..CATCH_UPS_MAX {
+            let newest = self.newest().await?;
+            if std::mem::replace(&mut number, newest.number) == newest.number {
+                return Ok(prepared);
+            }
+            prepared = self.prepare(self.plan(&newest.kept, brokers, None).await?, generation).await?;
         }
-        let is_alive = self.on_store(move |store| liveness::probe(store, timeout)).await?;
-        if is_alive { Err(RestoreError::OwnerRuns(owner.clone())) } else { Ok(()) }
+        if !prepared.heads.missing.is_empty() {
+            self.check_is_kept(prepared.chosen.number).await?;
+        }
+        Ok(prepared)
+    }
+
+    async fn check_is_kept(&self, number: u64) -> Result<(), RestoreError> {
+        let is_kept = self.newest().await?.kept.iter().any(|one| one.number == number);
+        if is_kept { Ok(()) } else { Err(RestoreError::Dropped(number)) }
     }
 
     /// The old owner neither reads nor collects the parts of a later `generation`.
@@ -319,7 +382,7 @@ impl Restore {
         generation: u32,
     ) -> Result<Prepared, RestoreError> {
         let mut heads =
-            heads::convert(&self.history, &plan, generation, !self.writes(), self.options.verify).await?;
+            heads::convert(&self.history, &plan, generation, !self.writes(), !self.options.quick).await?;
         heads.missing.extend(missing);
         Ok(Prepared { chosen, plan, heads })
     }

@@ -38,7 +38,7 @@ pub enum Command {
     Verify(verify::Options),
     /// Take a snapshot now and wait for it; exits with 1 unless it is exact
     Snapshot(Target),
-    /// Begin anew in a store that has lost the cluster's snapshots, and upload what the disks still have
+    /// Begin anew in a store that is lost, or that a restore has taken, and upload what the disks still have
     Reset(Reset),
 }
 

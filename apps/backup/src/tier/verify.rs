@@ -82,12 +82,12 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
 fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summary>, Survey), TierError> {
     let (store, mut intact, mut passes) = (history.store().as_ref(), BTreeSet::new(), 0);
     loop {
-        let (highest, kept) = (snapshot::numbers(store)?.pop(), snapshot::list(store)?);
+        let (highest, kept) = (snapshot::highest_number(store)?, snapshot::list(store)?);
         let (last, exact) = (kept.last().copied(), kept.iter().rfind(|one| one.is_exact).copied());
         let chosen =
             Vec::from_iter(kept.into_iter().filter(|one| is_all || [last, exact].contains(&Some(*one))));
         let survey = Mutex::new(Survey::default());
-        // The list is that of the newest intact header, so it doesn't name a corrupt one after it.
+        // The list is that of the newest intact header, so it doesn't name a lost one after it.
         if let Some(number) = highest {
             note(&survey, &snapshot::name(number), snapshot::load_header(store, number))?;
         }

@@ -71,7 +71,7 @@ impl Backup {
         self.check_or_reset(false).await
     }
 
-    /// The same. If it `may_reset`, the controller claims a store that has lost the cluster's snapshots.
+    /// The same. If it `may_reset`, the controller claims a store that is lost or was taken over.
     pub(super) async fn check_or_reset(
         &self,
         may_reset: bool,
@@ -146,17 +146,15 @@ impl Backup {
                         snapshot = before.number,
                         "the tier's store has lost the newest snapshot; claiming it anew"
                     );
-                    // Parts may be lost too, so no leader may evict before it has checked its own.
-                    let missing = Some((clock::now(), 1));
-                    if !self
-                        .change_status(|status| {
-                            (status.collection.missing, status.collection.scanned) = (missing, None)
-                        })
-                        .await
-                    {
-                        return Err(RegistryError::Conflict.into());
-                    }
-                    self.claim_after(before, catalog, version).await?;
+                    self.claim_again(before, catalog, version).await?;
+                }
+                Verdict::Refused(refusal @ Refusal::Replaced(_)) if may_reset && !catalog.is_restoring => {
+                    let known = catalog.newest.clone();
+                    let before =
+                        self.on_store(move |store| ownership::after_takeover(store, &known, clock::now()));
+                    let before = before.await?.ok_or(refusal)?;
+                    tracing::warn!(from = before.cluster_id, "taking the tier's store back");
+                    self.claim_again(before, catalog, version).await?;
                 }
                 Verdict::Refused(refusal) => {
                     if catalog::read(registry).await?.1 == version {
@@ -198,6 +196,22 @@ impl Backup {
         // Stamps never fall, also if an operator has deleted the catalog to begin anew.
         let generation = heads.values().map(|head| head.stamp.generation).max().unwrap_or_default();
         self.claim_after(Header { generation, ..Header::default() }, catalog, version).await
+    }
+
+    /// Parts may be lost by now, so no leader may evict before it has checked its own.
+    async fn claim_again(
+        &self,
+        before: Header,
+        catalog: Catalog,
+        version: Option<i32>,
+    ) -> Result<(), BackupError> {
+        let missing = Some((clock::now(), 1));
+        let is_recorded = self
+            .change_status(|status| (status.collection.missing, status.collection.scanned) = (missing, None));
+        if !is_recorded.await {
+            return Err(RegistryError::Conflict.into());
+        }
+        self.claim_after(before, catalog, version).await
     }
 
     async fn claim_after(

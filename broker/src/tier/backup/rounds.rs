@@ -219,6 +219,10 @@ impl Backup {
         let (catalog, _) = self.check_ownership().await?;
         let snapshot = created?;
         if catalog.newest == snapshot.header {
+            let number = snapshot.header.number;
+            if let Err(error) = self.on_store(move |store| snapshot::record_number(store, number)).await {
+                tracing::warn!(%error, number, "a restore wouldn't notice the loss of this snapshot");
+            }
             Ok((snapshot, catalog))
         } else {
             Err(RegistryError::Conflict.into())
