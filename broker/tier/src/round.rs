@@ -17,6 +17,8 @@ const HOUR_MS: i64 = 3_600_000;
 const PINS_MAX: usize = 100;
 /// Kafka Streams purges the topics with this suffix all the time.
 pub const REPARTITION: &str = "-repartition";
+/// The time of a pin until a round has a confirmed clock.
+const UNDATED: Timestamp = Timestamp::new(i64::MAX);
 const REWRITTEN: &str = "its compacted log was uploaded anew during the round";
 
 pub type PartitionKey = (TopicId, PartitionId);
@@ -72,6 +74,8 @@ pub struct Draft {
     pub leaders: BTreeMap<PartitionKey, BrokerId>,
     /// Whether a broker waits for it to shut down.
     pub is_for_shutdown: bool,
+    /// Whether no other clock agrees with its time.
+    pub is_unconfirmed: bool,
     /// What was deleted since the previous snapshot.
     pub deletion: Option<PinCause>,
     /// The offsets of the topics among that.
@@ -149,16 +153,17 @@ impl Draft {
             is_sealed: secret_id.is_some(),
             digest: (u64::from(nodes.finalize()) << 32) | u64::from(rest),
         };
+        let pin_time = if self.is_unconfirmed { UNDATED } else { summary.time };
         if self.is_for_shutdown {
-            summary.add_pin(PinCause::Shutdown, summary.time, 0);
+            summary.add_pin(PinCause::Shutdown, pin_time, 0);
         }
         let mut all = newest.kept.clone();
-        if newest.claims.last() == Some(&newest.number) {
-            // The restore may have taken long, or run on a machine with a wrong clock.
-            all.iter_mut().flat_map(|old| &mut old.pin).for_each(|pin| pin.time = summary.time);
-        }
+        // A restore may have taken long, or run on a machine with a wrong clock.
+        let follows_claim = newest.claims.last() == Some(&newest.number);
+        let pins = all.iter_mut().flat_map(|old| &mut old.pin);
+        pins.filter(|pin| follows_claim || pin.time == UNDATED).for_each(|pin| pin.time = pin_time);
         if let Some((last, cause)) = all.last_mut().zip(self.deletion) {
-            last.add_pin(cause, summary.time, 0);
+            last.add_pin(cause, pin_time, 0);
             last.pin = last.pin.map(|pin| Pin { offsets: self.deleted_offsets, ..pin });
         }
         all.push(summary);
@@ -454,6 +459,19 @@ mod tests {
         }
         let is_kept = |number| previous.header.kept.iter().any(|one| one.number == number);
         assert!(is_kept(2) && (150..=200).all(is_kept) && previous.header.kept.len() <= PINS_MAX + 4);
+    }
+
+    #[test]
+    fn a_pin_lasts_from_the_first_round_with_a_confirmed_clock() {
+        let mut newest = Header::default();
+        for hour in [0, 100, 101, 102, 123, 124] {
+            let mut draft =
+                Draft { is_for_shutdown: hour == 0, is_unconfirmed: hour == 0, ..Draft::default() };
+            draft.snapshot.header.time = Timestamp::new(hour * HOUR_MS);
+            draft.number_after(&newest, None, KEEPING);
+            newest = draft.snapshot.header;
+            assert_eq!(newest.kept[0].number == 1, hour < 124, "hour {hour}");
+        }
     }
 
     #[test]

@@ -116,6 +116,7 @@ impl Backup {
             hours: confirmed.map_or(u32::MAX, |_| configs.loggos_tier_snapshots_hours),
         };
         let secret_id = secret.as_ref().and_then(|secret| secret.ids().into_iter().next());
+        draft.is_unconfirmed = confirmed.is_none();
         draft.is_for_shutdown = purpose == Some(Purpose::Shutdown);
         for topic in draft.snapshot.topics.values_mut() {
             topic.retention = effective_retention(&topic.retention, &configs);
