@@ -16,6 +16,8 @@ pub const SHARE_VERSION: &str = "share.version";
 pub const STREAMS_VERSION: &str = "streams.version";
 /// Tiered topics, whose logs start later than their partitions.
 pub const TIER: &str = "loggos.tier";
+/// Pinned snapshots, and the heads of read-only and partial restores.
+pub const TIER_RESTORE: &str = "loggos.tier.restore";
 /// Named only by a broker that was started with `--tier`.
 pub const TIER_STORE: &str = "loggos.tier.store";
 /// Transactions; level 2 is the protocol of KIP-890.
@@ -30,6 +32,7 @@ pub const SUPPORTED: &[(&str, i16)] = &[
     (SHARE_VERSION, 2),
     (STREAMS_VERSION, 1),
     (TIER, 1),
+    (TIER_RESTORE, 1),
     (TRANSACTION_VERSION, 2),
 ];
 
