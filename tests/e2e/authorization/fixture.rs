@@ -61,8 +61,10 @@ impl Fixture {
             self.scratch.write(&file, format!("{}{}", issued.key_pem.as_str(), issued.chain_pem));
             text += &format!("ssl.keystore.location={}\n", self.scratch.path(&file).display());
         }
-        self.scratch.write("client.properties", text);
-        Security::from_file(self.scratch.path("client.properties").as_path()).expect("a valid file")
+        // A client follows changes of its file, so users can't share one.
+        let file = format!("{}.properties", user.unwrap_or("anonymous"));
+        self.scratch.write(&file, text);
+        Security::from_file(self.scratch.path(&file).as_path()).expect("a valid file")
     }
 
     pub async fn login(&self, user: &str) -> Connection {
