@@ -13,10 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::{DIRECT_ALIGNMENT, DiskFile};
+use crate::disk::DiskFile;
 use crate::staging;
-
-const PAGE: u64 = DIRECT_ALIGNMENT as u64;
 
 /// A file with a queue of appends. [`DiskFile::sync_data`] covers only what has left the queue.
 ///
@@ -100,7 +98,7 @@ impl WriteBehind {
     /// The disk's. The bytes stay queued then.
     pub fn drain_direct(&self) -> io::Result<()> {
         self.drain(|queue, range| {
-            let pages = range.start.next_multiple_of(PAGE)..range.end / PAGE * PAGE;
+            let pages = whole_pages(&range, self.page_bytes());
             if pages.is_empty() {
                 return self.write_buffered(queue, range);
             }
@@ -151,6 +149,10 @@ impl WriteBehind {
     }
 }
 
+const fn whole_pages(range: &Range<u64>, page_bytes: u64) -> Range<u64> {
+    range.start.next_multiple_of(page_bytes)..range.end / page_bytes * page_bytes
+}
+
 impl DiskFile for WriteBehind {
     fn len(&self) -> io::Result<u64> {
         let queued = self.queue.lock().range();
@@ -171,6 +173,10 @@ impl DiskFile for WriteBehind {
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.drain_buffered()?;
         self.file.write_all_at(parts, position)
+    }
+
+    fn page_bytes(&self) -> u64 {
+        self.file.page_bytes()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -228,7 +234,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
         fn it_reads_like_a_plain_file(
-            steps in prop::collection::vec((0..7, prop_oneof![0..20_000u64, Just(PAGE), Just(0)]), 1..16),
+            steps in prop::collection::vec((0..7, prop_oneof![0..20_000u64, Just(rustix::param::page_size() as u64), Just(0)]), 1..16),
         ) {
             let dir = tempfile::tempdir().expect("a directory");
             let (file, mut model) = (open(&dir), Vec::new());
@@ -256,6 +262,15 @@ mod tests {
             file.drain_direct().expect("written");
             prop_assert!(std::fs::read(dir.path().join("file")).expect("read") == model);
         }
+    }
+
+    #[test]
+    fn a_direct_write_shares_no_page_of_any_size() {
+        assert_eq!(whole_pages(&(100..140_000), 4096), 4096..139_264);
+        assert_eq!(whole_pages(&(100..140_000), 65_536), 65_536..131_072);
+        assert!(whole_pages(&(4096..70_000), 65_536).is_empty());
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(open(&dir).page_bytes(), rustix::param::page_size() as u64);
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl Log {
         self.core.check()?;
         // A direct write may be in flight to the last page, and a replaced segment's path names another file.
         let synced = segment.synced_len();
-        let limit = if segment.is_dirty() { synced - synced % DIRECT_ALIGNMENT as u64 } else { synced };
+        let limit = if segment.is_dirty() { synced - synced % slice.file.page_bytes() } else { synced };
         let len = limit.min(slice.position + slice.len as u64).saturating_sub(position) as usize;
         if len == 0 || !self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, segment)) {
             return Ok(());

@@ -267,6 +267,10 @@ impl DiskFile for FsFile {
         }
     }
 
+    fn page_bytes(&self) -> u64 {
+        rustix::param::page_size() as u64
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

@@ -25,7 +25,7 @@ pub struct OpenMode {
     pub unshared: bool,
 }
 
-/// The alignment of direct I/O in bytes: a page, which every disk accepts.
+/// The alignment of direct I/O in bytes, which every disk accepts. A page of memory may be larger.
 pub const DIRECT_ALIGNMENT: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +168,10 @@ pub trait DiskFile: Debug + Send + Sync {
     /// durable.
     fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.write_all_at(&[IoSlice::new(bytes)], position)
+    }
+    /// The unit of the page cache, up to 64 KiB on arm64. Direct and buffered writes must share no page.
+    fn page_bytes(&self) -> u64 {
+        DIRECT_ALIGNMENT as u64
     }
     /// Truncates or extends the file.
     fn set_len(&self, len: u64) -> io::Result<()>;
