@@ -13,7 +13,7 @@ use std::io::Read;
 use std::path::Path;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD as BASE64};
 use zeroize::Zeroizing;
 
 use super::error::{SecretError, TrustError};
@@ -21,6 +21,8 @@ use super::sealing::{self, Key, derive};
 use super::subject::Fingerprint;
 
 const FULL: &str = "loggos-secret-1";
+/// 32 bytes in standard Base64, for a Helm template, which can't compute the checksum. It is never written.
+const RANDOM: &str = "loggos-random-1";
 const WITNESS: &str = "loggos-witness-1";
 const RETIRED: &str = "loggos-retired-1";
 const SUPERSEDED: &str = "#loggos-superseded-1";
@@ -90,6 +92,9 @@ impl ClusterSecret {
             let key = |text| decode(text).ok_or(SecretError::Corrupt(number));
             match line.split_once(':') {
                 Some((kind @ (FULL | WITNESS), text)) => active.push((kind, key(text)?)),
+                Some((RANDOM, text)) => {
+                    active.push((FULL, decode_random(text).ok_or(SecretError::Corrupt(number))?));
+                }
                 Some((RETIRED, text)) => rest.retired.push(key(text)?),
                 Some((SUPERSEDED, text)) => rest.superseded.push(key(text)?),
                 Some((PINNED, text)) => drop(rest.pinned.insert(Fingerprint(*key(text)?))),
@@ -244,4 +249,9 @@ fn decode(text: &str) -> Option<Key> {
     let bytes = Zeroizing::new(BASE64.decode(text).ok()?);
     let (key, checksum) = bytes.split_first_chunk::<32>()?;
     (checksum == crc32fast::hash(key).to_be_bytes()).then(|| Key::new(*key))
+}
+
+fn decode_random(text: &str) -> Option<Key> {
+    let bytes = Zeroizing::new(STANDARD.decode(text).ok()?);
+    Some(Key::new(bytes.as_slice().try_into().ok()?))
 }

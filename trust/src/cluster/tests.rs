@@ -187,3 +187,11 @@ proptest! {
         prop_assert!(!error.contains(std::str::from_utf8(&text[30..40]).unwrap()));
     }
 }
+
+#[test]
+fn random_bytes_are_a_secret_only_at_full_length() {
+    let parse = |text: String| ClusterSecret::parse(format!("loggos-random-1:{text}").as_bytes());
+    let secret = parse("+/".repeat(21) + "A=").expect("32 bytes");
+    assert!(secret.to_text().starts_with("loggos-secret-1:-_-_"));
+    assert!(parse("+/".repeat(20)).is_err() && parse(String::new()).is_err());
+}
