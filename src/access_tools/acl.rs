@@ -10,7 +10,7 @@ use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
 };
-use loggos_runtime::options::Bootstrap;
+use loggos_runtime::options::{Bootstrap, acl_filter};
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 use serde_json::{Value, json};
@@ -223,16 +223,7 @@ async fn delete(Delete { permission, rule }: &Delete) -> Result<Vec<Acl>, Failur
             "there is no ACL \"{missing}\"; nothing was deleted. See `loggos acl list`"
         )));
     }
-    let exactly = |Acl { pattern, entry }: Acl| AclFilter {
-        resource_type: Some(pattern.resource_type),
-        name: Some(pattern.name),
-        pattern_type: PatternFilter::from_code(pattern.pattern_type.code()).ok(),
-        principal: Some(entry.principal),
-        host: Some(entry.host),
-        operation: Some(entry.operation),
-        permission: Some(entry.permission),
-    };
-    Ok(admin.delete_acls(&acls.into_iter().map(exactly).collect::<Vec<_>>()).await?)
+    Ok(admin.delete_acls(&acls.into_iter().map(acl_filter).collect::<Vec<_>>()).await?)
 }
 
 fn to_json(Acl { pattern, entry }: &Acl) -> Value {

@@ -138,12 +138,24 @@ impl DrainPlan {
     /// Plans to move a broker's leadership away, and its replicas too if `with_replicas`.
     #[boxed]
     pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
+        Self::avoiding(admin, id, with_replicas, &[]).await
+    }
+
+    /// The same, without moving a replica to one of `leaving`.
+    #[boxed]
+    pub async fn avoiding(
+        admin: &Admin,
+        id: BrokerId,
+        with_replicas: bool,
+        leaving: &[BrokerId],
+    ) -> Result<Self, Failure> {
         // Read before the topics, so that a reassignment that completes in between does no harm.
         let moving = admin.reassignments().await?;
         let mut topics = admin.list_topics().await?;
         placement::complete_moves(&mut topics, &moving);
         let nodes = admin.describe_cluster().await?.brokers;
-        let others = placement::racks(nodes.iter().filter(|node| node.id != id));
+        let others =
+            placement::racks(nodes.iter().filter(|node| node.id != id && !leaving.contains(&node.id)));
         let moves = if with_replicas {
             moves_away(&topics, id, &others).map_err(Failure::usage)?
         } else {

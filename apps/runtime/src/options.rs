@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, ValueEnum};
 use loggos_boxed::boxed;
 use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
+use loggos_protocol::acl::{Acl, AclFilter, PatternFilter};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 
@@ -181,6 +182,19 @@ pub fn position(text: &str) -> Result<OffsetSpec, ParseError> {
 /// [`instant::time`] by this machine's clock.
 pub fn time(text: &str) -> Result<Timestamp, ParseError> {
     instant::time(text, now())
+}
+
+/// The filter that selects only this ACL.
+pub fn acl_filter(Acl { pattern, entry }: Acl) -> AclFilter {
+    AclFilter {
+        resource_type: Some(pattern.resource_type),
+        name: Some(pattern.name),
+        pattern_type: PatternFilter::from_code(pattern.pattern_type.code()).ok(),
+        principal: Some(entry.principal),
+        host: Some(entry.host),
+        operation: Some(entry.operation),
+        permission: Some(entry.permission),
+    }
 }
 
 /// `KEY=VALUE`.

@@ -19,6 +19,7 @@
 //! | `ensemble` | `loggos coordinator status, members, add, remove, replace, transfer` |
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
+//! | `kubernetes` | `loggos kubernetes`: what the pods of the Helm chart run |
 //! | `ends` | independent offset lookups in many partitions |
 //! | `preview` | dry runs, and what a change deletes, skips or replays |
 //!
@@ -38,6 +39,7 @@ mod group_redrive;
 mod group_reset;
 mod health;
 mod http;
+mod kubernetes;
 mod output;
 mod perf;
 mod preview;
@@ -109,6 +111,9 @@ pub enum OperatorTool {
     Doctor(doctor::Options),
     /// Exit with 0 if a server is ready, and with 1 otherwise
     Health(health::Options),
+    /// What the pods and hooks of the Helm chart run
+    #[command(subcommand)]
+    Kubernetes(kubernetes::Command),
     /// The subcommands of `loggos coordinator`
     #[command(skip)]
     Ensemble(ensemble::Command),
@@ -142,6 +147,7 @@ impl OperatorTool {
                 Self::DumpLog(options) => dump_log::run(&options),
                 Self::Doctor(options) => doctor::run(options).await,
                 Self::Health(options) => health::run(&options).await,
+                Self::Kubernetes(command) => kubernetes::run(command).await,
                 Self::Ensemble(command) => ensemble::run(command).await,
             }
         })

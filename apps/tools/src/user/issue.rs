@@ -54,7 +54,7 @@ enum LoginError {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum PasswordFileError {
+pub enum PasswordFileError {
     #[error(transparent)]
     Read(#[from] std::io::Error),
     #[error(transparent)]
@@ -128,7 +128,7 @@ pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Fa
     pem.map_err(Failure::usage)
 }
 
-fn read_password(path: &Path) -> Result<Password, PasswordFileError> {
+pub fn read_password(path: &Path) -> Result<Password, PasswordFileError> {
     let mut bytes = Vec::new();
     let read = match path == Path::new("-") {
         true => std::io::stdin().take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes),

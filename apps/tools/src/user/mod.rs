@@ -26,6 +26,7 @@ use loggos_runtime::terminal;
 use loggos_trust::password::Password;
 use serde_json::{Value, json};
 
+pub use self::issue::read_password;
 use self::profile::{Format, Login, Profile};
 use super::json::{self, Shown};
 use super::{Failure, table};
