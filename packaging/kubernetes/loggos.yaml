@@ -1,5 +1,14 @@
-# A cluster of three servers, in any namespace. Clients use loggos.NAMESPACE.svc:9092.
-# Push the Dockerfile's image to your registry and name it below. See docs/guides/install.md.
+# Generated from packaging/helm by packaging/kubernetes/generate. See docs/guides/kubernetes.md.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: loggos
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: loggos}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,15 +25,6 @@ spec:
     - {name: peer, port: 2888}
     - {name: bulk, port: 3888}
     - {name: http, port: 9644}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: loggos
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: loggos}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,35 +44,69 @@ spec:
     spec:
       terminationGracePeriodSeconds: 35
       automountServiceAccountToken: false
-      # Service links would add LOGGOS_* variables.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 999
+        runAsNonRoot: true
+        runAsUser: 999
+        seccompProfile:
+          type: RuntimeDefault
+      # Only the voters count, or the other brokers could even out a node or a zone that has a majority of the votes.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchExpressions:
+                    - {key: statefulset.kubernetes.io/pod-name, operator: In, values: ["loggos-0","loggos-1","loggos-2"]}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchExpressions:
+                    - {key: statefulset.kubernetes.io/pod-name, operator: In, values: ["loggos-0","loggos-1","loggos-2"]}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: loggos}
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: loggos}
       containers:
         - name: loggos
-          image: loggos:0.2.0
+          image: "loggos:0.2.0"
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          args:
+            - kubernetes
+            - serve
+            - --pod=$(POD)
+            - --domain=$(DOMAIN)
+            - --voters=3
+            - --
+            - "--set=default.replication.factor=3"
+            - "--set=min.insync.replicas=2"
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
             - {name: DOMAIN, value: "loggos.$(NAMESPACE).svc"}
-            - {name: LOGGOS_SERVERS, value: "loggos-0.$(DOMAIN):2888,loggos-1.$(DOMAIN):2888,loggos-2.$(DOMAIN):2888"}
-            - {name: LOGGOS_ADVERTISE, value: "$(POD).$(DOMAIN):9092"}
-            - {name: LOGGOS_HTTP_HOST, value: "loggos,$(DOMAIN)"}
-            - {name: LOGGOS_SET, value: "default.replication.factor=3;min.insync.replicas=2"}
+            - {name: LOGGOS_RACK, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            - {name: LOGGOS_HTTP_HOST, value: "loggos,loggos.$(NAMESPACE),$(DOMAIN),$(DOMAIN).cluster.local"}
             - {name: LOGGOS_LOG_FORMAT, value: json}
-            # TLS, logins and ACLs from the first start on:
-            # - {name: LOGGOS_SECURE, value: "true"}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: http, containerPort: 9644}
@@ -85,13 +119,10 @@ spec:
             httpGet: {path: /healthz, port: http}
             timeoutSeconds: 5
             failureThreshold: 6
-          # No limits: a throttled server loses its leases, and spare memory serves as page cache.
           resources:
-            requests: {cpu: 500m, memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            requests:
+              cpu: 500m
+              memory: 256Mi
           volumeMounts:
             - {name: data, mountPath: /data}
   volumeClaimTemplates:
@@ -101,3 +132,19 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 20Gi}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: loggos
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: loggos}
+  policyTypes: [Ingress]
+  ingress:
+    # The peer ports (2888, 3888) and the registry (2181) are for the servers.
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: loggos}
+    - ports: [{port: 9092}]
+    - ports: [{port: 9644}]

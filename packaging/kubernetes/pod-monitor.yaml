@@ -1,4 +1,5 @@
-# For clusters that run the Prometheus operator.
+# Generated from packaging/helm by packaging/kubernetes/generate. See docs/guides/kubernetes.md.
+---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -1,0 +1,38 @@
+{{- /* What the schema can't express. */}}
+{{- $name := include "loggos.name" . }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
+{{- fail (printf "%s can't name a StatefulSet: begin with a letter, and use no dot and at most 52 characters" $name) }}
+{{- end }}
+{{- with .Values }}
+{{- if lt (int .replicas) (int .voters) }}
+{{- fail (printf "replicas can't be below %v: the first pods hold the coordinator's votes (see voters)" .voters) }}
+{{- end }}
+{{- if and (not .secure) (or .users .acls .existingSecret .tls.secret .tls.externalSecret) }}
+{{- fail "users, acls, existingSecret and tls need secure=true" }}
+{{- end }}
+{{- range $topic, $spec := .topics }}
+{{- if gt (int $spec.replicationFactor) (int $.Values.replicas) }}
+{{- fail (printf "topics.%s.replicationFactor is above replicas" $topic) }}
+{{- end }}
+{{- end }}
+{{- range keys (pick .config "listeners" "advertised.listeners" "listener.security.protocol.map" "authorizer.class.name") }}
+{{- fail (printf "config: %s follows from external and secure" .) }}
+{{- end }}
+{{- end }}
+{{- with .Values.external }}
+{{- if and .type (not $.Values.secure) (not .allowPlaintext) }}
+{{- fail "whoever reaches an external port could do anything: set secure=true, or external.allowPlaintext=true" }}
+{{- end }}
+{{- if and (eq .type "LoadBalancer") (not .domain) (not .hosts) }}
+{{- fail "LoadBalancer needs external.domain or external.hosts" }}
+{{- end }}
+{{- if and .domain .hosts }}
+{{- fail "set only one of external.domain and external.hosts" }}
+{{- end }}
+{{- if and .hosts (lt (len .hosts) (int $.Values.replicas)) }}
+{{- fail "external.hosts needs an entry for each of the replicas" }}
+{{- end }}
+{{- if and $.Values.tls.externalSecret (not .type) }}
+{{- fail "tls.externalSecret needs external.type" }}
+{{- end }}
+{{- end }}
