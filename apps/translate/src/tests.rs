@@ -329,6 +329,7 @@ fn what_kafka_ignores_or_would_stall_producers_is_not_applied() {
                 log.flush.interval.ms=60000\nlog.flush.interval.messages=9\nzookeeper.connect=localhost:2181/kafka";
     assert_eq!(applied(&server(text), ""), ["listeners=PLAINTEXT://:9092"]);
     for shared in ["zookeeper.connect=zoo:2181", "zookeeper.connect=localhost:1,localhost:2"] {
+        assert!(!translated(&server(shared), "KAFKA_CONTROLLER_QUORUM_VOTERS=1@a:1").has_errors());
         assert!(
             translated(&server(shared), "").has_errors()
                 && !translated(&server(shared), "--servers=a,b,c").has_errors()

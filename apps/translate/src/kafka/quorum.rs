@@ -10,6 +10,7 @@ use crate::translator::{SHARED_ZOOKEEPER, Setting, Translator, host_and_port};
 const COORDINATOR_PORT: u16 = 2181;
 /// Not the default address, which a server with peers on other machines opens to them.
 const PRIVATE_COORDINATOR: &str = "127.0.0.1:2182";
+const VOTERS: [&str; 2] = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
 
 #[derive(Clone, Copy)]
 pub(super) struct Roles {
@@ -47,7 +48,7 @@ pub(super) fn translate(
         let text = "the controller listener has TLS or SASL, and the ensemble would be open; give --secure";
         translator.reject(&listeners.origin, text);
     }
-    let setting = translator.take_first(&["controller.quorum.voters", "controller.quorum.bootstrap.servers"]);
+    let setting = translator.take_first(&VOTERS);
     let Some(setting) = setting.filter(|setting| !ensemble::is_given(translator, &setting.origin)) else {
         return;
     };
@@ -136,8 +137,10 @@ fn zookeeper(translator: &mut Translator<'_>) {
         let servers = connect.value.split('/').next().unwrap_or_default();
         let is_own =
             !servers.contains(',') && is_local(host_and_port(servers).map_or(servers, |(host, _)| host));
+        let has_voters = VOTERS.iter().any(|key| super::logins::value(translator, key).is_some());
         match ["coordinator", "servers", "join"].into_iter().find(|flag| translator.given(flag).is_some()) {
             Some(flag) => translator.no_effect(&connect.origin, format!("--{flag} is given")),
+            None if has_voters => translator.no_effect(&connect.origin, "KRaft's voters are given"),
             None if !is_own => translator.reject(&connect.origin, SHARED_ZOOKEEPER),
             None => translator.warn(
                 &connect.origin,
