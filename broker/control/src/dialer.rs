@@ -78,7 +78,8 @@ fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, Confi
 }
 
 fn is_for_clients(config: &str) -> bool {
-    config.starts_with("ssl.") && !["ssl.client.auth", "ssl.principal.mapping.rules"].contains(&config)
+    config.starts_with("ssl.")
+        && !["ssl.client.auth", "ssl.crl.location", "ssl.principal.mapping.rules"].contains(&config)
 }
 
 fn digest(token: &Password) -> String {

@@ -8,7 +8,7 @@ use loggos_client::Security;
 use loggos_client::connection::Connection;
 use loggos_client::lock::{LockError, LockOptions, LockService, Mode};
 use loggos_harness::wire::name;
-use loggos_harness::{DEADLINE, eventually, have};
+use loggos_harness::{DEADLINE, Server, eventually, have};
 use loggos_protocol::kafka::messages::{MetadataRequest, metadata_request::MetadataRequestTopic};
 use loggos_registry::{RegistrySecurity, Session, SessionOptions};
 use loggos_trust::Trust;
@@ -409,4 +409,12 @@ fn a_revocation_list_is_reloaded_and_ends_open_connections() {
     server.signal(Signal::HUP);
     eventually("its connection ends", || !site.is_served(&open));
     assert!(site.kafka(&security).is_none() && site.is_served(&bystander.kafka));
+
+    // Brokers take the settings of their own listener to connect to each other.
+    let flags = format!(
+        "--set listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0 --set inter.broker.listener.name=SSL \
+         --set ssl.keystore.location={0}.pem --set ssl.truststore.location={0}.ca --set ssl.crl.location={file}",
+        dir.path("first").display()
+    );
+    assert_eq!(Server::start(&flags.split(' ').collect::<Vec<_>>()).stop(), Some(0));
 }
