@@ -393,7 +393,12 @@ impl Partition {
     fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let needs_lease = self.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.has_lease() } else { self.is_confirmed() };
-        self.check_role(current_epoch, is_confirmed && !self.awaits_comparison())
+        let epoch = self.check_role(current_epoch, is_confirmed)?;
+        match self.awaits_comparison() {
+            false => Ok(epoch),
+            true if self.has_enough_in_sync() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            true => Err(ErrorCode::NOT_ENOUGH_REPLICAS),
+        }
     }
 
     fn check_role(&self, current_epoch: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
@@ -406,10 +411,6 @@ impl Partition {
         }
         check_epoch(epoch, current_epoch)?;
         Ok(epoch)
-    }
-
-    fn awaits_comparison(&self) -> bool {
-        self.progress.replication.lock().awaits_comparison()
     }
 
     fn has_lease(&self) -> bool {
@@ -447,8 +448,9 @@ impl Partition {
         let predecessor = rejections.predecessor(&header, moment);
         let turn = self.turn.read();
         let has_gap = || self.is_replicated() && self.log.producers().has_gap_before(&header);
-        let epoch = self
-            .check_writable(epoch)
+        let writable = self.check_writable(epoch);
+        let code = writable.err().filter(|code| *code == ErrorCode::NOT_ENOUGH_REPLICAS);
+        let epoch = writable
             .ok()
             .filter(|_| !self.may_repeat_evicted(&header))
             .filter(|epoch| !rejections.defers(*epoch, &header, moment, has_gap));
@@ -456,7 +458,7 @@ impl Partition {
             rejections.rejected(&header, code, moment);
             AppendError::Other(code)
         };
-        let epoch = epoch.ok_or_else(|| reject(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let epoch = epoch.ok_or_else(|| reject(code.unwrap_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)))?;
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };

@@ -246,6 +246,10 @@ impl Partition {
         if is_rejected { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
     }
 
+    pub(super) fn awaits_comparison(&self) -> bool {
+        self.progress.replication.lock().awaits_comparison()
+    }
+
     fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
         let end = self.progress.replication.lock().inherited_end();
         let inherited = (self.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
