@@ -228,6 +228,7 @@ final class Cluster {
                 String log = Files.readString(directory.resolve("broker" + id + ".log"));
                 throw new AssertionError("no start: " + log.substring(Math.max(0, log.length() - 300)));
             });
+            letClientsNotice();
         }
 
         void stop() throws Exception {
@@ -236,8 +237,12 @@ final class Cluster {
             process = null;
             ending.destroy();
             if (!ending.waitFor(60, TimeUnit.SECONDS)) throw new AssertionError("broker " + id + " did not stop in 60 s");
-            // These tests expect the client to notice the restart before it acknowledges, and Loggos is back within 100 ms.
-            if (run.method.contains("testLeaderRestartWithoutLeadershipChange")) Thread.sleep(1000);
+            letClientsNotice();
+        }
+
+        /** Kafka takes seconds to stop and to start. These tests allow no retry, and need that time for the client's backoff. */
+        private void letClientsNotice() throws InterruptedException {
+            if (run.method.matches(".*::test(LeaderRestartWithoutLeadershipChange.*|NotEnoughReplicasAfterBrokerShutdown)")) Thread.sleep(2000);
         }
 
         <T> T request(ApiMessage request, int version) throws IOException {
