@@ -10,6 +10,8 @@ pub const ELR: &str = "loggos.elr";
 pub const LARGE_MEMBERS: &str = "loggos.large.members";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
+/// Holding retention for share groups, and resuming one that has expired.
+pub const SHARE_RETENTION: &str = "loggos.share.retention";
 /// Share groups; level 2 has dead-letter topics (KIP-1191).
 pub const SHARE_VERSION: &str = "share.version";
 /// Streams groups (KIP-1071).
@@ -29,6 +31,7 @@ pub const SUPPORTED: &[(&str, i16)] = &[
     (ELR, 1),
     (LARGE_MEMBERS, 1),
     (PIPELINED_FETCH, 1),
+    (SHARE_RETENTION, 1),
     (SHARE_VERSION, 2),
     (STREAMS_VERSION, 1),
     (TIER, 1),
@@ -44,6 +47,7 @@ pub enum Feature {
     GroupTypes,
     LargeMembers,
     SchemaValidation,
+    ShareRetention,
     Tiering,
     Transactions,
 }
@@ -57,6 +61,7 @@ impl Feature {
             // Schema validation was released together with share groups, and without a name.
             Self::GroupTypes | Self::SchemaValidation => SHARE_VERSION,
             Self::LargeMembers => LARGE_MEMBERS,
+            Self::ShareRetention => SHARE_RETENTION,
             Self::Tiering => TIER,
             Self::Transactions => TRANSACTION_VERSION,
         }
@@ -68,6 +73,7 @@ impl Feature {
             Self::GroupTypes => "share groups, streams groups and group configs",
             Self::LargeMembers => "group members of over 1 MiB",
             Self::SchemaValidation => "schema validation",
+            Self::ShareRetention => "holding retention for share groups, and their expiry",
             Self::Tiering => "tiered storage",
             Self::Transactions => "transactions",
         }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use loggos_control::features::Feature;
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::redrive;
 use loggos_registry::clock;
@@ -87,6 +88,8 @@ async fn expire_if_abandoned(
     {
         return None;
     }
+    // An older group coordinator would ignore the tombstone.
+    services.admin.require(Feature::ShareRetention).await.ok()?;
     let paths = services.groups.share_partitions(group).await.ok()?;
     let states = states::read(services.registry.session(), &Vec::from_iter(paths.clone())).await.ok()?;
     let logs = states::log_offsets(table, &services.peers, &Vec::from_iter(states.keys().copied())).await;

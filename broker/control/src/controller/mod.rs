@@ -386,8 +386,8 @@ impl Admin {
                 schemas::pin(topic, partitions, &before, &mut after)?;
                 tiering::keep_enabled(&before, &mut after);
                 self.check_tiering(topic, &before, &after).await?;
-                self.require_for_configs(&before, &after).await?;
             }
+            self.require_for_configs(&before, &after).await?;
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);
             }

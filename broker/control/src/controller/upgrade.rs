@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
 use loggos_config::Configs;
+use loggos_config::keys::group::loggos_share_retention_hold_topics as HELD_TOPICS;
 use loggos_config::keys::topic::{
     confluent_key_schema_validation, confluent_value_schema_validation, loggos_schema_validation,
 };
@@ -49,7 +50,11 @@ const fn marker(feature: Feature) -> Option<&'static str> {
     match feature {
         Feature::GroupTypes => Some(path::GROUP_CONFIGS),
         Feature::Transactions => Some(path::TRANSACTIONS),
-        Feature::Compaction | Feature::LargeMembers | Feature::SchemaValidation | Feature::Tiering => None,
+        Feature::Compaction
+        | Feature::LargeMembers
+        | Feature::SchemaValidation
+        | Feature::ShareRetention
+        | Feature::Tiering => None,
     }
 }
 
@@ -112,7 +117,7 @@ impl Admin {
         Ok(None)
     }
 
-    /// Requires the features that a change of a topic's configs turns on; a new topic had no configs.
+    /// Requires the features that a change of configs turns on; a new topic had no configs.
     pub(super) async fn require_for_configs(
         &self,
         before: &Configs,
@@ -129,6 +134,10 @@ impl Admin {
             if is_on(after) && !is_on(before) {
                 self.require(Feature::SchemaValidation).await.map_err(FeatureError::invalid_config)?;
             }
+        }
+        let held = after.get(HELD_TOPICS.name).filter(|topics| !topics.is_empty());
+        if held.is_some() && held != before.get(HELD_TOPICS.name) {
+            self.require(Feature::ShareRetention).await.map_err(FeatureError::invalid_config)?;
         }
         Ok(())
     }
@@ -153,11 +162,12 @@ mod tests {
     use crate::features::{SUPPORTED, TIER_STORE};
     use crate::metadata::{BrokerView, ReplicaCounts};
 
-    const ALL: [Feature; 6] = [
+    const ALL: [Feature; 7] = [
         Feature::Compaction,
         Feature::GroupTypes,
         Feature::LargeMembers,
         Feature::SchemaValidation,
+        Feature::ShareRetention,
         Feature::Tiering,
         Feature::Transactions,
     ];
@@ -230,6 +240,8 @@ mod tests {
         let rejected = mixed[1].require_for_configs(&none, &validated).await;
         assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
         assert_eq!(mixed[1].require_for_configs(&validated, &validated).await, Ok(()));
+        assert!(mixed[1].require_for_configs(&none, &on(HELD_TOPICS.name)).await.is_err());
+        assert_eq!(mixed[1].require_for_configs(&on(HELD_TOPICS.name), &none).await, Ok(()));
 
         let (shared, tiered) = ([&new[..], &[TIER_STORE]].concat(), on("remote.storage.enable"));
         for (admin, expected) in [
