@@ -26,7 +26,11 @@ pub(super) fn guard(_: &ListGroupsRequest, check: &mut Check<'_>) -> Verdict<Lis
 
 pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let version = context.version();
-    let ids = match context.groups.ids().await {
+    // Partition leaders send this, whatever the number of consumer groups.
+    let is_for_share_groups = request.types_filter.len() == 1 && matches(&request.types_filter, "share");
+    let ids =
+        if is_for_share_groups { context.groups.share_group_ids().await } else { context.groups.ids().await };
+    let ids = match ids {
         Ok(ids) => ids,
         Err(code) => return ListGroupsResponse::default().with_error_code(code.raw()),
     };

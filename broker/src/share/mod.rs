@@ -136,7 +136,7 @@ impl Shares {
         let (shares, own) = (Arc::clone(&self), Arc::clone(&services));
         upkeep.spawn(crate::tasks::child(async move {
             tokio::join!(
-                sweep::run(&shares, &own.registry),
+                sweep::run(&shares, &own),
                 shares.close_accounts(&own.registry),
                 survey::run(&shares.table, &own)
             );

@@ -1,31 +1,36 @@
 //! A leader's work for groups whose members are away. When it begins to lead or its log start moves, it reads
 //! all groups' states of that partition, and claims those with deleted records or unwritten letters.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::join_all;
 use loggos_protocol::ids::{GroupId, LeaderEpoch};
-use loggos_registry::{Registry, RegistryError};
+use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::messages::ListGroupsRequest;
+use loggos_registry::RegistryError;
 use loggos_share::Stored;
 
-use super::Shares;
 use super::states::{self, ByTopic};
+use super::{Services, Shares};
 use crate::partition::Partition;
 
 /// Before each sweep, which also keeps it out of the way of a failover.
 const PAUSE: Duration = Duration::from_secs(1);
 /// After a sweep, for each group that it had to look at.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
+const LIST_GROUPS_VERSION: i16 = 5;
 
-pub(super) async fn run(shares: &Shares, registry: &Registry) {
-    let mut applied = shares.table.applied();
+pub(super) async fn run(shares: &Shares, services: &Services) {
+    let (mut applied, mut known) = (shares.table.applied(), BTreeSet::new());
     loop {
         tokio::time::sleep(PAUSE).await;
         applied.mark_unchanged();
         let partitions = shares.take_unswept();
         if !partitions.is_empty() {
-            match sweep(shares, registry, &partitions).await {
+            match sweep(shares, services, &partitions, &mut known).await {
                 Ok(groups) => tokio::time::sleep(PAUSE_PER_GROUP * groups).await,
                 Err(error) => {
                     tracing::debug!(%error, "can't read the states of share groups; retrying");
@@ -41,19 +46,43 @@ pub(super) async fn run(shares: &Shares, registry: &Registry) {
     }
 }
 
-/// Returns the number of groups of all kinds.
+/// At least the share groups that the live brokers coordinate; `None` unless all respond.
+async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId>> {
+    let mut groups = services.groups.share_group_ids().await.ok()?;
+    let request = ListGroupsRequest::default().with_types_filter(vec![StrBytes::from_static_str("share")]);
+    let mut others = Vec::from_iter(shares.table.view().brokers.keys().copied());
+    others.retain(|broker| *broker != shares.table.me());
+    let calls = Vec::from_iter(
+        others.into_iter().map(|broker| services.peers.call(broker, &request, LIST_GROUPS_VERSION)),
+    );
+    for response in join_all(calls).await {
+        let listed = response.filter(|response| response.error_code == 0)?.groups;
+        groups.extend(listed.iter().map(|group| GroupId::new(group.group_id.as_str())));
+    }
+    Some(groups)
+}
+
+/// Renews the `known` share groups, and returns the number of groups that it has looked at.
 async fn sweep(
     shares: &Shares,
-    registry: &Registry,
+    services: &Services,
     partitions: &[Arc<Partition>],
+    known: &mut BTreeSet<GroupId>,
 ) -> Result<u32, RegistryError> {
     let mut by_topic = ByTopic::new();
     partitions.iter().for_each(|one| by_topic.entry(one.topic_id()).or_default().push(one.id()));
-    let (session, all) = (registry.session(), registry.groups().group_ids().await?);
-    for group in states::share_groups(session, &all).await? {
-        for ((topic, id), state) in states::of_group(session, &group, &by_topic).await? {
+    let listed = match list_groups(shares, services).await {
+        Some(groups) => groups,
+        None => services.registry.groups().group_ids().await?,
+    };
+    // A group that is moving to another coordinator may be in no listing.
+    let (session, all) =
+        (services.registry.session(), Vec::from_iter(&BTreeSet::from_iter(listed) | &*known));
+    *known = states::share_groups(session, &all).await?;
+    for group in known.iter() {
+        for ((topic, id), state) in states::of_group(session, group, &by_topic).await? {
             if let (Ok(Some(stored)), Some(partition)) = (state, shares.table.get_by_id(topic, id)) {
-                shares.sweep(&group, &partition, &stored);
+                shares.sweep(group, &partition, &stored);
             }
         }
     }

@@ -64,6 +64,8 @@ pub(super) struct Inventory {
     topics: BTreeMap<TopicName, usize>,
     offsets: usize,
     pub share_partitions: usize,
+    /// The unloaded share groups.
+    pub share_groups: BTreeSet<GroupId>,
 }
 
 impl Inventory {
@@ -93,6 +95,7 @@ impl Inventory {
             *entry.or_default() += 1;
         }
         *self.count_of(summary.kind) += summary.offsets;
+        self.share_groups.extend((summary.kind == Kind::Share).then(|| id.clone()));
         self.by_retention.extend(summary.retained_since().map(|since| (since, id.clone())));
         assert!(
             self.unloaded.insert(id.clone(), Box::new(summary)).is_none(),
@@ -111,6 +114,7 @@ impl Inventory {
             }
         }
         *self.count_of(summary.kind) -= summary.offsets;
+        self.share_groups.remove(id);
         if let Some(since) = summary.retained_since() {
             self.by_retention.remove(&(since, id.clone()));
         }

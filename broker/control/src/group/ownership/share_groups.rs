@@ -1,8 +1,11 @@
 //! Counts and selects this broker's share groups, from memory.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
 
 use super::table::{Group, Groups};
 use crate::group::machine::Machine;
@@ -13,6 +16,30 @@ impl Groups {
     pub fn share_partition_count(&self) -> usize {
         let inventory = self.inventory.lock();
         inventory.share_partitions + self.share_count.load(Ordering::Relaxed)
+    }
+
+    /// All share groups that this broker coordinates, and those whose kind it can't tell without waiting.
+    #[boxed]
+    pub async fn share_group_ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
+        self.liveness.ensure().await?;
+        match self.indexed_share_groups() {
+            Some(ids) => Ok(ids),
+            None => self.ids().await,
+        }
+    }
+
+    /// `None` until the groups that have moved here are loaded.
+    fn indexed_share_groups(&self) -> Option<Vec<GroupId>> {
+        let is_other = |group: &Group| group.machine.kind() != Kind::Share;
+        // Under this lock, no group is missed while it is loaded or unloaded.
+        let slots = self.slots.lock();
+        let loaded = slots
+            .iter()
+            .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_other)));
+        let mut ids = BTreeSet::from_iter(loaded.map(|(id, _)| id.clone()));
+        let inventory = self.inventory.lock();
+        ids.extend(inventory.share_groups.iter().cloned());
+        inventory.is_complete.then(|| Vec::from_iter(ids))
     }
 
     /// The share groups whose assignments depend on their backlogs.
@@ -29,7 +56,7 @@ impl Groups {
             .select_loaded(&|Group { head, .. }| head.empty_since.is_some_and(|at| is_old(head.kind, at)));
         let inventory = self.inventory.lock();
         let is_due = |id: &&GroupId| inventory.get(id).is_some_and(|one| is_old(one.kind, one.empty_since));
-        ids.extend(inventory.ids().filter(is_due).cloned());
+        ids.extend(inventory.share_groups.iter().filter(is_due).cloned());
         ids
     }
 
