@@ -80,6 +80,9 @@ impl Partition {
     /// # Errors
     /// The log's; `Closed` when the leader has changed.
     pub fn repair(&self, me: BrokerId, dir: &LogDir, fetch: &mut FetchFrom<'_>) -> Result<bool, LogError> {
+        if self.must_upload_before_repair() {
+            return Ok(false);
+        }
         let (role, mut has_changed) = (self.role(), false);
         has_changed |= self.evict_holes()?;
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.is_candidate();

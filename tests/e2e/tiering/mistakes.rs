@@ -1,13 +1,14 @@
 //! The backup on a bad day: drills, wrong deletions and restores, lost objects and a lost bucket.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 
 use loggos_client::{Message, TransactionalConfig, TransactionalProducer};
 use loggos_harness::{eventually, loggos};
 use loggos_registry::clock;
 use tokio::runtime::Runtime;
 
-use super::fixture::{EARLIEST, Tiered, files, value};
+use super::fixture::{EARLIEST, EARLIEST_LOCAL, Tiered, files, value};
 use super::restore::{ON_REQUEST, restored, store, take_exact_snapshot};
 use crate::support::scratch::Scratch;
 
@@ -250,4 +251,28 @@ fn an_owner_takes_its_store_back_once_the_restored_cluster_has_stopped() {
     wait_until_repaired(&production);
     production.servers[0].kill();
     assert_has(&restored(1, &production.url, &ON_REQUEST, &[]), "orders", 0..20);
+}
+
+#[test]
+fn a_lost_part_is_uploaded_again_although_a_later_batch_is_corrupt_on_the_disk() {
+    let cluster = Tiered::lone(&ON_REQUEST);
+    cluster.cli("topic create orders --partitions 1 --config segment.ms=1000");
+    for _ in 0..3 {
+        cluster.produce("orders", 2);
+        cluster.wait_until_uploaded("orders");
+    }
+    let (rotten, mut segments) = (value(3), files(cluster.servers[0].data_dir().join("broker")));
+    segments.retain(|path| {
+        path.extension().is_some_and(|end| end == "log") && path.to_string_lossy().contains("orders-0")
+    });
+    let found = segments.iter().find_map(|path| {
+        Some((path, fs::read(path).ok()?.windows(rotten.len()).position(|bytes| bytes == rotten.as_bytes())?))
+    });
+    let (path, position) = found.expect("a segment has the record");
+    let segment = fs::File::options().write(true).open(path).expect("a segment");
+    segment.write_all_at(b"rot", position as u64).expect("written");
+    fs::remove_file(cluster.objects("parts").remove(0)).expect("removed");
+    wait_until_repaired(&cluster);
+    eventually("the corrupt batch is evicted", || cluster.offset("orders", EARLIEST_LOCAL) >= 4);
+    assert_has(&cluster, "orders", 0..6);
 }

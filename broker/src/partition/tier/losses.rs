@@ -60,6 +60,20 @@ impl Partition {
         found
     }
 
+    /// Whether the tier has all its corrupt offsets, but evicting those would take the only copy of others.
+    pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
+        let (Some(start), Some(head)) = (self.repair_start(), self.head()) else { return false };
+        let (holes, losses) = (self.log.holes(), self.tier_losses());
+        let are_tiered = holes.iter().all(|hole| {
+            hole.end <= head.end
+                && losses.iter().all(|loss| loss.offsets.end <= hole.start || hole.end <= loss.offsets.start)
+        });
+        are_tiered
+            && holes.last().is_some_and(|last| start < last.start)
+            && !self.log.is_compacted()
+            && !self.config().remote_log_copy_disable
+    }
+
     /// The offset from which an upload repairs the tier.
     pub(super) fn repair_start(&self) -> Option<Offset> {
         let local_start = self.log.log_start();

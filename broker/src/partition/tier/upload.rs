@@ -59,6 +59,8 @@ pub struct Upload {
     /// The head that the parts continue or replace.
     base: Head,
     builder: Builder,
+    /// Where a repair reads the offsets that are corrupt on the disk.
+    fallback: Option<History>,
     start: Offset,
     upto: Offset,
     /// The cleaner's last pass when a rewrite began.
@@ -174,6 +176,7 @@ impl Partition {
             kind,
             base,
             builder,
+            fallback: (is_rewrite && !self.log.is_compacted()).then(|| history.retrying()),
             start: head.end,
             upto,
             last_cleaned: self.last_pass().1,
@@ -221,6 +224,22 @@ impl Upload {
         if first >= self.upto {
             return Ok(None);
         }
+        let hole = self.fallback.as_ref().and_then(|_| log.holes().into_iter().find(|hole| hole.end > first));
+        let upto = hole.map_or(self.upto, |hole| hole.start.min(self.upto));
+        if let Some(history) = self.fallback.as_ref().filter(|_| upto <= first) {
+            let parts = history.parts_from(&self.base, first, 1)?;
+            let part = parts.first().ok_or(TieringError::Unreadable(first))?;
+            let body = history.body(part)?;
+            let views = batch::scan(&body.batches).map_while(Result::ok);
+            let before: usize = views
+                .take_while(|view| view.header.next_offset() <= first)
+                .map(|view| view.bytes.len())
+                .sum();
+            let trailer = (body.aborted, log.copy_producers_before(part.end));
+            let built =
+                self.builder.push_with_producers(body.batches[before..].to_vec(), trailer, (random, now));
+            return built.map(Some).ok_or(TieringError::Unreadable(first));
+        }
         let bytes = log.bytes_from(first)?.saturating_sub(log.bytes_from(self.upto)?);
         if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
             return Ok(None);
@@ -230,7 +249,7 @@ impl Upload {
         batches.clear();
         batches.reserve_exact(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
         let mut next = first;
-        while next < self.upto
+        while next < upto
             && let limit = (self.part_bytes.saturating_sub(batches.len()), batches.is_empty())
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
