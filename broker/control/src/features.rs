@@ -8,6 +8,8 @@ pub const COMPACTION: &str = "loggos.compaction";
 pub const ELR: &str = "loggos.elr";
 /// Members of groups that are stored in several nodes.
 pub const LARGE_MEMBERS: &str = "loggos.large.members";
+/// Validating payloads without another config, and by JSON Schemas.
+pub const PAYLOAD_VALIDATION: &str = "loggos.payload.validation";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
 /// Holding retention for share groups, and resuming one that has expired.
@@ -30,6 +32,7 @@ pub const SUPPORTED: &[(&str, i16)] = &[
     (COMPACTION, 1),
     (ELR, 1),
     (LARGE_MEMBERS, 1),
+    (PAYLOAD_VALIDATION, 1),
     (PIPELINED_FETCH, 1),
     (SHARE_RETENTION, 1),
     (SHARE_VERSION, 2),
@@ -46,6 +49,7 @@ pub enum Feature {
     /// Share groups, streams groups and group configs.
     GroupTypes,
     LargeMembers,
+    PayloadValidation,
     SchemaValidation,
     ShareRetention,
     Tiering,
@@ -61,6 +65,7 @@ impl Feature {
             // Schema validation was released together with share groups, and without a name.
             Self::GroupTypes | Self::SchemaValidation => SHARE_VERSION,
             Self::LargeMembers => LARGE_MEMBERS,
+            Self::PayloadValidation => PAYLOAD_VALIDATION,
             Self::ShareRetention => SHARE_RETENTION,
             Self::Tiering => TIER,
             Self::Transactions => TRANSACTION_VERSION,
@@ -72,6 +77,7 @@ impl Feature {
             Self::Compaction => "compaction",
             Self::GroupTypes => "share groups, streams groups and group configs",
             Self::LargeMembers => "group members of over 1 MiB",
+            Self::PayloadValidation => "validating payloads",
             Self::SchemaValidation => "schema validation",
             Self::ShareRetention => "holding retention for share groups, and their expiry",
             Self::Tiering => "tiered storage",

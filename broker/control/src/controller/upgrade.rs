@@ -52,6 +52,7 @@ const fn marker(feature: Feature) -> Option<&'static str> {
         Feature::Transactions => Some(path::TRANSACTIONS),
         Feature::Compaction
         | Feature::LargeMembers
+        | Feature::PayloadValidation
         | Feature::SchemaValidation
         | Feature::ShareRetention
         | Feature::Tiering => None,
@@ -123,16 +124,14 @@ impl Admin {
         before: &Configs,
         after: &Configs,
     ) -> Result<(), AdminError> {
-        for key in [
-            confluent_key_schema_validation.name,
-            confluent_value_schema_validation.name,
-            loggos_schema_validation.name,
+        for (key, on, feature) in [
+            (confluent_key_schema_validation.name, "true", Feature::SchemaValidation),
+            (confluent_value_schema_validation.name, "true", Feature::SchemaValidation),
+            (loggos_schema_validation.name, "payload", Feature::PayloadValidation),
         ] {
-            let is_on = |configs: &Configs| {
-                configs.get(key).is_some_and(|value| value == "true" || value == "payload")
-            };
+            let is_on = |configs: &Configs| configs.get(key).is_some_and(|value| value == on);
             if is_on(after) && !is_on(before) {
-                self.require(Feature::SchemaValidation).await.map_err(FeatureError::invalid_config)?;
+                self.require(feature).await.map_err(FeatureError::invalid_config)?;
             }
         }
         let held = after.get(HELD_TOPICS.name).filter(|topics| !topics.is_empty());
@@ -162,10 +161,11 @@ mod tests {
     use crate::features::{SUPPORTED, TIER_STORE};
     use crate::metadata::{BrokerView, ReplicaCounts};
 
-    const ALL: [Feature; 7] = [
+    const ALL: [Feature; 8] = [
         Feature::Compaction,
         Feature::GroupTypes,
         Feature::LargeMembers,
+        Feature::PayloadValidation,
         Feature::SchemaValidation,
         Feature::ShareRetention,
         Feature::Tiering,
@@ -240,6 +240,10 @@ mod tests {
         let rejected = mixed[1].require_for_configs(&none, &validated).await;
         assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
         assert_eq!(mixed[1].require_for_configs(&validated, &validated).await, Ok(()));
+        let released = admin(&registry, &[&new, &[Feature::SchemaValidation.name()]], &[]);
+        let payload = Configs::from([(loggos_schema_validation.name.to_owned(), "payload".to_owned())]);
+        assert_eq!(released.require_for_configs(&none, &validated).await, Ok(()));
+        assert!(released.require_for_configs(&none, &payload).await.is_err());
         assert!(mixed[1].require_for_configs(&none, &on(HELD_TOPICS.name)).await.is_err());
         assert_eq!(mixed[1].require_for_configs(&on(HELD_TOPICS.name), &none).await, Ok(()));
 
