@@ -37,7 +37,7 @@ impl SourceOptions {
             Some(url) => Source::Remote(Remote::new(url.clone(), cluster.security().clone())),
             None => Source::of(cluster),
         };
-        Resolver::new(source, TOOL_BYTES_MAX)
+        Resolver::new(source, loggos_budget::fitted(TOOL_BYTES_MAX, 4))
     }
 }
 

@@ -25,7 +25,7 @@ use crate::topic::{LogId, Topic};
 
 loggos_metrics::declare! {
     LOADED: Gauge(Bytes) = "loggos_schemas_loaded_bytes", "Memory of the loaded schemas; new ones are rejected at 256 MiB";
-    CACHED: Gauge(Bytes) = "loggos_schemas_cache_bytes", "Estimated memory of the parsed schemas; the least recently used are evicted at 32 MiB";
+    CACHED: Gauge(Bytes) = "loggos_schemas_cache_bytes", "Estimated memory of the parsed schemas that are cached";
     MISSES: Counter(Count) = "loggos_schemas_cache_misses_total", "Stored schemas that were parsed because the cache lacked them";
     SKIPPED: Gauge(Count) = "loggos_schemas_skipped_records", "Records of _schemas that are unknown or broken";
     CONFLICTS: Counter(Count) = "loggos_schemas_conflicts_total", "Appends to _schemas that lost against another broker's, and were repeated";
@@ -125,7 +125,7 @@ impl Store {
             stalled: Mutex::default(),
             writing: tokio::sync::Mutex::default(),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            parsed: Mutex::new(Parsed::new(PARSED_BYTES_MAX, |parsed| {
+            parsed: Mutex::new(Parsed::new(loggos_budget::fitted(PARSED_BYTES_MAX, 8), |parsed| {
                 parsed.as_ref().map_or(0, |schema| schema.memory())
             })),
         }))
