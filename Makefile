@@ -89,9 +89,15 @@ dist:
 deb: dist
 	packaging/debian/build $${CARGO_TARGET_DIR:-target}/dist/loggos $${CARGO_TARGET_DIR:-target}/debian
 
-# Installs, upgrades and removes the package, the image and the Kubernetes pods (podman, as root).
+# Installs, upgrades and removes the package, the image and the Helm chart (podman, as root).
 packages: build
+	tests/setup --packages
 	tests/packages/run
+
+# Builds the binary, the package and the image for arm64, and tests them under emulation (Debian, as root).
+.PHONY: arm64
+arm64: setup
+	tests/arm64/run
 
 # The gate has a fixed seed for properties and generated data. The long runs draw one, and print it.
 RANDOM_SEED := $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
