@@ -50,7 +50,9 @@ fn run(line: &str) -> String {
 pub(super) fn take_exact_snapshot(server: &Server) {
     let data_dir = server.data_dir().to_string_lossy();
     eventually("an exact snapshot", || {
-        loggos(&["tier", "snapshot", "--data-dir", &data_dir]).status.success()
+        let output = loggos(&["tier", "snapshot", "--data-dir", &data_dir]);
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
+        output.status.success()
     });
 }
 
