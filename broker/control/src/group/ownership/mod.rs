@@ -3,7 +3,8 @@
 //! | file | job |
 //! |---|---|
 //! | `routing` | rendezvous hashing of groups over the live brokers |
-//! | `table` | claims groups, steps their machines, persists and replies |
+//! | `table` | claims groups, steps their machines and replies |
+//! | `persistence` | writes their changes to the registry |
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
 //! | `maintenance` | takeovers, changes of topics, expiry |
@@ -19,6 +20,7 @@ mod inventory;
 pub mod listing;
 mod liveness;
 mod maintenance;
+mod persistence;
 pub mod routing;
 mod share_groups;
 pub mod table;

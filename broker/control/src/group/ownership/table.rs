@@ -4,26 +4,24 @@
 //! Each group has its own lock, held while its machine steps and the change is written, so no group waits for
 //! another.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
+use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::{Record, RecordError};
 use loggos_registry::clock;
-use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, RegistryError};
+use loggos_registry::{Claim, GroupNodes, GroupStore, RegistryError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use super::inventory::{Inventory, Summary};
 use super::liveness::{HasLease, Liveness};
 use super::routing::coordinator_of;
-use crate::controller::{Admin, FeatureError};
-use crate::features::Feature;
-use crate::group::TopicNamePartition;
+use crate::controller::Admin;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
 use crate::group::config::{GroupConfig, config_of};
@@ -33,7 +31,7 @@ use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::offsets::requests::REFRESH_AFTER_MS;
-use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::{Metadata, View};
@@ -45,9 +43,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 /// How long after a request the timer visits its group. The requests in that time share one visit.
 pub(super) const VISIT_DELAY: Duration = Duration::from_millis(50);
 /// How long a standalone consumer counts as running after a commit.
-const IN_USE: Duration = Duration::from_secs(60);
-/// How long the members of a group that has run for longer than that may take to restart.
-const RESTART_GRACE: Duration = Duration::from_secs(600);
+pub(super) const IN_USE: Duration = Duration::from_secs(60);
 /// Kafka's limit for a string. The id is part of a path, and the registry disconnects a broker whose request
 /// is too large.
 pub const GROUP_ID_MAX: usize = i16::MAX as usize;
@@ -77,7 +73,7 @@ pub struct Group {
     /// The registry connection and session of the claim.
     pub(super) connection: u64,
     pub(super) session: u64,
-    loaded_at: Instant,
+    pub(super) loaded_at: Instant,
 }
 
 impl Group {
@@ -136,29 +132,13 @@ impl LockedGroup {
     }
 }
 
-/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the
-/// registry.
-struct Unconfirmed<'a>(Option<&'a Committed>);
-
-impl Unconfirmed<'_> {
-    fn confirm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unconfirmed<'_> {
-    fn drop(&mut self) {
-        self.0.inspect(|committed| committed.invalidate());
-    }
-}
-
 pub struct Groups {
     me: BrokerId,
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
     /// Gates features. A simulation has none, and all its brokers are of this version.
-    admin: Option<Admin>,
+    pub(super) admin: Option<Admin>,
     /// The loaded groups. It is locked before `inventory`.
     pub(super) slots: Mutex<HashMap<GroupId, Slot>>,
     pub(super) inventory: Mutex<Inventory>,
@@ -473,75 +453,6 @@ impl Groups {
         }
     }
 
-    /// Writes a change: the group's head, its members and the partitions' owners.
-    pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
-        let is_empty = group.machine.is_empty();
-        change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
-        let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
-        let members =
-            change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
-        let change_of_nodes =
-            GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
-        if let Machine::Streams(state) = &mut group.machine {
-            if let Some(topology) = state.take_new_topology() {
-                group.nodes.stage_topology(Some(topology.to_vec()));
-            }
-        } else if group.head.kind == Kind::Streams {
-            group.nodes.stage_topology(None);
-        }
-        let committed = Arc::clone(&group.committed);
-        let unconfirmed = Unconfirmed(Some(&committed));
-        let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
-        let _changing = committed.changing.lock().await;
-        match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
-            // A retry succeeds after the upgrade, so the member must not get a fatal error.
-            Err(error) if !is_supported && error.is_permanent() => {
-                tracing::warn!(%error, "a large member waits for the upgrade");
-                return Err(RegistryError::Other {
-                    reason: "not all brokers can read a split member".into(),
-                });
-            }
-            written => written?,
-        }
-        unconfirmed.confirm();
-        if change.head.generation != group.head.generation {
-            group.activity.rebalanced(clock::now());
-        }
-        let may_restart = is_empty && group.head.empty_since.is_none() && group.loaded_at.elapsed() > IN_USE;
-        let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
-        group.head = change.head;
-        group.is_empty_since_assumed = false;
-        group.in_use_until = group.in_use_until.max(Instant::now() + grace);
-        Ok(())
-    }
-
-    /// Lets the change's large members be split, if all brokers can read that. Returns false if not.
-    async fn allow_large_members(
-        &self,
-        nodes: &mut GroupNodes,
-        change: &GroupChange,
-    ) -> Result<bool, RegistryError> {
-        if !change
-            .members
-            .iter()
-            .any(|(id, value)| value.as_ref().is_some_and(|value| nodes.needs_pieces(id, value)))
-        {
-            return Ok(true);
-        }
-        let supported = match &self.admin {
-            Some(admin) => admin.require(Feature::LargeMembers).await,
-            None => Ok(()),
-        };
-        let is_supported = supported.is_ok();
-        match supported {
-            Ok(()) => nodes.allow_pieces(),
-            Err(FeatureError::Registry(error)) => return Err(error),
-            // It may just fit into one node; otherwise the session rejects it.
-            Err(error) => tracing::warn!(%error, "a group's large member can't be split"),
-        }
-        Ok(is_supported)
-    }
-
     /// Deletes a group that has neither members nor commits in flight.
     pub(crate) async fn delete_locked(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
         // Beforehand, because the request may be cancelled.
@@ -562,24 +473,4 @@ fn has_recent_standalone_commit(head: &HeadRecord, committed: &Committed) -> boo
     let mut is_recent = false;
     committed.for_each(|_, record| is_recent |= record.timestamp.raw() > after);
     is_recent
-}
-
-/// The changes of partition ownership. In a consumer group only the changed members are examined: there may
-/// be thousands, each with a change of its own.
-fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
-    let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
-    let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
-    match group.nodes.held_by(change.members.keys()).filter(|_| stays_consumer) {
-        Some(before) => {
-            owners.extend(before.map(|partition| (partition.clone(), None)));
-            let now = group.machine.owners_among(change.members.keys());
-            owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
-        }
-        // Clear all stored owners, then set the current ones.
-        None => {
-            owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
-            owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));
-        }
-    }
-    owners
 }

@@ -1,0 +1,127 @@
+//! Writes a group's changes to the registry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::MemberId;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{GroupChange, GroupNodes, RegistryError, clock};
+
+use super::table::{Group, Groups, IN_USE};
+use crate::controller::FeatureError;
+use crate::features::Feature;
+use crate::group::TopicNamePartition;
+use crate::group::machine::Machine;
+use crate::group::offsets::committed::Committed;
+use crate::group::record::{Change, Kind};
+
+/// How long the members of a group that has run for longer than [`IN_USE`] may take to restart.
+const RESTART_GRACE: Duration = Duration::from_secs(600);
+
+/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the
+/// registry.
+struct Unconfirmed<'a>(Option<&'a Committed>);
+
+impl Unconfirmed<'_> {
+    fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|committed| committed.invalidate());
+    }
+}
+
+impl Groups {
+    /// Writes a change: the group's head, its members and the partitions' owners.
+    pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
+        let is_empty = group.machine.is_empty();
+        change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
+        let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
+        let members =
+            change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
+        let change_of_nodes =
+            GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
+        if let Machine::Streams(state) = &mut group.machine {
+            if let Some(topology) = state.take_new_topology() {
+                group.nodes.stage_topology(Some(topology.to_vec()));
+            }
+        } else if group.head.kind == Kind::Streams {
+            group.nodes.stage_topology(None);
+        }
+        let committed = Arc::clone(&group.committed);
+        let unconfirmed = Unconfirmed(Some(&committed));
+        let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
+        let _changing = committed.changing.lock().await;
+        match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
+            // A retry succeeds after the upgrade, so the member must not get a fatal error.
+            Err(error) if !is_supported && error.is_permanent() => {
+                tracing::warn!(%error, "a large member waits for the upgrade");
+                return Err(RegistryError::Other {
+                    reason: "not all brokers can read a split member".into(),
+                });
+            }
+            written => written?,
+        }
+        unconfirmed.confirm();
+        if change.head.generation != group.head.generation {
+            group.activity.rebalanced(clock::now());
+        }
+        let may_restart = is_empty && group.head.empty_since.is_none() && group.loaded_at.elapsed() > IN_USE;
+        let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
+        group.head = change.head;
+        group.is_empty_since_assumed = false;
+        group.in_use_until = group.in_use_until.max(Instant::now() + grace);
+        Ok(())
+    }
+
+    /// Lets the change's large members be split, if all brokers can read that. Returns false if not.
+    async fn allow_large_members(
+        &self,
+        nodes: &mut GroupNodes,
+        change: &GroupChange,
+    ) -> Result<bool, RegistryError> {
+        if !change
+            .members
+            .iter()
+            .any(|(id, value)| value.as_ref().is_some_and(|value| nodes.needs_pieces(id, value)))
+        {
+            return Ok(true);
+        }
+        let supported = match &self.admin {
+            Some(admin) => admin.require(Feature::LargeMembers).await,
+            None => Ok(()),
+        };
+        let is_supported = supported.is_ok();
+        match supported {
+            Ok(()) => nodes.allow_pieces(),
+            Err(FeatureError::Registry(error)) => return Err(error),
+            // It may just fit into one node; otherwise the session rejects it.
+            Err(error) => tracing::warn!(%error, "a group's large member can't be split"),
+        }
+        Ok(is_supported)
+    }
+}
+
+/// The changes of partition ownership. In a consumer group only the changed members are examined: there may
+/// be thousands, each with a change of its own.
+fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
+    let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
+    let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
+    match group.nodes.held_by(change.members.keys()).filter(|_| stays_consumer) {
+        Some(before) => {
+            owners.extend(before.map(|partition| (partition.clone(), None)));
+            let now = group.machine.owners_among(change.members.keys());
+            owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
+        }
+        // Clear all stored owners, then set the current ones.
+        None => {
+            owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
+            owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));
+        }
+    }
+    owners
+}
