@@ -79,6 +79,8 @@ impl<'a> Encoder<'a> {
         let mut all = branches.iter().map(|branch| types.resolve(branch));
         match value {
             Value::Bool(_) | Value::List(_) => false,
+            // It stands for a value that the decoder has skipped.
+            Value::Null => true,
             _ if self.budget.bytes(branches.len()).is_err() => true,
             Value::Object(entries) => {
                 self.names_branch(branches, entries)

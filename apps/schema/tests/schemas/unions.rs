@@ -95,3 +95,10 @@ fn only_an_ambiguous_branch_is_named_and_it_is_never_guessed() {
         Err(EncodeError::Ambiguous(..))
     ));
 }
+
+#[test]
+fn a_skipped_value_keeps_the_name_of_its_branch() {
+    let schema = avro(r#"[{"type":"bytes","logicalType":"decimal","precision":1},"string"]"#);
+    let partial = schema.decode_partial(&payload(&[0, 2, 99])).expect("valid");
+    assert_eq!((&*partial.value.to_string(), partial.skipped.is_some()), (r#"{"bytes":null}"#, true));
+}
