@@ -66,11 +66,7 @@ impl Declared {
         serde_json::from_slice(&bytes).map_err(|error| invalid(path, error))
     }
 
-    pub async fn apply(&self, admin: &Admin) -> Result<(), Failure> {
-        // Access comes first, so that a mistake in a topic holds up no revocation.
-        if self.secure {
-            self.apply_access(admin).await?;
-        }
+    pub async fn apply_topics(&self, admin: &Admin) -> Result<(), Failure> {
         let existing = admin.list_topics().await?;
         for (name, topic) in &self.topics {
             let name = topic_name(name).map_err(Failure::Usage)?;
@@ -79,7 +75,10 @@ impl Declared {
         Ok(())
     }
 
-    async fn apply_access(&self, admin: &Admin) -> Result<(), Failure> {
+    pub async fn apply_access(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.secure {
+            return Ok(());
+        }
         let cluster = admin.describe_cluster().await?;
         let configs = admin.describe_configs(&ConfigOwner::Broker(cluster.controller)).await?;
         let authorizer = configs.into_iter().find(|config| config.name == "authorizer.class.name");

@@ -47,7 +47,9 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Drain(options) => options.run().await,
         Command::Apply { file, target } => {
             let declared = declared::Declared::read(&file)?;
-            declared.apply(&target.settle().await?).await
+            // Neither a broker that is down nor a mistake in a topic holds up a revocation.
+            declared.apply_access(&target.reach().await?).await?;
+            declared.apply_topics(&target.settle().await?).await
         }
         Command::Authority { data_dir } => {
             let server = Credentials::of_data_dir(Some(data_dir)).resolve()?.server;

@@ -45,7 +45,19 @@ pub struct Drain {
     #[arg(long, value_name = "N")]
     voters: u16,
 
-    /// The number of pods so far; unless that is more, a cluster that is down is no failure
+    /// Succeed although the cluster can't be reached, if it neither shrinks nor changes its security
+    #[arg(long)]
+    may_be_down: bool,
+
+    /// The desired cluster requires logins
+    #[arg(long)]
+    secure: bool,
+
+    /// Whether it has required them so far
+    #[arg(long, env = "CURRENT_SECURE", value_name = "BOOL")]
+    current_secure: Option<bool>,
+
+    /// The number of pods so far
     #[arg(long, env = "CURRENT_REPLICAS", value_name = "N", default_value_t = 0)]
     current_replicas: u16,
 
@@ -59,40 +71,62 @@ impl Drain {
         if let Some(current) = self.current_voters.filter(|current| *current != self.voters) {
             return Err(Failure::Usage(format!("the cluster has {current} voters, which can't change")));
         }
+        if self.target.replicas < self.voters {
+            return Err(Failure::Usage("--replicas can't be below --voters".to_owned()));
+        }
+        let is_harmless = self.current_replicas <= self.target.replicas
+            && self.current_secure.is_none_or(|current| current == self.secure);
         match self.target.connect().await {
             Ok((admin, _)) => self.target.drain(&admin).await,
             // This upgrade may be the repair.
-            Err(_) if self.current_replicas <= self.target.replicas => {
-                Ok(writeln!(terminal::stdout(), "the cluster can't be reached, but no broker is removed")?)
+            Err(Failure::Failed(why)) if self.may_be_down && is_harmless => {
+                Ok(writeln!(terminal::stdout(), "going on, since no broker is removed: {why}")?)
             }
             Err(error) => Err(error),
         }
     }
 }
 
+/// The live brokers.
+struct Live {
+    leaving: Vec<BrokerId>,
+    staying: Vec<BrokerId>,
+}
+
 impl Target {
+    /// Waits until a broker responds.
+    pub async fn reach(&self) -> Result<Admin, Failure> {
+        self.wait_for(&|live| !live.staying.is_empty()).await
+    }
+
     /// Waits until the desired brokers run and the others are gone. Then it drains again, since a topic may
     /// have been created after the first drain.
     pub async fn settle(&self) -> Result<Admin, Failure> {
+        let replicas = usize::from(self.replicas);
+        let admin = self.wait_for(&|live| live.staying.len() >= replicas && live.leaving.is_empty()).await?;
+        self.drain(&admin).await?;
+        Ok(admin)
+    }
+
+    async fn wait_for(&self, condition: &dyn Fn(&Live) -> bool) -> Result<Admin, Failure> {
         let deadline = Instant::now() + self.timeout();
         loop {
-            let failure = match self.connect().await {
-                Ok((admin, live))
-                    if live.len() >= usize::from(self.replicas)
-                        && !live.iter().any(|id| self.removes(*id)) =>
-                {
-                    return self.drain(&admin).await.map(|()| admin);
+            let why = match self.connect().await {
+                Ok((admin, live)) if condition(&live) => return Ok(admin),
+                Ok((_, Live { leaving, staying })) => {
+                    format!(
+                        "{} of {} brokers are live, and {} more",
+                        staying.len(),
+                        self.replicas,
+                        leaving.len()
+                    )
                 }
-                Ok((_, live)) => Failure::Failed(format!(
-                    "{} brokers are live, and not the first {} pods",
-                    live.len(),
-                    self.replicas
-                )),
-                Err(usage @ Failure::Usage(_)) => return Err(usage),
-                Err(failure) => failure,
+                Err(Failure::Failed(why)) => why,
+                Err(failure) => return Err(failure),
             };
             if Instant::now() >= deadline {
-                return Err(failure);
+                // After this exit code the Job doesn't try again.
+                return Err(Failure::Usage(why));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -106,11 +140,19 @@ impl Target {
         (i32::from(self.replicas)..=ORDINAL_MAX).contains(&id.raw())
     }
 
-    /// Also returns the live brokers.
-    async fn connect(&self) -> Result<(Admin, Vec<BrokerId>), Failure> {
+    async fn connect(&self) -> Result<(Admin, Live), Failure> {
         let admin = Admin::new(self.bootstrap.cluster().await?);
-        let live = live_brokers(&admin).await?;
+        let live = self.live(&admin).await?;
         Ok((admin, live))
+    }
+
+    async fn live(&self, admin: &Admin) -> Result<Live, Failure> {
+        let metadata = admin.cluster().refresh_all().await?;
+        // A broker outside the StatefulSet may have a low id too.
+        let is_pod = |id: &BrokerId| metadata.brokers[id].host.contains(&format!("-{id}."));
+        let (leaving, staying) =
+            metadata.brokers.keys().copied().partition(|id| self.removes(*id) && is_pod(id));
+        Ok(Live { leaving, staying })
     }
 
     async fn drain(&self, admin: &Admin) -> Result<(), Failure> {
@@ -127,17 +169,17 @@ impl Target {
 
     /// Returns whether a removed broker had a replica.
     async fn drain_once(&self, admin: &Admin) -> Result<bool, Failure> {
+        let Live { leaving, staying } = self.live(admin).await?;
         let mut topics = admin.list_topics().await?;
         let replicas =
             topics.values().flat_map(|topic| topic.partitions.values()).flat_map(|one| &one.replicas);
-        let holders: BTreeSet<BrokerId> = replicas.copied().filter(|id| self.removes(*id)).collect();
+        let holders: BTreeSet<BrokerId> =
+            replicas.copied().filter(|id| self.removes(*id) && !staying.contains(id)).collect();
         if holders.is_empty() {
             return Ok(false);
         }
-        let (leaving, staying): (Vec<_>, Vec<_>) =
-            live_brokers(admin).await?.into_iter().partition(|id| self.removes(*id));
         complete_moves(&mut topics, &admin.reassignments().await?);
-        self.check(&topics, staying.len())?;
+        Self::check(&topics, &holders, staying.len())?;
         for id in holders {
             let plan = DrainPlan::avoiding(admin, id, true, &leaving).await?;
             writeln!(terminal::stdout(), "moving {} replicas off broker {id}", plan.moves.len())?;
@@ -147,10 +189,14 @@ impl Target {
     }
 
     /// Refuses a drain that can't complete, before anything has moved.
-    fn check(&self, topics: &BTreeMap<TopicName, TopicMetadata>, staying: usize) -> Result<(), Failure> {
+    fn check(
+        topics: &BTreeMap<TopicName, TopicMetadata>,
+        holders: &BTreeSet<BrokerId>,
+        staying: usize,
+    ) -> Result<(), Failure> {
         for (name, topic) in topics {
             for (number, partition) in &topic.partitions {
-                let Some(id) = partition.replicas.iter().find(|id| self.removes(**id)) else { continue };
+                let Some(id) = partition.replicas.iter().find(|id| holders.contains(*id)) else { continue };
                 let factor = partition.replicas.len();
                 if factor > staying {
                     return Err(Failure::Usage(format!(
@@ -166,8 +212,4 @@ impl Target {
         }
         Ok(())
     }
-}
-
-async fn live_brokers(admin: &Admin) -> Result<Vec<BrokerId>, Failure> {
-    Ok(admin.cluster().refresh_all().await?.brokers.keys().copied().collect())
 }
