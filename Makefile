@@ -92,7 +92,7 @@ deb: dist
 # Installs, upgrades and removes the package, the image and the Helm chart (podman, as root).
 packages: build
 	tests/setup --packages
-	tests/packages/run
+	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} tests/packages/run
 
 # Builds the binary, the package and the image for arm64, and tests them under emulation (Debian, as root).
 .PHONY: arm64

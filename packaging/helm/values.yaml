@@ -49,7 +49,7 @@ spread:
 
 # TLS, logins and ACLs on every port.
 secure: false
-# A Secret with the cluster secret under the key `secret`. Empty generates one.
+# A Secret with the cluster secret under the key `secret`. Empty generates one, with `secure`.
 existingSecret: ""
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, for the Kafka and HTTP ports. Empty uses the cluster's own authority.

@@ -107,6 +107,8 @@ spec:
             - {name: LOGGOS_RACK, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: LOGGOS_HTTP_HOST, value: "loggos,loggos.$(NAMESPACE),$(DOMAIN),$(DOMAIN).cluster.local"}
             - {name: LOGGOS_LOG_FORMAT, value: json}
+            # Tools in this pod would log in with the voters' secret, which the other brokers lack.
+            - {name: LOGGOS_CLIENT_CONFIG, value: /dev/null}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: http, containerPort: 9644}

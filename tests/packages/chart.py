@@ -140,15 +140,18 @@ def defaults(release: Release) -> None:
     release.upgrade()
     check("a bad config stops at one pod, and the next upgrade repairs it", release.uids()[:2], pods[:2])
 
-    release.loggos("security required --yes")
     release.kubectl("create secret generic loggos-secret --from-file=secret=/dev/stdin", release.loggos("secret show"))
+    release.upgrade(existingSecret="loggos-secret", replicas=4)
+    release.loggos("security required --yes")
     make_certificate(WORK / "own", "DNS:loggos.defaults.svc,DNS:*.loggos.defaults.svc")
     release.kubectl(f"create secret generic own --from-file={WORK}/own")
     release.upgrade(secure=True, tls={"secret": "own"}, users={"shop": {}})
     login = login_of(release, "shop", (WORK / "own/tls.crt").read_text())
     listed = run("podman", "run", "--rm", "--network", NETWORK, *login, IMAGE, "broker", "list")
-    check("a running cluster is secured, with a certificate from a Secret", "loggos-2" in listed)
+    check("a running cluster is secured, with a certificate from a Secret", "loggos-3" in listed)
+    release.refuses("--client-config", secure=False, tls={}, users={})
     release.uninstall()
+    release.refuses("the volumes belong to a cluster with replicas=4", replicas=3)
 
     external = {"type": "LoadBalancer", "domain": "kafka.example", "loadBalancerSourceRanges": ["192.0.2.0/24"]}
     peers = [{"podSelector": {}}]
@@ -160,7 +163,21 @@ def defaults(release: Release) -> None:
         spread={"minNodes": 3},
     )
     admitted = release.kubectl("create --dry-run=server --warnings-as-errors -f -", manifest)
-    check("load balancers, tiering and the longest name are admitted", admitted.count("-ext created"), 3)
+    check("load balancers, tiering and the longest name are admitted", admitted.count("-ext created"), 4)
+
+
+def single(release: Release) -> None:
+    release.upgrade(voters=1, replicas=2, topics={"orders": {"partitions": 2}})
+    with release.traffic():
+        check("one voter serves a second broker", release.brokers("orders"), {0, 1})
+    records = sorted(release.records("orders"))
+    release.kubectl("scale statefulset loggos --replicas=1")
+    release.await_rollout()
+    release.refuses("run the pod of broker 1", replicas=1)
+    release.upgrade("--force-conflicts")
+    release.upgrade(replicas=1)
+    check("an undrained broker comes back, and is drained", sorted(release.records("orders")) == records)
+    release.uninstall()
 
 
 def adoption(release: Release) -> None:
@@ -267,7 +284,7 @@ def secured(release: Release) -> None:
 
 
 if __name__ == "__main__":
-    scenarios = {scenario.__name__: scenario for scenario in [defaults, adoption, secured]}
+    scenarios = {scenario.__name__: scenario for scenario in [defaults, single, adoption, secured]}
     with ExitStack() as stack:
         nodes = Nodes(ControlPlane(WORK, stack), WORK, NETWORK, stack)
         try:

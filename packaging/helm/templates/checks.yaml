@@ -3,12 +3,26 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
 {{- fail (printf "%s can't name a StatefulSet: begin with a letter, and use no dot and at most 52 characters" $name) }}
 {{- end }}
+{{- /* No hook drains before an installation. */}}
+{{- if and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- if lookup "v1" "Pod" .Release.Namespace (printf "%s-%v" $name .Values.replicas) }}
+{{- fail "more pods run than replicas: install with their number, and lower it in an upgrade" }}
+{{- end }}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}
+{{- if or (gt (int .replicas) (int $.Values.replicas)) (ne (int .voters) (int $.Values.voters)) (ne .secure (toString $.Values.secure)) }}
+{{- fail (printf "the volumes belong to a cluster with replicas=%s,voters=%s,secure=%s: install with these" .replicas .voters .secure) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .Values }}
+{{- if and (gt (int .spread.minNodes) 1) (ne .spread.nodes "DoNotSchedule") }}
+{{- fail "spread.minNodes needs spread.nodes=DoNotSchedule" }}
+{{- end }}
 {{- if lt (int .replicas) (int .voters) }}
 {{- fail (printf "replicas can't be below %v: the first pods hold the coordinator's votes (see voters)" .voters) }}
 {{- end }}
-{{- if and (not .secure) (or .users .acls .existingSecret .tls.secret .tls.externalSecret) }}
-{{- fail "users, acls, existingSecret and tls need secure=true" }}
+{{- if and (not .secure) (or .users .acls .tls.secret .tls.externalSecret) }}
+{{- fail "users, acls and tls need secure=true" }}
 {{- end }}
 {{- range $topic, $spec := .topics }}
 {{- if gt (int $spec.replicationFactor) (int $.Values.replicas) }}
@@ -25,6 +39,9 @@
 {{- end }}
 {{- if and (eq .type "LoadBalancer") (not .domain) (not .hosts) }}
 {{- fail "LoadBalancer needs external.domain or external.hosts" }}
+{{- end }}
+{{- if and .loadBalancerSourceRanges (ne .type "LoadBalancer") }}
+{{- fail "external.loadBalancerSourceRanges needs external.type=LoadBalancer" }}
 {{- end }}
 {{- if and .domain .hosts }}
 {{- fail "set only one of external.domain and external.hosts" }}

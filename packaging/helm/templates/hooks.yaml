@@ -9,12 +9,14 @@
 {{- if .Values.monitoring.podMonitor }}
 {{- $acls = append $acls (dict "user" "metrics" "operations" (list "describe") "resource" "cluster") }}
 {{- end -}}
-# The hook `drain` runs before this changes, and so reads the previous size.
+# The hook `drain` runs before this changes, and so reads the previous size. Like the volumes, it outlives the release.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
+  annotations: {helm.sh/resource-policy: keep}
 data:
+  secure: {{ quote .Values.secure }}
   replicas: {{ quote .Values.replicas }}
   voters: {{ quote .Values.voters }}
   declared.json: {{ dict "secure" .Values.secure "topics" .Values.topics "users" $passwords "acls" $acls | toJson | quote }}
@@ -57,7 +59,12 @@ spec:
             - /etc/loggos/declared.json
             {{- else }}
             - --voters={{ $.Values.voters }}
+            - --may-be-down
+            {{- if $.Values.secure }}
+            - --secure
+            {{- end }}
           env:
+            - {name: CURRENT_SECURE, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: secure, optional: true}}}
             - {name: CURRENT_REPLICAS, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: replicas, optional: true}}}
             - {name: CURRENT_VOTERS, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: voters, optional: true}}}
             {{- end }}

@@ -10,7 +10,7 @@
 {{- $_ := set $config "listeners" "PLAINTEXT://0.0.0.0:9092,EXTERNAL://0.0.0.0:9094" }}
 {{- $_ := set $config "listener.security.protocol.map" (printf "PLAINTEXT:%s,EXTERNAL:%s" $protocol $protocol) }}
 {{- end }}
-{{- if .Values.secure }}
+{{- if or .Values.secure .Values.existingSecret }}
 {{- $_ := set $secrets "cluster" (include "loggos.clusterSecret" .) }}
 {{- end }}
 {{- with .Values.tls.secret }}
@@ -120,6 +120,8 @@ spec:
             - --
             {{- if .Values.secure }}
             - --secure
+            {{- end }}
+            {{- if $secrets.cluster }}
             - --secret=/etc/loggos/cluster/secret
             {{- end }}
             {{- /* As JSON, a large number has no exponent. */}}
@@ -134,6 +136,10 @@ spec:
             - {name: LOGGOS_RACK, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.spread.rackLabel }}']"}}}
             - {name: LOGGOS_HTTP_HOST, value: "{{ $name }},{{ $name }}.$(NAMESPACE),$(DOMAIN),$(DOMAIN).cluster.local"}
             - {name: LOGGOS_LOG_FORMAT, value: json}
+            {{- if not $secrets.cluster }}
+            # Tools in this pod would log in with the voters' secret, which the other brokers lack.
+            - {name: LOGGOS_CLIENT_CONFIG, value: /dev/null}
+            {{- end }}
             {{- with .Values.tiering.url }}
             - {name: LOGGOS_TIER, value: {{ quote . }}}
             {{- end }}
