@@ -18,6 +18,12 @@ pub(super) struct Losses {
 }
 
 impl Losses {
+    /// Known losses hold eviction back until the next check, although another leader may have repaired them.
+    pub(super) fn begin_epoch(&mut self) {
+        (self.listing, self.is_suspected) = (None, !self.found.is_empty());
+        self.rewrites += 1;
+    }
+
     pub(super) fn rewritten_from(&mut self, start: Offset) {
         self.found.retain_mut(|loss| {
             loss.offsets.end = loss.offsets.end.min(start);

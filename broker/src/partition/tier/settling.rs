@@ -96,7 +96,7 @@ impl Partition {
     fn serve(&self, epoch: LeaderEpoch, stored: StoredHead) {
         let mut state = self.tiering.state.lock();
         (state.head, state.downloading_in, state.obstacle) = (Some(stored), None, None);
-        state.losses = Default::default();
+        state.losses.begin_epoch();
         self.tiering.settled.fetch_max(epoch.next().raw(), Ordering::AcqRel);
         drop(state);
         self.progress.waiters.moved();
