@@ -20,6 +20,7 @@ impl<'a> Allowed<'a> {
         Self { types: types::ALL, parts: BTreeSet::new() }.and(schemas)
     }
 
+    #[expect(clippy::mutable_key_type, reason = "a schema is ordered by its address")]
     pub fn and(&self, schemas: impl IntoIterator<Item = At<'a>>) -> Self {
         let mut parts = self.parts.clone();
         schemas.into_iter().for_each(|schema| schema.flatten(&mut parts));

@@ -185,6 +185,7 @@ impl<'a> At<'a> {
     }
 
     /// Adds it and all that its `allOf` demands.
+    #[expect(clippy::mutable_key_type, reason = "a schema is ordered by its address")]
     pub fn flatten(self, into: &mut BTreeSet<Self>) {
         if into.insert(self) {
             self.many("allOf").for_each(|part| part.flatten(into));
