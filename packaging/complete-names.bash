@@ -10,8 +10,8 @@ _loggos_names() {
         *) [[ $3 != -* ]] || return 0 ;;
     esac
     [[ -n $kind ]] || case "${COMP_WORDS[*]:1:COMP_CWORD-1}" in
-        produce* | consume* | load* | "topic describe"* | "topic alter"* | "topic delete"* | "topic reassign"*) kind=topic ;;
-        "group describe"* | "group reset-offsets"* | "group delete"*) kind=group ;;
+        produce* | consume* | load* | "topic describe"* | "topic alter"* | "topic delete"* | "topic reassign"* | "topic fork"*) kind=topic ;;
+        "group describe"* | "group reset-offsets"* | "group delete"* | "group redrive"* | "group configure"*) kind=group ;;
         *) return 0 ;;
     esac
     if [[ $COMP_LINE =~ \ (-b|--bootstrap|--bootstrap-server)[\ =]([^ ]+) ]]; then cluster+=(--bootstrap "${BASH_REMATCH[2]}"); fi
