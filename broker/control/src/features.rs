@@ -12,7 +12,7 @@ pub const LARGE_MEMBERS: &str = "loggos.large.members";
 pub const PAYLOAD_VALIDATION: &str = "loggos.payload.validation";
 /// Serving a follower that keeps several fetches in flight.
 pub const PIPELINED_FETCH: &str = "loggos.pipelined.fetch";
-/// Holding retention for share groups, and resuming one that has expired.
+/// Holding retention for share groups, resuming one that has expired, and reading its pending letters.
 pub const SHARE_RETENTION: &str = "loggos.share.retention";
 /// Share groups; level 2 has dead-letter topics (KIP-1191).
 pub const SHARE_VERSION: &str = "share.version";

@@ -91,6 +91,7 @@ pub struct SharePartition {
     runs: Runs,
     /// All its records are archiving.
     pending: Option<PendingLetters>,
+    stores_pending: bool,
     writer: Writer,
 }
 
@@ -135,6 +136,7 @@ impl SharePartition {
             end_epoch: stored.end_epoch,
             runs,
             pending,
+            stores_pending: true,
             writer,
         }
     }
@@ -391,6 +393,11 @@ impl SharePartition {
         }
     }
 
+    /// Sets whether writes include the pending batch, which release 0.2.0 takes for corruption.
+    pub const fn set_stores_pending(&mut self, stores_pending: bool) {
+        self.stores_pending = stores_pending;
+    }
+
     /// Makes the letters that have `fates` the pending batch. Returns the sequence that must be durable
     /// before it is sent, or `None` if one of its records was redriven meanwhile.
     pub fn prepare_letters(
@@ -477,7 +484,7 @@ impl SharePartition {
         let head = Stored {
             leader_epoch,
             end_epoch,
-            pending: self.pending.clone(),
+            pending: self.pending.clone().filter(|_| self.stores_pending),
             ..Stored::starting_at(self.end)
         };
         self.can_write().then(|| self.writer.take(head, &self.runs))

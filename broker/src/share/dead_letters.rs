@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use loggos_control::features::Feature;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{PartitionId, Sequence, TopicName, TopicPartition};
 use loggos_protocol::kafka::{ErrorCode, produce, redrive};
@@ -168,6 +169,8 @@ impl Writer {
                 Sequence::new(0),
             ),
         };
+        let is_supported = self.services.admin.require(Feature::ShareRetention).await.is_ok();
+        let _ = claim.change(|state| state.set_stores_pending(is_supported));
         let Some(write) = letters.prepare(claim, producer) else { return Ok(()) };
         match claim.wait_until_durable(write, Instant::now()).await {
             Err(_) if claim.has_ended() => return Ok(()),
