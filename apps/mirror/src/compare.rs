@@ -131,8 +131,9 @@ async fn read(
     mut visit: impl FnMut(Record),
 ) -> Result<(), Trouble> {
     let mut range = consumer.range(partition, offsets, max_bytes);
+    // Clippy sees through `boxed`, and would reach its depth limit.
     while let Some(records) =
-        range.read().await.map_err(|error| Trouble::Partition(partition.clone(), error))?
+        Box::pin(range.read()).await.map_err(|error| Trouble::Partition(partition.clone(), error))?
     {
         records.into_iter().for_each(&mut visit);
     }

@@ -75,9 +75,7 @@ impl Model {
     }
 
     pub fn add_partition(&mut self) {
-        let mut log = Log::default();
-        log.leader = self.logs.len() as i32 % BROKERS;
-        self.logs.push(log);
+        self.logs.push(Log { leader: self.logs.len() as i32 % BROKERS, ..Log::default() });
     }
 
     pub fn keys(&self) -> Vec<Key> {
