@@ -224,7 +224,8 @@ impl SharePartition {
         if self.end < log_start {
             self.tally.expired += (log_start - self.end) as u64;
             self.writer.change(self.end..log_start);
-            self.end = log_start;
+            // With the epoch of the old end, a successor that has deleted less would see a truncation.
+            (self.end, self.end_epoch) = (log_start, self.leader_epoch);
         }
     }
 

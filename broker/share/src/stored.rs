@@ -83,7 +83,7 @@ pub struct Stored {
     pub sequence: u64,
     /// The first offset that was never delivered.
     pub end: i64,
-    /// The leader epoch of the batch before `end`, or -1.
+    /// The leader epoch of the batch before `end`, or of the leader that found it deleted; or -1.
     pub end_epoch: i32,
     /// In ascending order. All other offsets before `end` are finished.
     pub runs: Vec<OpenRun>,

@@ -145,6 +145,13 @@ fn every_record_of_a_queue_is_accounted_for() {
 }
 
 #[test]
+fn expired_records_stay_finished_under_a_leader_that_still_has_them() {
+    for seed in [72, 896] {
+        Queue::new(World::new(seed, None), None).run();
+    }
+}
+
+#[test]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
         (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 12),
