@@ -23,7 +23,8 @@ use rdkafka::consumer::{Consumer, StreamConsumer};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use tokio::runtime::Runtime;
 
-const TOPIC: &str = "measured";
+/// One topic can't have 100,000 partitions.
+const TOPICS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
 const VALUE: &[u8] = &[b'x'; 100];
 /// Unacknowledged records; below the limit of librdkafka's queue.
 const WINDOW: usize = 90_000;
@@ -37,7 +38,7 @@ struct Options {
     /// Records of 100 bytes in each run
     #[arg(long, default_value_t = 20_000_000)]
     records: u64,
-    /// Partitions of the topic; rust-rdkafka runs with the first number only
+    /// Partitions of all ten topics; rust-rdkafka runs with the first number only
     #[arg(long, value_delimiter = ',', default_value = "100,100000")]
     partitions: Vec<i32>,
     /// Give each record its own key, so that batches shrink as partitions are added
@@ -69,8 +70,11 @@ fn measure(
     consume: impl AsyncFn(&str, &Options),
 ) {
     let broker = Broker::start(&Kind::LoggosUnflushed, Path::new("target/peers")).expect("a broker");
-    let shape = Shape { topic: TOPIC.to_owned(), partitions, record_bytes: VALUE.len(), linger_ms: 5 };
-    load::create_topic(&broker.bootstrap, &shape).expect("a topic");
+    for topic in TOPICS {
+        let partitions = partitions / TOPICS.len() as i32;
+        let shape = Shape { topic: topic.to_owned(), partitions, record_bytes: VALUE.len(), linger_ms: 5 };
+        load::create_topic(&broker.bootstrap, &shape).expect("a topic");
+    }
     let produced = cpu_time(produce(&broker.bootstrap, options));
     let consumed = cpu_time(consume(&broker.bootstrap, options));
     for (name, time) in [("produced", produced), ("consumed", consumed), ("in all", produced + consumed)] {
@@ -88,10 +92,10 @@ fn cpu_time(work: impl Future<Output = ()>) -> Duration {
 
 async fn produce(bootstrap: &str, options: &Options) {
     let producer = Producer::new(ProducerConfig::new(bootstrap));
-    let (topic, mut message, mut window) = (TOPIC.into(), Message::of(VALUE), VecDeque::new());
-    for number in 0..options.records {
+    let (topics, mut message, mut window) = (TOPICS.map(Into::into), Message::of(VALUE), VecDeque::new());
+    for (number, topic) in (0..options.records).zip(topics.iter().cycle()) {
         message.key = options.keyed.then(|| Bytes::copy_from_slice(&number.to_be_bytes()));
-        window.push_back(producer.queue(&topic, None, &message).await.expect("queued"));
+        window.push_back(producer.queue(topic, None, &message).await.expect("queued"));
         if window.len() == WINDOW {
             window.pop_front().expect("the oldest").await.expect("written");
         }
@@ -108,8 +112,8 @@ async fn produce_rdkafka(bootstrap: &str, options: &Options) {
         .create()
         .expect("a producer");
     let mut window = VecDeque::new();
-    for number in 0..options.records {
-        let (key, mut record) = (number.to_be_bytes(), FutureRecord::to(TOPIC).payload(VALUE));
+    for (number, topic) in (0..options.records).zip(TOPICS.iter().cycle()) {
+        let (key, mut record) = (number.to_be_bytes(), FutureRecord::to(topic).payload(VALUE));
         record.key = options.keyed.then_some(&key[..]);
         window.push_back(producer.send_result(record).expect("queued"));
         if window.len() == WINDOW {
@@ -126,7 +130,7 @@ async fn consume(bootstrap: &str, options: &Options) {
         reset: OffsetReset::Earliest,
         ..GroupConfig::new(bootstrap, "readers")
     });
-    consumer.subscribe(Subscription::topics([TOPIC])).await.expect("subscribed");
+    consumer.subscribe(Subscription::topics(TOPICS)).await.expect("subscribed");
     for _ in 0..options.records {
         assert_eq!(consumer.recv().await.expect("a record").payload().len(), VALUE.len());
     }
@@ -143,7 +147,7 @@ async fn consume_rdkafka(bootstrap: &str, options: &Options) {
         .set("fetch.queue.backoff.ms", "10")
         .create()
         .expect("a consumer");
-    consumer.subscribe(&[TOPIC]).expect("subscribed");
+    consumer.subscribe(&TOPICS).expect("subscribed");
     for _ in 0..options.records {
         assert_eq!(consumer.recv().await.expect("a record").payload_len(), VALUE.len());
     }
