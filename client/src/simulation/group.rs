@@ -79,13 +79,15 @@ impl Group {
             }
             _ => known.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?,
         };
-        if ![member.epoch, member.previous_epoch].contains(&request.member_epoch) {
-            self.members.insert(client.to_owned(), member);
-            return Err(ErrorCode::FENCED_MEMBER_EPOCH);
-        }
         let topics = request.topic_partitions.iter().flatten();
         let owned =
             topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
+        let has_missed_response =
+            request.member_epoch == member.previous_epoch && member.assigned.is_superset(&owned);
+        if request.member_epoch != member.epoch && !has_missed_response {
+            self.members.insert(client.to_owned(), member);
+            return Err(ErrorCode::FENCED_MEMBER_EPOCH);
+        }
         if member.revoking.is_disjoint(&owned) {
             let is_idle = oracle.processing.get(client).is_none_or(|busy| busy.is_disjoint(&member.revoking));
             oracle
