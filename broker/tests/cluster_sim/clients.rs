@@ -322,8 +322,13 @@ impl World {
                     // A deposed leader lacks the batches that its successor has acknowledged.
                     let is_current =
                         partition.leader().1 == self.registry.partition(producer.partition).leader_epoch;
+                    // A replica that began after retention deleted a batch can't recognise its retry.
+                    let age_ms = self.now - header.max_timestamp.raw();
+                    let has_expired = code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+                        && partition.log_start() > Offset::ZERO
+                        && partition.config().retention_ms.is_some_and(|ms| age_ms > ms);
                     assert!(
-                        is_retriable.contains(&code) || position > 0 || !is_current,
+                        is_retriable.contains(&code) || position > 0 || !is_current || has_expired,
                         "{code} for {:?}",
                         request.batch.header
                     );
