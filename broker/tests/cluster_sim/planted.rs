@@ -73,7 +73,7 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_000),
     (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_038),
     (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_003),
-    (Bug::ForgetsEvictedProducers, Invariant::RetriesAreRecognised, 10_000_000_030),
+    (Bug::ForgetsEvictedProducers, Invariant::RetriesAreRecognised, 10_000_000_084),
     (Bug::ServesColdAborted, Invariant::OnlyCommittedIsVisible, 10_000_000_009),
     (Bug::ExpiresEarly, Invariant::OnlyDueRecordsExpire, 10_000_000_069),
     (Bug::DeletesOnlyLocally, Invariant::LogStartFollowsDeletions, 10_000_000_019),
