@@ -38,8 +38,8 @@ pub(super) struct Kept {
 pub(super) struct Guard {
     snapshot: u64,
     parts_id: TopicId,
-    /// The version of the round's node before the upload.
-    round: i32,
+    /// The version of the round's node before the upload. A cluster that was just restored has none.
+    round: Option<i32>,
 }
 
 impl Guard {
@@ -49,7 +49,7 @@ impl Guard {
         let of_parts = match catalog.newest.owner {
             Some(_) => Op::Check { path: heads::topic_path(self.parts_id), version: -1 },
             // A controller of release 0.2.0 spares the new parts only until its next round.
-            None => Op::Check { path: ROUND.to_owned(), version: self.round },
+            None => Op::Check { path: ROUND.to_owned(), version: self.round.ok_or(ForkError::Overtaken)? },
         };
         Ok(vec![
             Op::Check { path: CATALOG.to_owned(), version: version.ok_or(ForkError::Overtaken)? },
@@ -138,7 +138,7 @@ impl Forker<'_> {
         kept: &Kept,
     ) -> Result<Vec<Share>, AdminError> {
         let (session, starts) = (self.registry().session(), self.permitted_starts(source).await?);
-        let round = session.get_latest(ROUND).await?.ok_or(ForkError::Overtaken)?.version;
+        let round = session.get_latest(ROUND).await?.map(|node| node.version);
         let parts_id = TopicId::from_bytes(rand::random());
         session.create_path(&heads::topic_path(parts_id)).await?;
         let copy = async {
