@@ -235,8 +235,11 @@ fn no_orphans_remain_after_retention_a_failover_and_deletions() {
 fn a_dead_leader_makes_snapshots_inexact_and_the_last_exact_one_stays() {
     let dir = TempDir::with_prefix("loggos-tiering-").unwrap();
     let url = dir.path().display().to_string();
-    let (first, second) = Server::pair(&[&["--tier", &url], &EAGER[..], &FORGETFUL].concat());
-    let mut tiered = Tiered { servers: vec![first, second], url, dir };
+    let options = [&["--tier", &url], &EAGER[..], &FORGETFUL].concat();
+    let (first, second) = Server::pair(&options);
+    let mut tiered = Tiered { servers: vec![first, second], url: url.clone(), dir };
+    // Snapshots expire only while another broker confirms the controller's clock.
+    tiered.servers.extend(cluster::brokers(&coordinator(&tiered), 1, &options));
     Client::connect(&tiered.servers[0]).create("lone", &[2], &[]);
     let end = tiered.produce("lone", 100);
     exact_up_to(&tiered.url, "lone", end);
@@ -246,8 +249,9 @@ fn a_dead_leader_makes_snapshots_inexact_and_the_last_exact_one_stays() {
     }
     let inexact = snapshot_where(&tiered.url, "an inexact snapshot", |snapshot| !snapshot.inexact.is_empty());
     assert_eq!(tail_offsets(&tiered.url, partition(&inexact, "lone").unwrap()), Vec::from_iter(0..end));
-    let exact: Vec<_> = inexact.header.kept.iter().map(|kept| kept.is_exact).collect();
-    assert_eq!(exact, [true, false, false, false]);
+    snapshot_where(&tiered.url, "the last exact snapshot and the newest three are kept", |snapshot| {
+        snapshot.header.kept.iter().map(|kept| kept.is_exact).eq([true, false, false, false])
+    });
     tiered.servers[1].restart();
     exact_up_to(&tiered.url, "lone", tiered.produce("lone", 100));
 }
