@@ -335,7 +335,9 @@ fn securing_a_cluster_seals_its_snapshots_and_drops_those_in_the_clear() {
     let (url, scratch) = (dir.path().join("store").display().to_string(), Scratch::new());
     let secret = dir.path().join("secret").display().to_string();
     std::fs::write(&secret, loggos_trust::ClusterSecret::generate().to_text().as_bytes()).unwrap();
-    let server = Server::start(&[&["--tier", &url, "--secret", &secret], &EAGER[..], &FREQUENT].concat());
+    // Replacing the secret can interrupt a round, whose pack only a scan collects.
+    let server =
+        Server::start(&[&["--tier", &url, "--secret", &secret], &EAGER[..], &FREQUENT, &SCANNING].concat());
     let (store, own) = (open(&url), server.as_server());
     scratch.ok(&format!("user create shop --produce orders {own}"));
     snapshot_where(&url, "a snapshot in the clear", |snapshot| snapshot.header.secret_id.is_none());
