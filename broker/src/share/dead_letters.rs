@@ -23,7 +23,7 @@ use super::letter::{self, LetterBatch};
 use super::{Services, Shares};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
-use crate::controller::{AdminError, Placement, TopicSpec};
+use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
 use crate::metadata::TopicView;
 use crate::partition::tier::cold::Unready;
 use crate::tasks;
@@ -161,6 +161,13 @@ impl Writer {
     /// Sends the claim's pending batch, or else its next.
     async fn write_next(&self, (name, partition): &Target, claim: &Arc<Claim>) -> Result<(), LetterError> {
         let (topic, max_bytes) = self.topic(name).await?;
+        let is_supported = match self.services.admin.require(Feature::ShareRetention).await {
+            Err(FeatureError::Registry(_)) => {
+                return Err(LetterError::Store(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+            }
+            required => required.is_ok(),
+        };
+        let _ = claim.change(|state| state.set_stores_pending(is_supported));
         let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
         let producer = match letters.take_producer(claim) {
             Some(producer) => producer,
@@ -169,8 +176,6 @@ impl Writer {
                 Sequence::new(0),
             ),
         };
-        let is_supported = self.services.admin.require(Feature::ShareRetention).await.is_ok();
-        let _ = claim.change(|state| state.set_stores_pending(is_supported));
         let Some(write) = letters.prepare(claim, producer) else { return Ok(()) };
         match claim.wait_until_durable(write, Instant::now()).await {
             Err(_) if claim.has_ended() => return Ok(()),
