@@ -9,10 +9,11 @@ use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, 
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_mirror::{Groups, list_offsets};
-use loggos_protocol::acl::{Acl, AclFilter, PatternFilter, PatternType};
+use loggos_protocol::acl::{Acl, AclFilter};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::client_config::Target;
+use loggos_runtime::options::acl_filter;
 
 use crate::access::{Access, Quotas};
 use crate::error::MigrateError;
@@ -223,7 +224,7 @@ impl Side {
 
     pub async fn change_acls(&self, added: &Access, deleted: &Access) -> Result<(), MigrateError> {
         let acls: Vec<_> = added.acls.iter().cloned().collect();
-        let filters: Vec<_> = deleted.acls.iter().map(exactly).collect();
+        let filters: Vec<_> = deleted.acls.iter().cloned().map(acl_filter).collect();
         if !acls.is_empty() {
             self.retrying(|| self.admin.create_acls(&acls)).await?;
         }
@@ -263,17 +264,4 @@ fn result_of<K: Ord, V: Clone>(results: &Results<K, V>, key: &K) -> Result<V, Cl
 
 fn refused(code: ErrorCode) -> ClientError {
     ClientError::Refused { what: "describing it".to_owned(), code, message: None }
-}
-
-fn exactly(Acl { pattern, entry }: &Acl) -> AclFilter {
-    let is_prefix = pattern.pattern_type == PatternType::Prefixed;
-    AclFilter {
-        resource_type: Some(pattern.resource_type),
-        name: Some(pattern.name.clone()),
-        pattern_type: Some(if is_prefix { PatternFilter::Prefixed } else { PatternFilter::Literal }),
-        principal: Some(entry.principal.clone()),
-        host: Some(entry.host.clone()),
-        operation: Some(entry.operation),
-        permission: Some(entry.permission),
-    }
 }
