@@ -210,6 +210,6 @@ fuzz: export CARGO_PROFILE_RELEASE_STRIP = false
 fuzz: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 2
 fuzz:
 	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
-	fuzz/seed
-	for target in $$(cargo +nightly fuzz list); do \
-	  cargo +nightly fuzz run --features libfuzzer $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done
+	tests/fuzz/seed
+	for target in $$(cargo +nightly fuzz list --fuzz-dir tests/fuzz); do \
+	  cargo +nightly fuzz run --fuzz-dir tests/fuzz --features libfuzzer $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done

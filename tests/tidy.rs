@@ -17,8 +17,8 @@ const EMPTY_NAMES: [&str; 7] = ["utils", "util", "common", "helpers", "helper", 
 /// Crates that a crate may name among ours, and what it may never name at all.
 const CRATES: [(&str, &[&str], &[&str]); 7] = [
     ("protocol", &[], &["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"]),
-    ("storage", &[], &["tokio", "std::net", "loggos_protocol"]),
-    ("trust", &[], &["loggos_protocol"]),
+    ("libs/storage", &[], &["tokio", "std::net", "loggos_protocol"]),
+    ("libs/trust", &[], &["loggos_protocol"]),
     (
         "coordinator",
         &["loggos_protocol", "loggos_trust", "loggos_storage"],
@@ -83,16 +83,16 @@ const STRING_ERRORS: &[(&str, &[&str])] = &[
     ("client/registry/src/session/security.rs", &["from_file", "of_server"]),
     ("protocol/src/acl.rs", &["Err", "Error", "from_code", "from_str", "from_wire", "try_from"]),
     ("protocol/src/quota.rs", &["from_components"]),
-    ("trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
-    ("trust/src/client/settings.rs", &["wrap"]),
+    ("libs/trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
+    ("libs/trust/src/client/settings.rs", &["wrap"]),
     // Value parsers, whose errors clap only prints.
-    ("apps/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
-    ("apps/runtime/src/share.rs", &["parse"]),
-    ("apps/tools/src/group.rs", &["group_name"]),
-    ("apps/tools/src/group_reset.rs", &["topic_partitions"]),
-    ("apps/tools/src/registry.rs", &["path"]),
-    ("apps/tools/src/topic.rs", &["config"]),
-    ("apps/tools/src/user/grants.rs", &["application_id", "topic_pattern"]),
+    ("libs/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
+    ("libs/runtime/src/share.rs", &["parse"]),
+    ("tools/commands/src/group.rs", &["group_name"]),
+    ("tools/commands/src/group_reset.rs", &["topic_partitions"]),
+    ("tools/commands/src/registry.rs", &["path"]),
+    ("tools/commands/src/topic.rs", &["config"]),
+    ("tools/commands/src/user/grants.rs", &["application_id", "topic_pattern"]),
     ("src/access_tools/acl.rs", &["principal"]),
     ("src/access_tools/quota.rs", &["byte_rate", "number"]),
 ];
@@ -135,8 +135,7 @@ static SOURCES: LazyLock<BTreeMap<PathBuf, String>> = LazyLock::new(|| read_all(
 /// The Rust files of the product's crates.
 fn production() -> impl Iterator<Item = (&'static PathBuf, &'static String)> {
     SOURCES.iter().filter(|(file, _)| {
-        file.iter().any(|part| part == "src")
-            && !["tests", "benches", "fuzz"].iter().any(|dir| file.starts_with(dir))
+        file.iter().any(|part| part == "src") && !["tests", "benches"].iter().any(|dir| file.starts_with(dir))
     })
 }
 
@@ -193,9 +192,9 @@ fn crates_name_only_those_below_them() {
     let mut broken = Vec::new();
     for (name, allowed, never) in CRATES {
         let source = format!("{name}/src");
-        for other in
-            ours.iter().filter(|other| !allowed.contains(other) && **other != format!("loggos_{name}"))
-        {
+        for other in ours.iter().filter(|other| {
+            !allowed.contains(other) && **other != format!("loggos_{}", name.trim_start_matches("libs/"))
+        }) {
             broken.extend(lines_naming(&source, other));
         }
         for word in never {
@@ -256,8 +255,10 @@ fn tools_print_through_the_escaping_writer() {
     // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
     let direct =
         "output registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
-    let mut broken = lines_naming("apps/tools/src", "io::stdout");
-    broken.retain(|line| !direct.split(' ').any(|file| line.starts_with(&format!("apps/tools/src/{file}"))));
+    let mut broken = lines_naming("tools/commands/src", "io::stdout");
+    broken.retain(|line| {
+        !direct.split(' ').any(|file| line.starts_with(&format!("tools/commands/src/{file}")))
+    });
     broken.extend(lines_naming("src/access_tools", "io::stdout"));
     assert!(
         broken.is_empty(),

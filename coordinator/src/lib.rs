@@ -49,7 +49,7 @@ pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};
 pub use start::{Coordinator, CoordinatorHandle};
 
-/// Runs the private decoders of the peer ports, for the target in `fuzz/`. Not part of the API.
+/// Runs the private decoders of the peer ports, for the target in `tests/fuzz/`. Not part of the API.
 #[doc(hidden)]
 pub fn fuzz_peer_handshake(frame: bytes::Bytes) {
     use peer::handshake::{Hello, PeerRequest, PeerResponse, Welcome};

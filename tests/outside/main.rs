@@ -66,7 +66,7 @@ async fn publish() -> String {
     package(&repository.join("empty"), json!({ "workspace": {} }), "lib.rs", "");
     git(&repository, &repository, "init").await;
     git(&repository, &repository, "add empty").await;
-    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs libs limits protocol trust client").await;
+    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs libs protocol client").await;
     git(&repository, &repository, "commit -m sources").await;
     // Offline, Cargo refuses even a local clone. Fetching a package without dependencies clones it and needs
     // no network.

@@ -99,7 +99,7 @@ fn the_description_is_true() {
         }
     }
 
-    let source = |file: &str| std::fs::read_to_string(root().join("apps").join(file)).unwrap();
+    let source = |file: &str| std::fs::read_to_string(root().join("services").join(file)).unwrap();
     for route in
         source("proxy/src/routes.rs").split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next())
     {

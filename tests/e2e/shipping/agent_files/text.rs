@@ -1,4 +1,4 @@
-//! Text as systems write it, across restarts and rotations. `apps/agent/src/text/tests.rs` has the finer
+//! Text as systems write it, across restarts and rotations. `tools/agent/src/text/tests.rs` has the finer
 //! points.
 
 use super::{Site, header};

@@ -107,7 +107,7 @@ fn warn(warning: impl std::fmt::Display) {
     complain(&format!("warning: {warning}"));
 }
 
-/// Runs the private decoders and the replay, for the target in `fuzz/`. Not part of the API.
+/// Runs the private decoders and the replay, for the target in `tests/fuzz/`. Not part of the API.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);

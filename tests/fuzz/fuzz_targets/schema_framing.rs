@@ -2,7 +2,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../apps/schema/tests/schemas/invariants.rs"]
+#[path = "../../../libs/schema/tests/schemas/invariants.rs"]
 mod invariants;
 
 use libfuzzer_sys::fuzz_target;

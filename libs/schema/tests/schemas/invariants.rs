@@ -1,4 +1,4 @@
-//! What holds for any bytes. The targets in fuzz/ use this file too.
+//! What holds for any bytes. The targets in tests/fuzz/ use this file too.
 
 use loggos_schema::{Format, Frame, JsonEncoding, JsonError, Payload, Policy, Schema, Strictness, Value};
 
