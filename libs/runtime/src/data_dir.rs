@@ -15,7 +15,7 @@ pub const IMPORT_IN_PROGRESS: &str = "import-in-progress";
 pub const FORMAT_FILE: &str = "format";
 /// The stored format that this version writes, and the first version that reads it. Raise both with a change
 /// that an earlier version would misread (docs/decisions/0058).
-const FORMAT: (u32, &str) = (4, "0.2.1");
+const FORMAT: (u32, &str) = (4, "0.3.0");
 
 /// The first line of [`FORMAT_FILE`]; the second is its checksum.
 #[derive(Serialize, Deserialize)]
