@@ -47,9 +47,9 @@ use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::share::{self, Shares};
+use crate::share_delivery::{self, Shares};
 use crate::tasks::{self, TaskFailure, Tasks};
-use crate::tier::{Backup, Reporter, Tier};
+use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
 
 /// How long startup waits for each of leader elections, open logs and the lease.
@@ -195,7 +195,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         Peers::new(dialer.clone(), metadata.clone()),
     );
     let (shares, inbox) = Shares::new(Arc::clone(&table), Arc::clone(tier.cold()));
-    let services = share::Services {
+    let services = share_delivery::Services {
         registry: registry.clone(),
         admin: admin.clone(),
         groups: Arc::clone(&groups),
@@ -540,7 +540,7 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
 async fn expire(table: Arc<Table>, registry: Registry) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
-        share::holds::refresh(&registry, &table, &table.all()).await;
+        share_delivery::holds::refresh(&registry, &table, &table.all()).await;
         let table = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table.expire()).await;
     }

@@ -13,8 +13,8 @@
 //! | `producer_limit` | evicts the longest idle producers |
 //! | `scrubber`, `repair` | find and repair corrupt batches |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
-//! | [`tier`] | tiered storage: uploads, eviction, cold reads and snapshots |
-//! | [`share`] | delivery to share groups: locks, retries and dead letters |
+//! | [`tier_tasks`] | tiered storage: uploads, eviction, cold reads and snapshots |
+//! | [`share_delivery`] | delivery to share groups: locks, retries and dead letters |
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
@@ -45,9 +45,9 @@ mod producer_limit;
 mod repair;
 mod scrubber;
 mod server;
-pub mod share;
+pub mod share_delivery;
 mod tasks;
-pub mod tier;
+pub mod tier_tasks;
 
 pub use broker::{Broker, BrokerHandle};
 pub use cleaner::CLEANER_THREAD;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use loggos_broker::client_metrics::Values;
 use loggos_broker::facts::{TopicTotals, Totals};
-use loggos_broker::share::{Shares, counters};
+use loggos_broker::share_delivery::{Shares, counters};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::{share, stuck};
 use loggos_protocol::facts::{ClientFacts, ShareFacts};

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use super::Context;
 use super::replicas::Absent;
 use crate::partition::Partition;
-use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::waiters::FetchWatch;
 
 /// The connection's later responses wait too, so a request gives up once no lookup has ended for so long.

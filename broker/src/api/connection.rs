@@ -18,7 +18,7 @@ use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
 use crate::group::ClientConnection;
 use crate::security::{Identity, Throttle};
-use crate::share::{Session, SessionGuard};
+use crate::share_delivery::{Session, SessionGuard};
 
 /// A client's connection, without its socket.
 pub struct Connection {

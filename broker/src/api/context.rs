@@ -23,8 +23,8 @@ use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
-use crate::share::Shares;
-use crate::tier::{Reporter, Tier, disabling};
+use crate::share_delivery::Shares;
+use crate::tier_tasks::{Reporter, Tier, disabling};
 use crate::transaction::Transactions;
 
 /// How long a config change waits for this broker to apply it.

@@ -20,7 +20,7 @@ use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, take_denied};
 use super::{Context, RequestContext, admin_timeout, names};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
-use crate::tier::Forker;
+use crate::tier_tasks::Forker;
 
 /// The first version that returns the new topic's configs.
 const CONFIGS: i16 = 5;

@@ -12,7 +12,7 @@ use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
 use crate::controller::{AdminError, schemas};
-use crate::{offsets_topic, tier};
+use crate::{offsets_topic, tier_tasks};
 
 pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
@@ -82,7 +82,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     if requested
         .iter()
         .filter_map(|(name, _)| view.topics.get(name.as_ref()?))
-        .any(|topic| tier::is_tiered(topic))
+        .any(|topic| tier_tasks::is_tiered(topic))
     {
         context.tier.snapshot_before(Purpose::Deletion).await;
     }

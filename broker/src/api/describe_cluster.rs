@@ -15,7 +15,7 @@ use loggos_protocol::tiering::{self, Tagged, TierQuery};
 use super::guard::{Check, Denial, Verdict, restrict};
 use super::{RequestContext, admin_timeout, names, operations};
 use crate::facts::query::MayDescribe;
-use crate::tier::SnapshotRequestError;
+use crate::tier_tasks::SnapshotRequestError;
 
 /// The endpoint type of brokers. That of controllers (2) is not supported.
 const BROKERS: i8 = 1;

@@ -19,7 +19,7 @@ use loggos_protocol::kafka::messages::{
 };
 
 use super::guard::{Check, Denial, Verdict, take_denied};
-use crate::share::states;
+use crate::share_delivery::states;
 
 use super::{RequestContext, names};
 use crate::group::assignor::TopicIdPartition;

@@ -18,7 +18,7 @@ use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
 use crate::log::TimedOffset;
 use crate::offsets_topic;
 use crate::partition::Partition;
-use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, Unready};
 
 /// The first version with leader epochs.
 const LEADER_EPOCHS: i16 = 4;

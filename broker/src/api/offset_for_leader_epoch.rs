@@ -16,7 +16,7 @@ use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
 use super::{RequestContext, cold_lookups, names};
 use crate::partition::Partition;
-use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, Unready};
 
 pub(super) fn guard(
     request: &mut OffsetForLeaderEpochRequest,

@@ -14,7 +14,7 @@ use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Requested, Results, code_and_message};
 use super::{Call, EarlyExit, Progress, RequestContext, leader_hints, names};
-use crate::share::Failure;
+use crate::share_delivery::Failure;
 
 pub(super) fn guard(
     request: &ShareAcknowledgeRequest,

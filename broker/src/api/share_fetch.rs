@@ -21,8 +21,8 @@ use super::guard::{Check, Verdict};
 use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
 use crate::config::AcquireMode;
-use crate::partition::tier::cold::Unready;
-use crate::share::{Budget, Delivery, Failure, PartitionKey, Session};
+use crate::partition::remote_log::cold::Unready;
+use crate::share_delivery::{Budget, Delivery, Failure, PartitionKey, Session};
 
 /// The acquire mode in which MaxRecords is exact (KIP-1206).
 const RECORD_LIMIT: i8 = 1;

@@ -12,8 +12,8 @@ use loggos_protocol::kafka::messages::{self, ShareGroupDescribeRequest, ShareGro
 use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, restrict, take_denied};
 use super::{RequestContext, names, operations};
 use crate::group::machine::Machine;
-use crate::group::share::ASSIGNOR;
-use crate::group::share::state::ShareMember;
+use crate::group::share_membership::ASSIGNOR;
+use crate::group::share_membership::state::ShareMember;
 use crate::metadata::View;
 
 pub(super) fn guard(

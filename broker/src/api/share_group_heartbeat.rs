@@ -14,7 +14,7 @@ use crate::controller::FeatureError;
 use crate::features::Feature;
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
 use crate::group::ownership::table::Groups;
-use crate::group::share::state::ShareHeartbeat;
+use crate::group::share_membership::state::ShareHeartbeat;
 
 pub(super) fn guard(
     request: &ShareGroupHeartbeatRequest,

@@ -16,7 +16,7 @@ use super::{RequestContext, leader_hints};
 use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::offsets_topic;
 use crate::partition::Partition;
-use crate::share::{Claim, Failure, PartitionKey, Session};
+use crate::share_delivery::{Claim, Failure, PartitionKey, Session};
 
 /// The epoch of the request that closes a session.
 pub(super) const FINAL_EPOCH: i32 = -1;

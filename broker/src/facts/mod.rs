@@ -38,8 +38,8 @@ use crate::client_metrics::ClientMetrics;
 use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
 use crate::partition::Table;
-use crate::partition::tier::cold::ColdReads;
-use crate::share::Shares;
+use crate::partition::remote_log::cold::ColdReads;
+use crate::share_delivery::Shares;
 
 pub use self::meter::{TopicTotals, Totals};
 

@@ -3,7 +3,7 @@
 use loggos_protocol::facts::{OpenRecord, ShareFacts};
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 
-use crate::share::ShareStatus;
+use crate::share_delivery::ShareStatus;
 
 pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     let ShareStatus { partition, status, dead_letter_error, is_over_budget, idle_ms } = share;

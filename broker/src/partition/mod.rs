@@ -19,7 +19,7 @@
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
 //! | `follower_log` | A follower's appends and truncations |
 //! | `repair` | Repair of a corrupt replica |
-//! | `tier` | A tiered partition: its head, uploads and eviction |
+//! | `remote_log` | A tiered partition: its head, uploads and eviction |
 //! | `isr` | Writes ISR changes to the registry |
 //!
 //! Calls go down to the log and never up; results return through futures.
@@ -43,11 +43,11 @@ pub mod isr;
 pub mod pipelining;
 mod read;
 mod rejections;
+pub mod remote_log;
 mod repair;
 pub mod replication;
 pub mod retention;
 pub mod table;
-pub mod tier;
 pub mod traffic;
 mod transactions;
 pub mod waiters;
@@ -154,7 +154,7 @@ pub struct Partition {
     pub(crate) swept_start: AtomicI64,
     holds: Mutex<holds::Holds>,
     cleaner: Mutex<compaction::CleanerState>,
-    tiering: tier::Tiering,
+    tiering: remote_log::Tiering,
     pub(crate) traffic: traffic::TrafficCounters,
 }
 
@@ -255,7 +255,7 @@ impl Partition {
             swept_start: AtomicI64::new(-1),
             holds: Mutex::default(),
             cleaner: Mutex::default(),
-            tiering: tier::Tiering::default(),
+            tiering: remote_log::Tiering::default(),
             log,
         };
         partition.set_config(config);

@@ -31,7 +31,8 @@ pub struct Read {
     pub log_start: Offset,
     /// If the fetcher's log diverges: the largest epoch that both may know, and its end offset.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Whether the read waits for the tier; see [`ColdReads::read`](super::tier::cold::ColdReads::read).
+    /// Whether the read waits for the tier; see
+    /// [`ColdReads::read`](super::remote_log::cold::ColdReads::read).
     pub is_pending: bool,
 }
 

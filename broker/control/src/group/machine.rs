@@ -17,7 +17,7 @@ use super::consumer::state::ConsumerState;
 use super::conversion::{by_topic_name, check_upgrade};
 use super::event::{Action, Caller, Event, INITIAL_EPOCH, JOINING, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::share::state::{SHARE, ShareState};
+use super::share_membership::state::{SHARE, ShareState};
 use super::streams::{STREAMS, StreamsState};
 use crate::group::TopicNamePartition;
 

@@ -9,7 +9,7 @@
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
 //! | `streams` | the machine of streams groups (KIP-1071) |
 //! | `conversion` | online migration between classic and consumer groups |
-//! | `share` | the membership of share groups (KIP-932) |
+//! | `share_membership` | the membership of share groups (KIP-932) |
 //! | `roster` | the members of consumer, share and streams groups |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
@@ -34,7 +34,7 @@ pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
 pub mod roster;
-pub mod share;
+pub mod share_membership;
 pub mod streams;
 
 pub use loggos_registry::Place as TopicNamePartition;

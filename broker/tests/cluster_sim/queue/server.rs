@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::holds::Hold;
-use loggos_broker::partition::tier::cold::ColdReads;
-use loggos_broker::share::letter::LetterBatch;
-use loggos_broker::share::{Budget, Claim, Inbox, SessionGuard, Shares};
+use loggos_broker::partition::remote_log::cold::ColdReads;
+use loggos_broker::share_delivery::letter::LetterBatch;
+use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
 use loggos_protocol::ids::{Offset, PartitionId, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{Acknowledgements, Tally, Write};

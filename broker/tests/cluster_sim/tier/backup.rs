@@ -1,4 +1,4 @@
-//! Rounds of snapshots and garbage collection, as `broker/src/tier/backup` runs them. Time passes between
+//! Rounds of snapshots and garbage collection, as `broker/src/tier_tasks/backup` runs them. Time passes between
 //! their steps, and a new controller may drop a round at any of them.
 
 use std::collections::{BTreeMap, BTreeSet};

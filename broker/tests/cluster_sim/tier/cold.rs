@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use loggos_broker::partition::Partition;
-use loggos_broker::partition::tier::cold::{CacheLimits, ColdReads, Job};
+use loggos_broker::partition::remote_log::cold::{CacheLimits, ColdReads, Job};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use rand::RngExt;

@@ -1,4 +1,4 @@
-//! Tiered storage: the calls that the tasks of `broker/src/tier` make into the production code.
+//! Tiered storage: the calls that the tasks of `broker/src/tier_tasks` make into the production code.
 //!
 //! | file | job |
 //! |---|---|
@@ -23,9 +23,9 @@ use std::sync::Arc;
 use loggos_broker::config::Configs;
 use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
+use loggos_broker::partition::remote_log::cold::ColdReads;
+use loggos_broker::partition::remote_log::{Settling, TieringError, Upload, UploadKind};
 use loggos_broker::partition::retention::expiry_time;
-use loggos_broker::partition::tier::cold::ColdReads;
-use loggos_broker::partition::tier::{Settling, TieringError, Upload, UploadKind};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
 use loggos_registry::clock;
 use loggos_tier::heads::{Leadership, StoredHead};

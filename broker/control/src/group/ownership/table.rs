@@ -32,7 +32,7 @@ use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::offsets::requests::REFRESH_AFTER_MS;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
-use crate::group::share::nodes::ShareNodes;
+use crate::group::share_membership::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::{Metadata, View};
 use crate::timers::Timers;

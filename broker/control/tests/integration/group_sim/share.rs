@@ -9,7 +9,7 @@ use loggos_control::group::config::ConsumerLimits;
 use loggos_control::group::event::{Action, Event, JOINING, LEAVING};
 use loggos_control::group::machine::Machine;
 use loggos_control::group::record::{Change, HeadRecord, MemberRecord};
-use loggos_control::group::share::state::{ShareHeartbeat, ShareState};
+use loggos_control::group::share_membership::state::{ShareHeartbeat, ShareState};
 use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::record::Record;

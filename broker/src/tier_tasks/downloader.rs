@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use super::Tier;
-use crate::partition::tier::cold::{CacheLimits, REQUESTS_MAX};
+use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
 
 /// A download that has timed out keeps its thread for as long as a directory store hangs.

@@ -9,7 +9,7 @@ use loggos_protocol::ids::Timestamp;
 
 use super::Backup;
 use crate::partition::Partition;
-use crate::tier::blocking;
+use crate::tier_tasks::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Partitions that are checked at once.

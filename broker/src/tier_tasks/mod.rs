@@ -37,8 +37,8 @@ use tokio::sync::watch;
 use crate::config::Configs;
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
-use crate::partition::tier::TieringError;
-use crate::partition::tier::cold::ColdReads;
+use crate::partition::remote_log::TieringError;
+use crate::partition::remote_log::cold::ColdReads;
 use crate::partition::{Partition, Table};
 use crate::tasks::{self, Tasks};
 

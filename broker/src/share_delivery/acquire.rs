@@ -16,7 +16,7 @@ use super::excerpts::Excerpt;
 use super::{Session, Shares, now};
 use crate::config::IsolationLevel;
 use crate::log::{AbortedTransaction, LogSlice};
-use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::{FetchOrigin, Partition, Read, ReadRequest};
 
 /// One read covers at most so much of the log, which may have to be checked first.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{Backup, BackupError, POLL_INTERVAL};
 use crate::features::Feature;
-use crate::tier::Ownership;
+use crate::tier_tasks::Ownership;
 
 /// A check is repeated so often while the catalog changes under it.
 const ATTEMPTS: usize = 5;

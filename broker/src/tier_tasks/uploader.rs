@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use super::memory::{LARGE_BYTES, Memory, Reservation};
 use super::{TaskError, Tier, WORK_DEADLINE, blocking, blocking_within, report};
 use crate::partition::Partition;
-use crate::partition::tier::{Backlog, TieringError, Upload, UploadKind};
+use crate::partition::remote_log::{Backlog, TieringError, Upload, UploadKind};
 use crate::tasks;
 
 loggos_metrics::declare! {

@@ -16,7 +16,7 @@ use super::claim::{Claim, LOST};
 use super::{Shares, acquire};
 use crate::config::GroupConfig;
 use crate::partition::Partition;
-use crate::partition::tier::cold::Unready;
+use crate::partition::remote_log::cold::Unready;
 
 const BATCH_LETTERS: usize = 2000;
 /// A single letter may be larger.

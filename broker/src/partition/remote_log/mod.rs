@@ -13,7 +13,7 @@
 //! | `tail` | packs the records after the head, for a snapshot |
 //! | `retention` | eviction, and retention across both tiers |
 //!
-//! All of it is synchronous. The broker's `tier` module drives it, and so does the simulation.
+//! All of it is synchronous. The broker's `tier_tasks` module drives it, and so does the simulation.
 
 pub mod cold;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use loggos_registry::clock;
 use loggos_share::Offsets;
 
 use super::{PartitionKey, Services, states};
-use crate::group::share::Backlogs;
+use crate::group::share_membership::Backlogs;
 use crate::partition::Table;
 
 /// Records are a backlog once they have waited from one survey to the next.

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::claim::{Claim, LOST};
 use super::{Shares, now};
 use crate::config::OffsetReset;
-use crate::partition::tier::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::tasks;
 
 /// The claims that one request reads, each with a base of up to a few hundred KiB.

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::partition::FetchOrigin;
-use crate::partition::tier::leader_tests::{lone_leader, open};
+use crate::partition::remote_log::leader_tests::{lone_leader, open};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
 

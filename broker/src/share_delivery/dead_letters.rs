@@ -25,7 +25,7 @@ use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
 use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
 use crate::metadata::TopicView;
-use crate::partition::tier::cold::Unready;
+use crate::partition::remote_log::cold::Unready;
 use crate::tasks;
 
 /// The batches that are built at the same time, each in the memory of one source batch and one record.

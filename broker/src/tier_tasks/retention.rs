@@ -13,8 +13,8 @@ use loggos_tier::{Head, History};
 use super::{TaskError, Tier, blocking, report, settling};
 use crate::disk_health::{UNKNOWN_DISK, usage};
 use crate::partition::Partition;
+use crate::partition::remote_log::TieringError;
 use crate::partition::retention::expiry_time;
-use crate::partition::tier::TieringError;
 use crate::tasks;
 
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let expire_all = async |rule: Rule| {
         loop {
             let partitions = tier.next_round(tier.table.configs().log_retention_check_interval).await;
-            crate::share::holds::refresh(&tier.registry, &tier.table, &partitions).await;
+            crate::share_delivery::holds::refresh(&tier.registry, &tier.table, &partitions).await;
             tier.expire(partitions, rule).await;
             tier.table.log_starts.notify_one();
         }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::claim::{Attachment, Claim, Failure, LOST};
 use super::{PartitionKey, Shares, now};
 use crate::partition::Partition;
-use crate::partition::tier::cold::Unready;
+use crate::partition::remote_log::cold::Unready;
 use crate::partition::waiters::FetchWatch;
 
 /// How many more partitions than this broker has a session may name.

@@ -8,7 +8,7 @@ use loggos_tier::part::PART_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::partition::tier::TRAILER_BYTES;
+use crate::partition::remote_log::TRAILER_BYTES;
 
 const BUDGET_BYTES: usize = 4 * PART_BYTES;
 /// A part of this size counts as a full one.

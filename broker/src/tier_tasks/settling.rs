@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::changes::PartitionSet;
-use crate::partition::tier::Settling;
+use crate::partition::remote_log::Settling;
 use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -45,7 +45,7 @@ use tokio::sync::mpsc;
 use crate::config::GroupConfig;
 use crate::controller::Admin;
 use crate::group::ownership::table::Groups;
-use crate::partition::tier::cold::ColdReads;
+use crate::partition::remote_log::cold::ColdReads;
 use crate::partition::{Partition, Table};
 use crate::transaction::Peers;
 use account::Account;

@@ -19,8 +19,8 @@ use super::collection::{self, Collecting, Finished};
 use super::{Backup, BackupError, POLL_INTERVAL};
 use crate::config::keys::topic::remote_storage_enable;
 use crate::features;
-use crate::partition::tier::TieringError;
-use crate::tier::TaskError;
+use crate::partition::remote_log::TieringError;
+use crate::tier_tasks::TaskError;
 
 /// How long a round waits for a live broker.
 const REPORT_DEADLINE: Duration = Duration::from_secs(30);
