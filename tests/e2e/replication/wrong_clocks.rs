@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::ProduceRequest;
 use tempfile::TempDir;
 use zookeeper_client::{Acls, CreateMode};
 
+use crate::support::doctor::failed_checks;
 use crate::support::tree_client::{OPEN, connect, runtime};
 
 const DAY: i64 = 86_400;
@@ -182,15 +183,17 @@ fn a_secured_cluster_compares_its_clocks() {
         return;
     }
     let machines = ensemble("--secure");
-    let doctor = format!("doctor {}", machines[0].server.as_server());
-    let reports = |words: &str| {
-        let output = loggos(&Vec::from_iter(doctor.split_whitespace()));
-        (String::from_utf8_lossy(&output.stdout).contains(words), output.status.success())
+    let findings = || {
+        let (_, findings) = failed_checks(&machines[0].server, "finding");
+        println!("doctor: {findings:?}");
+        findings
     };
     machines[1].set_clock(DAY);
-    eventually("only that clock is reported", || reports("confirms their clocks: 2") == (true, false));
+    eventually("only that clock is reported", || {
+        findings().iter().any(|finding| finding.ends_with("confirms their clocks: 2"))
+    });
     machines[1].set_clock(0);
-    eventually("all clocks are confirmed", || reports("confirms their clocks") == (false, true));
+    eventually("all clocks are confirmed", || findings().is_empty());
 }
 
 #[test]

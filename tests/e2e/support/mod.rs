@@ -7,6 +7,7 @@ pub mod chaos_workload;
 pub mod client_log;
 #[cfg(feature = "librdkafka-tests")]
 pub mod disk_image;
+pub mod doctor;
 pub mod epoch_check;
 pub mod faulty_disk;
 pub mod load;

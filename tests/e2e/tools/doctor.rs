@@ -4,21 +4,14 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use loggos_harness::wire::Client;
-use loggos_harness::{Server, binary, free_port, loggos, loggos_ok};
-use serde_json::Value;
+use loggos_harness::{Server, binary, free_port, loggos_ok};
 
+use crate::support::doctor::failed_checks;
 use crate::support::scratch::Scratch;
 
 /// The exit code, and each check that failed.
 fn doctor(server: &Server) -> (Option<i32>, Vec<String>) {
-    let output = loggos(&["doctor", "--json", "--data-dir", &server.data_dir().to_string_lossy()]);
-    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
-    let failed =
-        checks.iter().filter(|check| check["status"] != "ok").filter_map(|check| check["name"].as_str());
-    // These depend on the machine that runs the test.
-    let is_local =
-        |name: &str| name.starts_with("disk_") || ["descriptors", "file_system", "memory"].contains(&name);
-    (output.status.code(), failed.filter(|name| !is_local(name)).map(str::to_owned).collect())
+    failed_checks(server, "name")
 }
 
 #[test]
