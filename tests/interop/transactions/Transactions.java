@@ -100,6 +100,8 @@ public class Transactions {
                     field(manager, "producerIdAndEpoch").set(manager, saved.getValue());
                     field(manager, "transactionStarted").set(manager, true);
                     setState(producer, "IN_TRANSACTION");
+                    ignoreFeatures(manager);
+                    producer.partitionsFor(topic);
                     producer.commitTransaction();
                 }
             }
@@ -180,6 +182,13 @@ public class Transactions {
 
     static ProducerIdAndEpoch identity(Object producer) throws Exception {
         return (ProducerIdAndEpoch) field(manager(producer), "producerIdAndEpoch").get(manager(producer));
+    }
+
+    /** A 4.x client that learns of protocol 2 before its commit bumps the epoch afterwards, which fences a repetition. */
+    static void ignoreFeatures(Object manager) throws Exception {
+        for (Field declared : manager.getClass().getDeclaredFields()) {
+            if (declared.getName().equals("latestFinalizedFeaturesEpoch")) field(manager, declared.getName()).set(manager, Long.MAX_VALUE);
+        }
     }
 
     static void setState(Object producer, String name) throws Exception {
