@@ -1,5 +1,5 @@
-//! Rounds of snapshots and garbage collection, as `broker/src/tier_tasks/backup` runs them. Time passes between
-//! their steps, and a new controller may drop a round at any of them.
+//! Rounds of snapshots and garbage collection, as `broker/src/tier_tasks/backup` runs them. Time passes
+//! between their steps, and a new controller may drop a round at any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
