@@ -11,9 +11,9 @@ pub enum DecodeError {
     Malformed,
     #[error(transparent)]
     Batch(#[from] BatchError),
-    #[error("{0} {1} is unknown; the formats up to Kafka 4.3 are supported")]
+    #[error("{0} {1} is unknown; the formats up to Kafka 4.4 are supported")]
     Unknown(&'static str, i64),
-    #[error("{0} version {1} is unknown; the formats up to Kafka 4.3 are supported")]
+    #[error("{0} version {1} is unknown; the formats up to Kafka 4.4 are supported")]
     UnknownVersion(&'static str, i64),
     #[error("an ACL can't be enforced: {0}")]
     Acl(#[from] InvalidValue),

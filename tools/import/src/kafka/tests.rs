@@ -104,8 +104,14 @@ fn only_an_ended_metadata_transaction_counts() {
 #[test]
 fn what_is_unknown_or_missing_is_refused_by_name() {
     let error = |record| replay(&[record]).unwrap_err().to_string();
-    assert!(error(metadata_record(3, 3, &[])).starts_with("PartitionRecord version 3 is unknown"));
-    assert!(error(metadata_record(99, 0, &[])).starts_with("metadata record type 99 is unknown"));
+    assert_eq!(
+        error(metadata_record(3, 3, &[])),
+        "PartitionRecord version 3 is unknown; the formats up to Kafka 4.4 are supported"
+    );
+    assert_eq!(
+        error(metadata_record(99, 0, &[])),
+        "metadata record type 99 is unknown; the formats up to Kafka 4.4 are supported"
+    );
     assert!(
         error(metadata_record(12, 0, &[b"\x11metadata.version\0\x63\0"]))
             .contains("metadata.version level 99")
