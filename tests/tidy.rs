@@ -1,5 +1,5 @@
 //! House rules as a test: imports, pure modules, file names and lengths, comments, error types, and the links
-//! and paths in the docs. docs/ARCHITECTURE.md has the rules and their reasons.
+//! and paths in the docs. docs/ARCHITECTURE.md has an overview.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
