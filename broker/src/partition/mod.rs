@@ -393,7 +393,9 @@ impl Partition {
     fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let needs_lease = self.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.has_lease() } else { self.is_confirmed() };
-        let epoch = self.check_role(current_epoch, is_confirmed)?;
+        // Produce has no leader epoch, so its clients don't expect the errors about one.
+        let epoch =
+            self.check_role(current_epoch, is_confirmed).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         match self.awaits_comparison() {
             false => Ok(epoch),
             true if self.has_enough_in_sync() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
@@ -448,17 +450,16 @@ impl Partition {
         let predecessor = rejections.predecessor(&header, moment);
         let turn = self.turn.read();
         let has_gap = || self.is_replicated() && self.log.producers().has_gap_before(&header);
-        let writable = self.check_writable(epoch);
-        let code = writable.err().filter(|code| *code == ErrorCode::NOT_ENOUGH_REPLICAS);
-        let epoch = writable
-            .ok()
-            .filter(|_| !self.may_repeat_evicted(&header))
-            .filter(|epoch| !rejections.defers(*epoch, &header, moment, has_gap));
+        let writable = self.check_writable(epoch).and_then(|epoch| {
+            let is_deferred =
+                self.may_repeat_evicted(&header) || rejections.defers(epoch, &header, moment, has_gap);
+            if is_deferred { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(epoch) }
+        });
         let mut reject = |code| {
             rejections.rejected(&header, code, moment);
             AppendError::Other(code)
         };
-        let epoch = epoch.ok_or_else(|| reject(code.unwrap_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)))?;
+        let epoch = writable.map_err(&mut reject)?;
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
