@@ -11,16 +11,16 @@
 //! | `losses` | what the store has lost, and what of that the log has |
 //! | `cold` | reads and lookups before the local start |
 //! | `tail` | packs the records after the head, for a snapshot |
-//! | `retention` | eviction, and retention across both tiers |
+//! | `eviction` | eviction, and retention across both tiers |
 //!
 //! All of it is synchronous. The broker's `tier_tasks` module drives it, and so does the simulation.
 
 pub mod cold;
+mod eviction;
 #[cfg(test)]
 mod leader_tests;
 mod losses;
 mod producers;
-mod retention;
 mod settling;
 mod tail;
 mod upload;
