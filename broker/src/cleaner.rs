@@ -52,7 +52,7 @@ impl PartlyDeleted {
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
         let (before, mut due) = (std::mem::take(&mut self.0), Vec::new());
         for partition in partitions {
-            let Some(base) = partition.partly_deleted_segment() else { continue };
+            let Some(base) = partition.remote.partly_deleted_segment() else { continue };
             let key = (partition.topic_id(), partition.id(), base);
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.0.insert(key, since);
@@ -117,7 +117,7 @@ fn pause_reason(configs: &BrokerConfig, is_supported: bool) -> Option<&'static s
 fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static str>) -> bool {
     let mut due: Vec<(f64, &Arc<Partition>)> = partitions
         .iter()
-        .filter_map(|partition| Some((partition.prepare_cleaning(paused)?, partition)))
+        .filter_map(|partition| Some((partition.cleaner.prepare(paused)?, partition)))
         .collect();
     due.sort_by(|a, b| b.0.total_cmp(&a.0));
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
@@ -126,7 +126,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
         while partition.log().awaits_checkpoint() && Instant::now() < deadline {
             thread::sleep(CHECKPOINT_POLL);
         }
-        has_backlog |= partition.clean(CleanerResources {
+        has_backlog |= partition.cleaner.clean(CleanerResources {
             offset_map_bytes: table.configs().log_cleaner_dedupe_buffer_size,
             hash_secret: rand::random(),
             throttle: &mut throttle(table),
@@ -172,7 +172,7 @@ fn read_time(configs: &BrokerConfig, bytes: usize) -> Duration {
 }
 
 pub fn set_gauges(partitions: &[Arc<Partition>]) {
-    let statuses: Vec<_> = partitions.iter().filter_map(|partition| partition.compaction_status()).collect();
+    let statuses: Vec<_> = partitions.iter().filter_map(|partition| partition.cleaner.status()).collect();
     let dirty_bytes: u64 = statuses.iter().map(|status| status.dirty_bytes).sum();
     let failed = statuses.iter().filter(|status| status.failure.is_some()).count();
     let oldest = statuses.iter().filter_map(|status| status.dirty_since).min();

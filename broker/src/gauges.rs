@@ -47,7 +47,7 @@ fn set_gauges(table: &Table) -> Duration {
     PARTITIONS_LED.set(leading as f64);
     LOG_BYTES.set(bytes as f64);
     cleaner::set_gauges(&partitions);
-    let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
+    let lag: i64 = partitions.iter().map(|partition| partition.leader.replica_lag()).sum();
     REPLICA_LAG_RECORDS.set(lag as f64);
     JOURNAL_USED_RATIO.set(table.dir().journal_used());
     DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());

@@ -82,7 +82,7 @@ impl Overdue {
 
     fn end(&self, outcome: Outcome) {
         let (topic, partition, producer) = (self.partition.topic(), self.partition.id(), self.producer_id);
-        match self.partition.end_orphan(producer, &self.state, outcome == Outcome::Commit) {
+        match self.partition.appender.end_orphan(producer, &self.state, outcome == Outcome::Commit) {
             Ok(()) => {
                 TRANSACTIONS_ORPHANED_TOTAL.increment(1);
                 let (epoch, first_offset) = (self.state.epoch, self.state.first_offset().map(Offset::raw));

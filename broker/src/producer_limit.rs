@@ -44,7 +44,7 @@ pub(crate) async fn run(table: Arc<Table>) {
 fn evict(table: &Table, limit: usize) -> ProducerCensus {
     let progress = |one: &Partition| ReplicaProgress {
         high_watermark: one.high_watermark(),
-        is_in_sync: one.is_in_sync(),
+        is_in_sync: one.replica.is_in_sync(),
     };
     let logs: Vec<_> = table.all().iter().map(|one| (Arc::clone(one.log()), progress(one))).collect();
     limit_producers(&logs, limit, clock::now())

@@ -87,7 +87,7 @@ impl Context {
         if !partition.leads() || is_near(&self.me) || partition.topic().as_str() == offsets_topic::TOPIC {
             return None;
         }
-        partition.replicas_with(offset).into_iter().find(is_near)
+        partition.leader.replicas_with(offset).into_iter().find(is_near)
     }
 
     /// Waits until the view meets `condition` and the local partitions reflect it; false on a timeout.

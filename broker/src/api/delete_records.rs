@@ -113,8 +113,9 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
     let deletes_tiered = |requested: &DeleteRecordsPartition| {
         context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index)).is_ok_and(
             |partition| {
-                partition.has_head()
+                partition.remote.has_head()
                     && partition
+                        .retention
                         .deletion_point(Offset::new(requested.offset))
                         .is_ok_and(|offset| offset > partition.log_start())
             },
@@ -129,11 +130,11 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
-    let offset = partition.deletion_point(Offset::new(requested.offset))?;
-    if partition.has_head() {
+    let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
+    if partition.remote.has_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }
-    let start = partition.delete_records(offset)?;
+    let start = partition.retention.delete_records(offset)?;
     context.table.log_starts.notify_one();
     Ok((partition, start))
 }
@@ -142,7 +143,7 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
 async fn replicated(deleted: Deleted, deadline: Instant) -> Result<Offset, ErrorCode> {
     let (partition, start) = deleted?;
     loop {
-        let low = partition.low_watermark()?;
+        let low = partition.leader.low_watermark()?;
         if low >= start {
             return Ok(low.min(partition.log_start()));
         }

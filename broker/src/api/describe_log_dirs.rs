@@ -38,7 +38,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
             continue;
         }
         let size = i64::try_from(partition.log().size()).unwrap_or(i64::MAX);
-        let status = with_compaction.then(|| partition.compaction_status()).flatten();
+        let status = with_compaction.then(|| partition.cleaner.status()).flatten();
         let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()

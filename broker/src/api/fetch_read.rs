@@ -239,8 +239,10 @@ fn read_for_follower(
     is_first: bool,
     limits: &Limits<'_>,
 ) -> PartitionRead {
-    let is_throttled =
-        cached.partition.as_ref().is_some_and(|partition| partition.is_throttled_for(context.me, follower));
+    let is_throttled = cached
+        .partition
+        .as_ref()
+        .is_some_and(|partition| partition.leader.is_throttled_for(context.me, follower));
     let budget = if is_throttled && !context.table.may_send_throttled() {
         (0, false)
     } else {
@@ -301,12 +303,12 @@ fn read(
     // The offsets topic is written only while its leader sees readers.
     if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
         && limits.accepts_follower
-        && partition.serves_any_consumer()
+        && partition.follower.serves_any_consumer()
         && partition.topic().as_str() != offsets_topic::TOPIC
     {
         let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..read_request };
         // Only the leader may make a consumer reset its position.
-        read = partition.check_current_epoch(requested.current_leader_epoch).and_then(|()| {
+        read = partition.replica.check_current_epoch(requested.current_leader_epoch).and_then(|()| {
             partition.read(request, requested.current_leader_epoch).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
         });
     }
@@ -345,13 +347,13 @@ fn read(
             if code == ErrorCode::OFFSET_OUT_OF_RANGE {
                 result.log_start =
                     if is_consumer { partition.log_start() } else { partition.log().log_start() };
-                transactions.last_stable_offset = partition.last_stable_offset();
+                transactions.last_stable_offset = partition.replica.last_stable_offset();
                 result.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 result.leader = leader_hints::successor(partition, context.me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
                 // The client doesn't know the current epoch yet.
-                result.leader = Some(partition.leader());
+                result.leader = Some(partition.replica.leader());
             }
         }
     }

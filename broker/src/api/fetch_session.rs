@@ -168,7 +168,8 @@ impl Session {
         let from = std::mem::replace(&mut self.recheck_from, Bound::Unbounded);
         let mut partitions = self.partitions.range((from, Bound::Unbounded));
         for (key, cached) in partitions.by_ref().take(RECHECK_BATCH) {
-            if cached.partition.as_ref().is_none_or(|partition| !partition.is_replicated_to(follower)) {
+            if cached.partition.as_ref().is_none_or(|partition| !partition.leader.is_replicated_to(follower))
+            {
                 self.due.insert(key.clone());
             }
         }

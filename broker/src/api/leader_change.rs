@@ -16,7 +16,7 @@ const HOLD_MAX: Duration = Duration::from_millis(100);
 
 /// The request's replicas that are in-sync followers, as far as this broker knows. Normally none.
 pub(super) fn candidates<'a>(replicas: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<Arc<Partition>> {
-    replicas.filter(|found| !found.leads() && found.is_in_sync()).cloned().collect()
+    replicas.filter(|found| !found.leads() && found.replica.is_in_sync()).cloned().collect()
 }
 
 /// Waits until this broker leads all `candidates`, or the registry says that it isn't going to.

@@ -10,7 +10,7 @@ use crate::partition::Partition;
 
 /// The leader, if it isn't `me`. Read from the partition's role, which can be newer than the view.
 pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId, LeaderEpoch)> {
-    let (leader, epoch) = partition.leader();
+    let (leader, epoch) = partition.replica.leader();
     (leader != BrokerId::NONE && leader != me).then_some((leader, epoch))
 }
 

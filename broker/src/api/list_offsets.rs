@@ -17,8 +17,8 @@ use super::replicas::Topic;
 use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
 use crate::log::TimedOffset;
 use crate::offsets_topic;
-use crate::partition::Partition;
 use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::partition::{Leader, Partition};
 
 /// The first version with leader epochs.
 const LEADER_EPOCHS: i16 = 4;
@@ -108,13 +108,14 @@ fn list(
     ) {
         return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
-    partition.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
+    partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let epoch = if accepts_follower && !partition.leads() {
-        partition.leader().1
+        partition.replica.leader().1
     } else {
         check_leader(partition, requested, version)?
     };
-    let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    let end =
+        if read_committed { partition.replica.last_stable_offset() } else { partition.high_watermark() };
     let at = |offset, leader_epoch| TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch };
     // Without its epoch an offset is still of use, so that never waits for the store.
     let with_epoch = |offset| match cold.epoch_of(partition, offset) {
@@ -127,8 +128,10 @@ fn list(
         EARLIEST_LOCAL => with_epoch(partition.log().log_start().max(partition.log_start())),
         MAX_TIMESTAMP => cold.latest_by_time(partition, end),
         LATEST_TIERED => {
-            let head =
-                partition.head().filter(|head| head.root.is_some() && head.end > partition.log_start());
+            let head = partition
+                .remote
+                .head()
+                .filter(|head| head.root.is_some() && head.end > partition.log_start());
             Ok(head.map(|head| at(head.end.plus(-1), head.last_epoch)))
         }
         time => cold.offset_at(partition, Timestamp::new(time), end),
@@ -142,9 +145,9 @@ fn check_leader(
     version: i16,
 ) -> Result<LeaderEpoch, ErrorCode> {
     let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
-    let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
-    let epoch = check(partition, LeaderEpoch::new(requested.current_leader_epoch))?;
-    if !partition.knows_high_watermark() && !is_earliest {
+    let check = if is_earliest { Leader::check_committed } else { Leader::check_latest };
+    let epoch = check(&partition.leader, LeaderEpoch::new(requested.current_leader_epoch))?;
+    if !partition.replica.knows_high_watermark() && !is_earliest {
         // Right after an election, the high watermark may be too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
         return Err(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });

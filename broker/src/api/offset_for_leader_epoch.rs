@@ -82,8 +82,8 @@ fn end_of(
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
-    partition.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
-    let current = partition.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
+    partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
+    let current = partition.leader.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     if epoch == current {
         return Ok(Some((epoch, partition.log().log_end())));

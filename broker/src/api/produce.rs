@@ -91,7 +91,7 @@ fn batches_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Result<Can
         let topic = name.as_ref().map_or(Topic::Id(TopicId::new(data.topic_id)), Topic::Name);
         for data in &data.partition_data {
             batches.push(context.replica(topic, PartitionId::new(data.index)).map(|partition| Candidate {
-                policy: partition.append_policy(),
+                policy: partition.appender.policy(),
                 state: State::Unchecked(data.records.clone().unwrap_or_default()),
                 partition,
             }));
@@ -200,9 +200,9 @@ impl Appender<'_> {
         let (records, bytes) = (batch.header.record_count, batch.len());
         let accepted = if batch.header.is_transactional() {
             let batch = Transaction::batch(transaction, context, partition, batch, acks)?;
-            Accepted::Transactional(partition.append_transactional(batch))
+            Accepted::Transactional(partition.appender.append_transactional(batch))
         } else {
-            Accepted::Plain(partition.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)?)
+            Accepted::Plain(partition.appender.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)?)
         };
         partition.traffic.produced(records, bytes);
         Ok(accepted)

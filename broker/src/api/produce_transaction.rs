@@ -39,7 +39,7 @@ impl Transaction {
         Ok(Some(Self { id: TransactionalId::new(id.as_str()), version }))
     }
 
-    /// Prepares a transactional batch for [`Partition::append_transactional`].
+    /// Prepares a transactional batch for [`crate::partition::Appender::append_transactional`].
     pub(super) fn batch(
         transaction: Option<&Self>,
         context: &Context,

@@ -141,7 +141,7 @@ fn write(
     }
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
-    let mut ticket =
-        context.replica(Topic::Name(topic), partition)?.append_marker(marker, source, clock::now())?;
+    let partition = context.replica(Topic::Name(topic), partition)?;
+    let mut ticket = partition.appender.append_marker(marker, source, clock::now())?;
     Ok(async move { ticket.acknowledged(deadline).await }.boxed())
 }

@@ -28,8 +28,9 @@ pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
     let mut health = table.disk_health();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
         let mut by_leader: BTreeMap<BrokerId, Followed> = BTreeMap::new();
-        for partition in table.all().into_iter().filter(|partition| !partition.is_in_sync()) {
-            let topic = by_leader.entry(partition.leader().0).or_default().entry(partition.topic().clone());
+        for partition in table.all().into_iter().filter(|partition| !partition.replica.is_in_sync()) {
+            let topic =
+                by_leader.entry(partition.replica.leader().0).or_default().entry(partition.topic().clone());
             topic.or_default().insert(partition.id(), partition);
         }
         for (leader, followed) in by_leader {
@@ -44,7 +45,7 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
     let earliest = |partition: &Arc<Partition>| {
         ListOffsetsPartition::default()
             .with_partition_index(partition.id().raw())
-            .with_current_leader_epoch(partition.leader().1.raw())
+            .with_current_leader_epoch(partition.replica.leader().1.raw())
             .with_timestamp(EARLIEST)
     };
     let topics = followed.iter().map(|(name, partitions)| {

@@ -103,7 +103,7 @@ impl OffsetsTopic {
         tracing::info!(topic = TOPIC, "created the topic for its first reader");
         self.metadata.wait_for(DEADLINE, |view| view.topics.contains_key(&*NAME)).await;
         while leader == self.table.me()
-            && !self.led().is_some_and(|partition| partition.knows_high_watermark())
+            && !self.led().is_some_and(|partition| partition.replica.knows_high_watermark())
         {
             tokio::time::sleep(LEADER_POLL).await;
         }

@@ -74,7 +74,7 @@ impl OffsetsTopic {
 
     /// Returns once there are no readers, or retention has removed records that have to be written again.
     async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
-        let epoch = partition.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
+        let epoch = partition.leader.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
         let (log, log_start) = (Arc::clone(partition.log()), partition.log().log_start());
         let written = tasks::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
         let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
@@ -82,7 +82,7 @@ impl OffsetsTopic {
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
             let requested = self.requested.load(Ordering::Acquire);
             let is_awaited = requested > *self.completed.borrow();
-            partition.check_committed(epoch).map_err(WriteError::Partition)?;
+            partition.leader.check_committed(epoch).map_err(WriteError::Partition)?;
             changes.collect(self.metadata.view(), is_awaited).await?;
             while let Some(records) = changes.next_records().await? {
                 append(partition, &records).await.map_err(WriteError::Partition)?;
@@ -114,7 +114,7 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
     for (key, value) in records {
         builder.push(&RecordView { timestamp, key: Some(key), value: value.as_deref(), headers: &[] });
     }
-    let mut ticket = partition.append(builder.build(), Acks::All, timestamp)?;
+    let mut ticket = partition.appender.append(builder.build(), Acks::All, timestamp)?;
     ticket.acknowledged(Instant::now() + DEADLINE).await
 }
 

@@ -83,7 +83,7 @@ impl Leader {
         });
         let batch =
             TransactionalBatch { batch: batch.build(), acks: Acks::All, restarts_sequence: false, verify };
-        let ticket = self.partition.append_transactional(batch);
+        let ticket = self.partition.appender.append_transactional(batch);
         ticket.map(|ticket| ticket.unwrap().map(|ticket| ticket.appended.base_offset.raw()))
     }
 
@@ -95,7 +95,7 @@ impl Leader {
             committed: false,
             coordinator_epoch: 1,
         };
-        self.partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
+        self.partition.appender.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
     }
 
     async fn verification(&mut self) -> Verification {

@@ -3,16 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_limits::Backoff;
-use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_registry::clock;
+use parking_lot::Mutex;
 
-use super::Partition;
+use super::remote_log::RemoteLog;
+use super::replica::Replica;
 use super::replication::Fetched;
-use crate::log::{CleanerResources, CleaningBounds, LogError};
+use crate::log::{CleanerResources, CleaningBounds, Log, LogError};
 
 loggos_metrics::declare! {
     COMPACTION_PASSES_TOTAL: Counter(Count) = "loggos_compaction_passes_total", "Completed compaction passes";
@@ -26,7 +29,7 @@ const BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 const CLEANING: &str = "cleaning";
 
 #[derive(Default)]
-pub(super) struct CleanerState {
+struct CleanerState {
     activity: Option<&'static str>,
     failure: Option<Failure>,
     /// The followers that have copied their whole log from this leader, with the leader epoch of their last
@@ -40,12 +43,23 @@ struct Failure {
     pause: Duration,
 }
 
-impl Partition {
+pub struct Cleaner {
+    log: Arc<Log>,
+    replica: Arc<Replica>,
+    remote: Arc<RemoteLog>,
+    state: Mutex<CleanerState>,
+}
+
+impl Cleaner {
+    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
+        Self { log: Arc::clone(&replica.log), replica, remote, state: Mutex::default() }
+    }
+
     fn cleaning_bounds(&self) -> CleaningBounds {
         // The offset is read first: replicas that are in sync afterwards have everything before it.
-        let (stable, role) = (self.last_stable_offset(), self.role());
+        let (stable, role) = (self.replica.last_stable_offset(), self.replica.role());
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
-        let (tiered_end, may_remove) = self.tier_cleaning_bounds();
+        let (tiered_end, may_remove) = self.remote.cleaning_bounds();
         let confirmed = clock::confirmed();
         CleaningBounds {
             stable: stable.min(tiered_end),
@@ -54,17 +68,13 @@ impl Partition {
         }
     }
 
-    pub(super) fn is_cleaning(&self) -> bool {
-        self.cleaner.lock().activity == Some(CLEANING)
-    }
-
     /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
     /// One that began empty with this leader has none of the records that those applied to.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
         if !self.log.has_removed_from(by.end) {
             return false;
         }
-        let (role, mut cleaner) = (self.role(), self.cleaner.lock());
+        let (role, mut cleaner) = (self.replica.role(), self.state.lock());
         // With consecutive epochs, no other broker has led in between.
         let continues = |(broker_epoch, epoch): &(BrokerEpoch, LeaderEpoch)| {
             *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
@@ -79,10 +89,10 @@ impl Partition {
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.
-    pub fn compaction_status(&self) -> Option<CompactionStatus> {
+    pub fn status(&self) -> Option<CompactionStatus> {
         let (status, bounds) = (self.log.compaction_status()?, self.cleaning_bounds());
-        let stable = self.last_stable_offset();
-        let cleaner = self.cleaner.lock();
+        let stable = self.replica.last_stable_offset();
+        let cleaner = self.state.lock();
         let state = match cleaner.activity {
             Some(activity) => activity,
             None if cleaner.failure.is_some() => "failed",
@@ -90,7 +100,7 @@ impl Partition {
                 "waiting for the upload to the tier"
             }
             None if !bounds.fully_replicated => "keeping tombstones for a replica that is out of sync",
-            None if stable < self.high_watermark() => "limited by an open transaction",
+            None if stable < self.replica.high_watermark() => "limited by an open transaction",
             None => "idle",
         };
         let failure = cleaner.failure.as_ref().map(|failure| failure.reason.clone());
@@ -99,11 +109,11 @@ impl Partition {
 
     /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits
     /// for the disk.
-    pub fn prepare_cleaning(&self, paused: Option<&'static str>) -> Option<f64> {
+    pub fn prepare(&self, paused: Option<&'static str>) -> Option<f64> {
         // A pass goes by the age of records, and writes the time at which tombstones expire.
         let paused =
             paused.or_else(|| clock::confirmed().is_none().then_some("waiting for a confirmed clock"));
-        let mut cleaner = self.cleaner.lock();
+        let mut cleaner = self.state.lock();
         cleaner.activity = paused;
         if paused.is_some()
             || cleaner.failure.as_ref().is_some_and(|failure| failure.at.elapsed() < failure.pause)
@@ -113,7 +123,7 @@ impl Partition {
         drop(cleaner);
         match self.log.prepare_cleaning(self.cleaning_bounds()) {
             Ok(Some(urgency)) => return Some(urgency),
-            Ok(None) | Err(LogError::Closed) => self.cleaner.lock().failure = None,
+            Ok(None) | Err(LogError::Closed) => self.state.lock().failure = None,
             Err(error) => self.cleaning_failed(error.to_string()),
         }
         None
@@ -121,9 +131,9 @@ impl Partition {
 
     /// Runs the prepared pass; returns whether the next is due at once. Waits for the disk.
     pub fn clean(&self, resources: CleanerResources<'_>) -> bool {
-        self.cleaner.lock().activity = Some(CLEANING);
+        self.state.lock().activity = Some(CLEANING);
         let outcome = catch_unwind(AssertUnwindSafe(|| self.run_pass(resources)));
-        self.cleaner.lock().activity = None;
+        self.state.lock().activity = None;
         match outcome {
             Ok(Ok(Some(has_backlog))) => return has_backlog,
             Ok(Ok(None)) if self.log.awaits_checkpoint() => {
@@ -139,19 +149,25 @@ impl Partition {
     fn run_pass(&self, resources: CleanerResources<'_>) -> Result<Option<bool>, LogError> {
         let began = Instant::now();
         let Some(cleaned) = self.log.clean(self.cleaning_bounds(), resources)? else { return Ok(None) };
-        self.cleaner.lock().failure = None;
+        self.state.lock().failure = None;
         let (bytes_before, bytes_after) = (cleaned.bytes_before, cleaned.bytes_after);
         let (elapsed_ms, offset_map_full) = (began.elapsed().as_millis() as u64, cleaned.has_backlog());
-        tracing::info!(topic = %self.topic, partition = %self.id, bytes_before, bytes_after, elapsed_ms, offset_map_full, "compacted a log");
+        tracing::info!(topic = %self.log.id().topic, partition = %self.log.id().partition, bytes_before, bytes_after, elapsed_ms, offset_map_full, "compacted a log");
         COMPACTION_PASSES_TOTAL.increment(1);
         COMPACTION_RECLAIMED_BYTES_TOTAL.increment(bytes_before.saturating_sub(bytes_after));
         Ok(Some(offset_map_full))
     }
 
     fn cleaning_failed(&self, reason: String) {
-        let mut cleaner = self.cleaner.lock();
+        let mut cleaner = self.state.lock();
         let pause = cleaner.failure.as_ref().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
-        tracing::error!(topic = %self.topic, partition = %self.id, error = reason, pause_s = pause.as_secs(), "can't compact a log; retrying after a pause");
+        tracing::error!(topic = %self.log.id().topic, partition = %self.log.id().partition, error = reason, pause_s = pause.as_secs(), "can't compact a log; retrying after a pause");
         cleaner.failure = Some(Failure { reason, at: Instant::now(), pause });
+    }
+
+    /// Whether the cleaner is at work, and when its last completed pass began.
+    pub(super) fn last_pass(&self) -> (bool, Option<Timestamp>) {
+        let is_cleaning = self.state.lock().activity == Some(CLEANING);
+        (is_cleaning, self.log.compaction_status().and_then(|status| status.last_cleaned))
     }
 }

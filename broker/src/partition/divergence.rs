@@ -75,7 +75,8 @@ pub fn follower_action(
     requested: FetchOffset,
     verdict: Verdict,
     leader_start: Offset,
-    (log, latest): (&impl Ends, LeaderEpoch),
+    log: &impl Ends,
+    latest: LeaderEpoch,
 ) -> FollowerAction {
     if requested.offset != log.end() || requested.last_epoch != latest {
         return FollowerAction::Ignore;
@@ -139,7 +140,7 @@ mod tests {
         let diverging =
             |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
         let does = |requested, verdict, start| {
-            follower_action(requested, verdict, Offset::new(start), (&ours, LeaderEpoch::new(2)))
+            follower_action(requested, verdict, Offset::new(start), &ours, LeaderEpoch::new(2))
         };
         let truncation = |verdict| does(requested(12, 2), verdict, 0);
         assert_eq!(truncation(diverging(1, 10)), FollowerAction::TruncateTo(Offset::new(8)));

@@ -175,7 +175,7 @@ impl ReplicaFetcher {
     async fn take(&self, session: &mut FollowerSession, response: FetchResponse) -> Result<(), FetchError> {
         ErrorCode::new(response.error_code).ok().map_err(FetchError::Response)?;
         let parts = session.parts_of(response, now());
-        for part in parts.iter().filter(|part| part.partition.is_throttled_here(self.me)) {
+        for part in parts.iter().filter(|part| part.partition.follower.is_throttled(self.me)) {
             self.table.copied(records_len(part));
         }
         let outcomes = if is_small(&parts) {
@@ -259,14 +259,14 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
     };
     // Only a log that still ends at the stream's start is truncated, so none of it is unflushed.
     let position = if verdict == Verdict::Serve { part.next } else { part.start };
-    if !partition.reconcile(position, (verdict, start), *epoch)? {
+    if !partition.follower.reconcile(position, verdict, start, *epoch)? {
         return Ok(Outcome::Restart);
     }
     let mut outcome = Outcome::Empty;
     if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
-        partition.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
+        partition.follower.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
         outcome = Outcome::Appended { bytes: records_len(part) };
     }
-    partition.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
+    partition.follower.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
     Ok(outcome)
 }

@@ -149,8 +149,9 @@ impl FollowerSession {
             self.starting = self.members.keys().copied().collect();
         }
         for (key, partition) in changed {
-            let (leader, epoch) = partition.leader();
-            let is_blocked = || partition.log().failure().is_some() || !partition.may_fetch_in(epoch);
+            let (leader, epoch) = partition.replica.leader();
+            let is_blocked =
+                || partition.log().failure().is_some() || !partition.follower.may_fetch_in(epoch);
             let follows = leader == self.leader && table.follows(&partition) && !is_blocked();
             if let Some(known) = self.members.remove(&key)
                 && let Some(stream) = known.stream
@@ -177,7 +178,7 @@ impl FollowerSession {
     fn pace_of(&self, partition: &Partition) -> Pace {
         let flushes_at_once =
             || partition.log().flushes_each_append() || partition.config().exposes_appended();
-        if partition.is_throttled_here(self.me) {
+        if partition.follower.is_throttled(self.me) {
             Pace::Throttled
         } else if self.window.is_pipelined() && flushes_at_once() {
             Pace::ReadAhead
@@ -255,7 +256,7 @@ impl FollowerSession {
         }
         let backoff = member.backoff.map(|backoff| backoff.until).filter(|until| *until > now);
         let is_held = backoff.is_some() || pace == Pace::Throttled && !may_fetch_throttled();
-        let Some(start) = member.partition.start_position().filter(|_| !is_held) else {
+        let Some(start) = member.partition.follower.start_position().filter(|_| !is_held) else {
             let until = backoff.unwrap_or(now + HELD_WAIT);
             member.held_until = Some(until);
             self.held.insert((until, key));
@@ -329,7 +330,7 @@ impl FollowerSession {
             match outcome {
                 Outcome::Empty => {}
                 Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
-                    stream.next = partition.end_position();
+                    stream.next = partition.follower.end_position();
                 }
                 Outcome::Appended { .. } | Outcome::Restart => member.stream = None,
                 Outcome::Failed => {
@@ -347,8 +348,8 @@ impl FollowerSession {
 
     /// Makes a partition due when its log end is flushed. Returns how many of `bytes` count until then.
     fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
-        let is_flushed = partition.reportable_end() >= partition.log().log_end();
-        let Some(flushed) = (!is_flushed).then(|| partition.flushed()).flatten() else { return 0 };
+        let is_flushed = partition.follower.reportable_end() >= partition.log().log_end();
+        let Some(flushed) = (!is_flushed).then(|| partition.replica.flushed()).flatten() else { return 0 };
         // A lazy flush may take long, and must not stop the other partitions.
         let bytes = if partition.log().flushes_each_append() { bytes } else { 0 };
         let key = (partition.topic_id(), partition.id());
@@ -362,7 +363,8 @@ impl Member {
     /// The entry for a flushed end or log start that the leader doesn't know yet.
     fn report(&mut self) -> Option<FetchPartition> {
         let mut stream = self.stream?;
-        let (flushed, log_start) = (self.partition.reportable_end(), self.partition.log().log_start());
+        let (flushed, log_start) =
+            (self.partition.follower.reportable_end(), self.partition.log().log_start());
         let reported = (flushed.min(stream.next.offset), log_start);
         if std::mem::replace(&mut stream.reported, reported) == reported {
             return None;
@@ -372,7 +374,7 @@ impl Member {
             offset => self.partition.log().epoch_of(offset.plus(-1)).unwrap_or(LeaderEpoch::NONE),
         };
         // Checked last, because only a later leader can have replaced the records that were looked at.
-        if self.partition.leader().1 != self.epoch {
+        if self.partition.replica.leader().1 != self.epoch {
             return None;
         }
         self.stream = Some(stream);

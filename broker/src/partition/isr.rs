@@ -57,7 +57,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         let lag = table.configs().replica_lag_time_max;
         let (mut candidates, view) = (subscription.take(), metadata.view());
         for (key, partition) in &candidates {
-            let role = partition.role();
+            let role = partition.replica.role();
             if role.leader == table.me() && role.replicas.len() > 1 {
                 followed.insert(*key, Arc::clone(partition));
             } else {
@@ -163,7 +163,7 @@ async fn check(
     let (lag_ms, mut found) = (i64::try_from(lag.as_millis()).unwrap_or(i64::MAX), Vec::new());
     for partition in partitions {
         let change = due(view, &partition, lag_ms);
-        if change.is_some() || partition.awaits_follower(|broker| view.brokers.contains_key(broker)) {
+        if change.is_some() || partition.leader.awaits_follower(|broker| view.brokers.contains_key(broker)) {
             changes::add(pending, [partition]);
         }
         found.extend(change);
@@ -185,12 +185,12 @@ pub struct Due {
 /// The change that is due for a partition, if this broker leads it.
 pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
     let broker_epoch_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
-    let mut change = partition.isr_change(lag_ms, broker_epoch_of)?;
+    let mut change = partition.leader.isr_change(lag_ms, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;
     }
-    let role = partition.role();
+    let role = partition.replica.role();
     let topic = view.topic_by_id(partition.topic_id());
     // The partition of a deleted topic needs no change.
     let known = topic.and_then(|topic| topic.partitions.get(&partition.id()))?;

@@ -1,7 +1,5 @@
 //! Reads slices of a partition's log for consumers and followers.
 
-use std::sync::atomic::Ordering;
-
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
@@ -9,9 +7,10 @@ use loggos_registry::clock;
 
 use super::divergence::{self, Ends, FetchOffset, Verdict};
 use super::pipelining::Cursor;
+use super::replica::check_epoch;
 use super::replication::Fetched;
-use super::{Partition, check_epoch, code_of};
-use crate::log::{AbortedTransaction, Log, LogSlice};
+use super::{Partition, code_of};
+use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
 
 loggos_metrics::declare! {
     NEAR_FETCHES: Counter(Count) = "loggos_broker_near_fetches",
@@ -111,16 +110,16 @@ impl Partition {
     /// Reads for a consumer or a follower.
     pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
         // The lock keeps role changes and truncations out until the result is complete.
-        let _turn = self.turn.read();
+        let _turn = self.replica.turn.read();
         let leads = match request.origin {
             FetchOrigin::Repairer => return self.read_flushed(request),
             FetchOrigin::RackConsumer => self.check_replica(current_epoch)?,
             FetchOrigin::Consumer | FetchOrigin::Follower(..) => {
-                self.check_committed(current_epoch).map(|_| true)?
+                self.leader.check_committed(current_epoch).map(|_| true)?
             }
         };
         let local = self.read_local(request, current_epoch, leads);
-        if self.has_head() && !matches!(request.origin, FetchOrigin::Follower(..)) {
+        if self.remote.has_head() && !matches!(request.origin, FetchOrigin::Follower(..)) {
             return self.with_history(local, &request, leads);
         }
         local
@@ -140,7 +139,7 @@ impl Partition {
             Ok(read) if read.slice.is_some() || read.diverging.is_some() => false,
             _ if request.offset < self.log.log_start() => true,
             Err(ErrorCode::OFFSET_OUT_OF_RANGE) => {
-                has_evicted_epoch() && (!leads || self.evicted().is_some())
+                has_evicted_epoch() && (!leads || self.remote.evicted().is_some())
             }
             _ => false,
         };
@@ -161,7 +160,7 @@ impl Partition {
         leads: bool,
     ) -> Result<Read, ErrorCode> {
         if let FetchOrigin::Follower(broker, _) = request.origin
-            && !self.progress.replication.lock().role().replicas.contains(&broker)
+            && !self.replica.replication().role().replicas.contains(&broker)
         {
             // Its view may be newer than ours, and only an error makes it repeat the position of an idle
             // partition.
@@ -170,7 +169,7 @@ impl Partition {
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
         if requested.offset == self.log.log_start()
-            && (!is_follower || self.epoch_before(requested.offset) == Some(requested.last_epoch))
+            && (!is_follower || self.remote.epoch_before(requested.offset) == Some(requested.last_epoch))
         {
             // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
             requested.last_epoch = LeaderEpoch::NONE;
@@ -193,12 +192,12 @@ impl Partition {
         }
         if let FetchOrigin::Follower(broker, broker_epoch) = request.origin {
             let by = Fetched { broker, broker_epoch, end: request.offset };
-            if self.must_copy_anew(by, request.log_start) {
+            if self.cleaner.must_copy_anew(by, request.log_start) {
                 let epoch = request.last_epoch.max(LeaderEpoch::new(0));
                 return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
             }
             if !request.is_ahead {
-                self.progress.change(|replication| {
+                self.replica.progress.change(|replication| {
                     replication.fetched(by, clock::moment());
                     replication.starts_at(by, request.log_start);
                 });
@@ -236,25 +235,14 @@ impl Partition {
         let is_beyond = verdict != Verdict::Serve && request.offset >= self.log.log_start();
         let is_rejected = match request.origin {
             FetchOrigin::Follower(broker, broker_epoch) => {
-                is_beyond
-                    && self
-                        .yields_to(Fetched { broker, broker_epoch, end: request.offset }, request.last_epoch)
+                let by = Fetched { broker, broker_epoch, end: request.offset };
+                is_beyond && self.leader.yields_to(by, request.last_epoch)
             }
             // The consumer would reset a position that a successor can serve.
-            _ if is_beyond => !self.is_confirmed() || self.awaits_comparison(),
-            _ => request.offset >= self.high_watermark() && self.check_latest(current_epoch).is_err(),
+            _ if is_beyond => !self.leader.is_confirmed() || self.leader.awaits_comparison(),
+            _ => request.offset >= self.high_watermark() && self.leader.check_latest(current_epoch).is_err(),
         };
         if is_rejected { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
-    }
-
-    pub(super) fn awaits_comparison(&self) -> bool {
-        self.progress.replication.lock().awaits_comparison()
-    }
-
-    fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
-        let end = self.progress.replication.lock().inherited_end();
-        let inherited = (self.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
-        (last_epoch, by.end) > inherited && self.progress.replication.lock().yields_to(by)
     }
 
     /// The partition's offsets, without records.
@@ -272,23 +260,12 @@ impl Partition {
         }
     }
 
-    /// Whether this follower serves consumers without a rack too. One that lags, is cut off or has led sends
-    /// them to the leader, or those with stale metadata would stay.
-    pub(crate) fn serves_any_consumer(&self) -> bool {
-        self.has_lease() && self.progress.replication.lock().is_in_sync_and_never_led()
-    }
-
-    /// Checks a client's current leader epoch (KIP-320), in any role.
-    pub(crate) fn check_current_epoch(&self, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
-        check_epoch(self.leader().1, current_epoch)
-    }
-
     /// Checks that a consumer may read this replica; returns whether it leads.
     fn check_replica(&self, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
-            return self.check_committed(current_epoch).map(|_| true);
+            return self.leader.check_committed(current_epoch).map(|_| true);
         }
-        let (leader, epoch) = self.leader();
+        let (leader, epoch) = self.replica.leader();
         if leader == BrokerId::NONE {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -296,18 +273,16 @@ impl Partition {
         Ok(false)
     }
 
-    /// Consumers see only the offsets before it.
-    pub fn high_watermark(&self) -> Offset {
-        Offset::new(self.progress.high_watermark.load(Ordering::Acquire)).max(self.log.log_start())
+    /// Checks a slice that [isn't checked](LogSlice::is_checked). Waits for the disk.
+    pub fn check(&self, slice: &mut LogSlice) -> Result<(), ErrorCode> {
+        slice.check().map_err(|error| self.read_error(&error))
     }
 
-    /// How many records the slowest follower has yet to flush.
-    pub fn replica_lag(&self) -> i64 {
-        self.progress.replication.lock().replica_lag()
-    }
-
-    /// The in-sync replicas that have everything before `offset`, furthest first.
-    pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
-        self.progress.replication.lock().replicas_with(offset)
+    /// Kafka's code for a failed read. Clients retry it if another replica is about to lead.
+    fn read_error(&self, error: &LogError) -> ErrorCode {
+        match code_of(error) {
+            ErrorCode::CORRUPT_MESSAGE if self.replica.role().isr.len() > 1 => ErrorCode::KAFKA_STORAGE_ERROR,
+            code => code,
+        }
     }
 }

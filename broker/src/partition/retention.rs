@@ -1,25 +1,47 @@
-//! Advances a partition's log start offset, by retention or DeleteRecords.
+//! Advances a partition's log start offset, by retention or DeleteRecords. With a tier it moves in the
+//! head first, so that no later leader brings deleted records back.
+
+use std::sync::Arc;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
+use loggos_tier::{Head, History};
+use parking_lot::Mutex;
 
-use super::{Partition, code_of};
+use super::code_of;
+use super::holds::{Hold, Holds};
+use super::leader::Leader;
+use super::remote_log::{RemoteLog, TieringError};
+use super::replica::Replica;
+use crate::log::{Log, LogError, TopicConfig};
 
 /// The time that retention goes by. With an unconfirmed clock it is 1970, so that only sizes count.
 pub fn expiry_time() -> Timestamp {
     clock::confirmed().unwrap_or(Timestamp::new(0))
 }
 
-impl Partition {
+pub struct Retention {
+    log: Arc<Log>,
+    replica: Arc<Replica>,
+    remote: Arc<RemoteLog>,
+    leader: Arc<Leader>,
+    holds: Mutex<Holds>,
+}
+
+impl Retention {
+    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
+        Self { log: Arc::clone(&replica.log), replica, remote, leader, holds: Mutex::default() }
+    }
+
     /// Checks the offset of a DeleteRecords request, in which -1 is the high watermark.
     pub fn deletion_point(&self, offset: Offset) -> Result<Offset, ErrorCode> {
-        self.check_leader(LeaderEpoch::NONE)?;
-        let policy = self.config().cleanup_policy;
+        self.leader.check_leased(LeaderEpoch::NONE)?;
+        let policy = self.replica.config().cleanup_policy;
         if policy.compact && !policy.delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
-        let high_watermark = self.high_watermark();
+        let high_watermark = self.replica.high_watermark();
         let offset = if offset == Offset::new(-1) { high_watermark } else { offset };
         if offset > high_watermark || offset < Offset::ZERO {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -31,20 +53,27 @@ impl Partition {
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let offset = self.deletion_point(offset)?;
         let start = self.log.delete_records_before(offset).map_err(|error| code_of(&error))?;
-        self.progress.waiters.moved();
+        self.replica.progress.waiters.moved();
         Ok(start)
     }
 
-    /// Applies `producer.id.expiration.ms`.
-    pub fn expire_producers(&self) {
-        self.log.expire_producers(expiry_time());
+    /// Sets the holds for the next retention check.
+    pub fn set_holds(&self, holds: Vec<Hold>) {
+        self.holds.lock().groups = holds;
+    }
+
+    /// Extends the holds to records that are about to be reopened.
+    pub(crate) fn extend_holds(&self, start: Offset) {
+        self.holds.lock().extend(start);
     }
 
     /// Applies retention. Waits for the disk.
     pub fn expire(&self) {
         let now = expiry_time();
         // A follower takes its log start from the leader, and a tiered leader moves it in the head first.
-        let expired = if !self.leads() || self.is_tiered() || (self.has_head() && self.head().is_none()) {
+        let may_be_tiered =
+            || self.remote.is_tiered() || (self.remote.has_head() && self.remote.head().is_none());
+        let expired = if !self.replica.leads() || may_be_tiered() {
             self.log.remove_deleted_active().map(|()| 0)
         } else {
             self.expired_segments(now, &|_| ()).and_then(|start| {
@@ -56,23 +85,108 @@ impl Partition {
         match expired {
             Ok(0) => {}
             Ok(bytes) => {
-                tracing::info!(topic = %self.topic, partition = %self.id, bytes, "retention deleted old segments");
-                self.progress.waiters.moved();
+                tracing::info!(topic = %self.log.id().topic, partition = %self.log.id().partition, bytes, "retention deleted old segments");
+                self.replica.progress.waiters.moved();
             }
             Err(error) => {
-                tracing::error!(topic = %self.topic, partition = %self.id, %error, "retention failed; retrying at the next check")
+                tracing::error!(topic = %self.log.id().topic, partition = %self.log.id().partition, %error, "retention failed; retrying at the next check")
             }
         }
     }
 
-    /// The least log start offset of the in-sync replicas.
+    /// The head after disabling has deleted the history, or after retention by the local segments alone;
+    /// `None` if it stays. It needs no store, so records expire during an outage too. Waits for the disk.
     ///
     /// # Errors
+    /// The log's.
+    pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
+        let has_history = head.root.is_some() && head.start < self.log.log_start();
+        // Local records with old timestamps must not take younger history with them.
+        let adapt = |config: &mut TopicConfig| {
+            config
+                .retention_ms
+                .take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
+        };
+        let expired = if self.replica.config().remote_storage_enable {
+            self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
+        } else if head.root.is_some() {
+            self.remote.empty(head)
+        } else {
+            head
+        };
+        Ok(Some(expired).filter(|expired| *expired != head))
+    }
+
+    /// The head after retention of its parts; `None` if it stays. Waits for the disk and the store.
     ///
-    /// `NOT_LEADER_OR_FOLLOWER`, since only the leader knows it.
-    pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
-        self.check_leader(LeaderEpoch::NONE)?;
-        let own = self.log.log_start();
-        Ok(self.progress.replication.lock().low_watermark(own))
+    /// # Errors
+    /// Theirs.
+    pub fn expire_parts(
+        &self,
+        head: Head,
+        history: &History,
+        now: Timestamp,
+    ) -> Result<Option<Head>, TieringError> {
+        if head.root.is_none() {
+            return Ok(None);
+        }
+        let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
+        let expire = |mut config: TopicConfig| {
+            // The size of a whole compacted log is the local one: its parts have superseded records too.
+            config
+                .retention_bytes
+                .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
+            let retention = loggos_tier::retention::Retention::new(&config, untiered_bytes, now);
+            if retention.is_due(&head) { retention.apply(history, head) } else { Ok(head) }
+        };
+        let due = expire(TopicConfig::clone(&self.replica.config()))?;
+        let held = self.held_start(due.start, &|| Ok(due.bytes + untiered_bytes), &|bound| {
+            expire(bound).map(|head| head.start)
+        })?;
+        let expired = if held.max(head.start) < due.start { head.starting_at(held) } else { due };
+        Ok(Some(expired).filter(|expired| *expired != head))
+    }
+
+    /// The end of the local segments that have expired and are not held. `adapt` adjusts each retention.
+    fn expired_segments(
+        &self,
+        now: Timestamp,
+        adapt: &dyn Fn(&mut TopicConfig),
+    ) -> Result<Option<Offset>, LogError> {
+        let expire = |mut config: TopicConfig, upto| {
+            adapt(&mut config);
+            self.log.expired_before(upto, &config, now)
+        };
+        let own = || TopicConfig::clone(&self.replica.config());
+        let Some(due) = expire(own(), self.replica.high_watermark())? else { return Ok(None) };
+        let bounded = |bound| Ok(expire(bound, due)?.unwrap_or(Offset::ZERO));
+        let held = self.held_start(due, &|| self.log.bytes_from(due), &bounded)?;
+        // Only whole segments go, because a partly deleted one would be rewritten.
+        Ok(if held < due { expire(own(), held)?.filter(|start| *start <= held) } else { Some(due) })
+    }
+
+    /// The first offset to keep, if retention alone would keep `kept_bytes` from `due` on. `expire` gives the
+    /// log start under another retention.
+    fn held_start<E>(
+        &self,
+        due: Offset,
+        kept_bytes: &dyn Fn() -> Result<u64, E>,
+        expire: &dyn Fn(TopicConfig) -> Result<Offset, E>,
+    ) -> Result<Offset, E> {
+        let holds = self.holds.lock().before(due);
+        let mut start = due;
+        // A tiered partition frees its disk by eviction.
+        let is_lifted = |hold: &Hold| hold.is_disk_filling && !self.remote.is_tiered();
+        for hold in holds.iter().filter(|hold| !is_lifted(hold)) {
+            let mut bound = TopicConfig::clone(&self.replica.config());
+            bound.retention_ms = Some(bound.retention_ms.unwrap_or(0).saturating_add(hold.max_ms));
+            bound.retention_bytes = Some(kept_bytes()?.saturating_add(hold.max_bytes));
+            start = start.min(expire(bound)?.max(hold.start));
+        }
+        for hold in holds.iter().filter(|hold| hold.start.max(self.remote.log_start()) < start) {
+            let limit = if is_lifted(hold) { "disk.percent" } else { "ms or .bytes" };
+            tracing::warn!(group = %hold.group, topic = %self.log.id().topic, partition = %self.log.id().partition, %start, "retention no longer waits for a share group: loggos.share.retention.hold.{limit} is reached");
+        }
+        Ok(start)
     }
 }

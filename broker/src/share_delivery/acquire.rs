@@ -189,7 +189,7 @@ impl Shares {
             let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
             // The check may have taken longer than the lease.
-            claim.partition.check_leader(claim.epoch()).or(Err(Unready::Pending))?;
+            claim.partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;
         }
         Ok(Some(Window { offset, slice, aborted }))
     }

@@ -246,7 +246,7 @@ impl Claim {
             return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
         }
         if let Some(first) = ranges.ranges().next() {
-            self.partition.extend_holds(Offset::new(first.start));
+            self.partition.retention.extend_holds(Offset::new(first.start));
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
         Ok(self.wait_until_durable(sequence, arrived).await?)
@@ -338,18 +338,19 @@ impl Claim {
 
     /// Whether this broker has led ever since the claim began. A reassignment raises the epoch by itself.
     pub(super) fn is_current(&self) -> bool {
-        self.partition.epoch_if_led_since(self.first_epoch).is_some()
+        self.partition.leader.epoch_if_led_since(self.first_epoch).is_some()
     }
 
     /// The leader epoch in which it acts. That is an outdated one unless it is current.
     pub fn epoch(&self) -> LeaderEpoch {
-        self.partition.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
+        self.partition.leader.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
     }
 
     /// Only a serving leader knows it: another log may start after records that the tier has.
     pub(super) fn log_start(&self) -> Option<i64> {
-        let epoch = self.partition.check_committed(self.epoch()).ok()?;
-        Some(self.partition.log_start().raw()).filter(|_| self.partition.check_committed(epoch).is_ok())
+        let epoch = self.partition.leader.check_committed(self.epoch()).ok()?;
+        Some(self.partition.log_start().raw())
+            .filter(|_| self.partition.leader.check_committed(epoch).is_ok())
     }
 
     /// Whether nothing is locked, archiving or unwritten.

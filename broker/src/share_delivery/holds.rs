@@ -62,6 +62,8 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         }
     }
     for partition in partitions {
-        partition.set_holds(holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default());
+        partition
+            .retention
+            .set_holds(holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default());
     }
 }

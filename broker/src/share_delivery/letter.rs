@@ -69,7 +69,8 @@ pub(super) fn target(config: &GroupConfig, source: &Partition) -> Option<TopicNa
 /// A claim's next letters. A leader that may have been replaced leaves them to its successor.
 pub(super) fn due(claim: &Arc<Claim>, most: usize) -> Option<Letters> {
     let letters = claim.change(|state| state.letters(most)).ok()?;
-    (!letters.records.is_empty() && claim.partition.check_leader(claim.epoch()).is_ok()).then_some(letters)
+    (!letters.records.is_empty() && claim.partition.leader.check_leased(claim.epoch()).is_ok())
+        .then_some(letters)
 }
 
 impl Shares {

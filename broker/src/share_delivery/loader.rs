@@ -135,10 +135,10 @@ impl Shares {
 /// Applies `share.auto.offset.reset`.
 fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<Offset, Unready> {
     let partition = &claim.partition;
-    partition.check_leader(claim.epoch()).or(Err(Unready::Pending))?;
+    partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;
     Ok(match reset {
         OffsetReset::Earliest => partition.log_start(),
-        _ if !partition.knows_high_watermark() => return Err(Unready::Pending),
+        _ if !partition.replica.knows_high_watermark() => return Err(Unready::Pending),
         OffsetReset::Latest => partition.high_watermark(),
         OffsetReset::ByDuration(age) => {
             let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
@@ -159,8 +159,8 @@ fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Un
     }
     if end.raw() < stored.end {
         // A leader that is about to yield to a longer log knows nothing about the end.
-        partition.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
-        if !partition.knows_high_watermark() {
+        partition.leader.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
+        if !partition.replica.knows_high_watermark() {
             return Err(Unready::Pending);
         }
         let (group, topic) = (&claim.group, partition.topic());

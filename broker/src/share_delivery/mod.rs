@@ -186,7 +186,7 @@ impl Shares {
 
     /// The claim for this broker's current leadership, which begins to load if it is new.
     pub fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
-        let epoch = partition.check_leader(LeaderEpoch::NONE)?;
+        let epoch = partition.leader.check_leased(LeaderEpoch::NONE)?;
         let (key, mut claims) = ((group.clone(), (partition.topic_id(), partition.id())), self.claims.lock());
         if let Some(claim) = claims.get(&key).filter(|claim| claim.is_current()) {
             return Ok(Arc::clone(claim));

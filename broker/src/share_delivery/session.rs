@@ -156,7 +156,7 @@ impl Shares {
         let mut state = session.state.lock();
         let entry = state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(Unready::Pending)?;
         let is_usable =
-            |claim: &Claim| !claim.has_ended() && claim.partition.check_leader(claim.epoch()).is_ok();
+            |claim: &Claim| !claim.has_ended() && claim.partition.leader.check_leased(claim.epoch()).is_ok();
         if !entry.claim.as_ref().is_some_and(|attached| is_usable(&attached.claim)) {
             let claim = self.claim(&session.group, partition)?;
             entry.claim = Some(session.attach(claim));

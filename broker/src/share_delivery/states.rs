@@ -92,7 +92,10 @@ pub(crate) async fn log_offsets(
     let (mut offsets, mut remote) = (BTreeMap::new(), Vec::new());
     for &key @ (topic, id) in partitions {
         match table.get_by_id(topic, id) {
-            Some(own) if own.check_latest(LeaderEpoch::NONE).is_ok() && own.knows_high_watermark() => {
+            Some(own)
+                if own.leader.check_latest(LeaderEpoch::NONE).is_ok()
+                    && own.replica.knows_high_watermark() =>
+            {
                 offsets.insert(key, own.log_start().raw()..own.high_watermark().raw());
             }
             _ => remote.push(key),

@@ -118,7 +118,7 @@ impl Pending {
             BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
         };
         let leadership = write.is_claim.then(|| {
-            let (partition, role) = (&claim.partition, claim.partition.role());
+            let (partition, role) = (&claim.partition, claim.partition.replica.role());
             // No node has the version that a claim of an earlier epoch asks for.
             let version = if role.leader_epoch == claim.epoch() { role.version } else { i32::MAX };
             Op::Check { path: path::state(partition.topic(), partition.id()), version }

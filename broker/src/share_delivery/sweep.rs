@@ -98,7 +98,7 @@ impl Shares {
             if partition.swept_start.load(Ordering::Acquire) == start || !partition.leads() {
                 return false;
             }
-            if partition.check_leader(LeaderEpoch::NONE).is_err() {
+            if partition.leader.check_leased(LeaderEpoch::NONE).is_err() {
                 self.sweep_again(partition);
                 return false;
             }

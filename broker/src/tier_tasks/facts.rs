@@ -73,14 +73,16 @@ impl Reporter {
         let (mut backlog_bytes, mut lost) = (0, Vec::new());
         for (measured, partition) in tokio::task::spawn_blocking(measure).await.unwrap_or_default() {
             backlog_bytes += measured.backlog_bytes;
-            let (topic, losses) = (partition.topic(), partition.tier_losses());
+            let (topic, losses) = (partition.topic(), partition.remote.losses());
             if (query.partitions || measured.obstacle.is_some() || !losses.is_empty())
                 && may_describe(Resource::topic(topic.as_str()))
             {
                 lost.extend(
                     losses.iter().take(LOSSES_MAX).map(|loss| format!("{topic}-{}, {loss}", partition.id())),
                 );
-                lost.extend(partition.lost_object().map(|why| format!("{topic}-{}: {why}", partition.id())));
+                lost.extend(
+                    partition.remote.lost_object().map(|why| format!("{topic}-{}: {why}", partition.id())),
+                );
                 facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
             }
         }
@@ -133,15 +135,16 @@ pub(super) fn snapshot_facts(summary: &Summary) -> SnapshotFacts {
 /// May wait for the disk.
 fn measure(partition: &Partition, upload: bool) -> PartitionTier {
     let (mut facts, log) = (PartitionTier::default(), partition.log());
-    facts.is_serving = partition.led_head().is_some();
-    let head = partition.head().unwrap_or_default();
+    facts.is_serving = partition.remote.led_head().is_some();
+    let head = partition.remote.head().unwrap_or_default();
     (facts.log_start, facts.local_start) = (partition.log_start(), log.log_start());
     (facts.tiered_end, facts.high_watermark) = (head.end, partition.high_watermark());
-    facts.stable_end = if upload { partition.request_upload() } else { partition.uploadable_end() };
+    facts.stable_end =
+        if upload { partition.remote.request_upload() } else { partition.remote.uploadable_end() };
     (facts.tiered_bytes, facts.local_bytes) = (head.bytes, log.size());
     facts.untiered_bytes = log.bytes_from(head.end.max(facts.local_start)).unwrap_or_default();
-    let backlog = partition.backlog(clock::now()).unwrap_or_default();
+    let backlog = partition.remote.backlog(clock::now()).unwrap_or_default();
     facts.backlog_bytes = backlog.due.map_or(0, |_| backlog.bytes);
-    facts.obstacle = partition.tier_obstacle();
+    facts.obstacle = partition.remote.obstacle();
     facts
 }

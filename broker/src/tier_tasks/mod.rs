@@ -206,7 +206,7 @@ impl Tier {
         change: impl Fn(Head) -> Option<Head>,
     ) -> Result<(), TaskError> {
         for _ in 0..COMMIT_ATTEMPTS {
-            let (leader, stored) = partition.leadership(epoch).ok_or(TaskError::Overtaken)?;
+            let (leader, stored) = partition.remote.leadership(epoch).ok_or(TaskError::Overtaken)?;
             let head = change(stored.head).ok_or(TaskError::Overtaken)?;
             assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
             let latest = match heads::commit(&self.registry, &leader, stored.version, head).await {
@@ -218,7 +218,7 @@ impl Tier {
                 }
                 Err(error) => return Err(error.into()),
             };
-            partition.learn_head(latest);
+            partition.remote.learn_head(latest);
             if latest.head == head {
                 return Ok(());
             }
@@ -247,7 +247,7 @@ async fn blocking_within<T: Send + 'static, E: Into<TieringError> + Send + 'stat
 /// Records and logs why a partition makes no progress.
 fn report(partition: &Partition, what: &str, error: &TaskError) {
     let (topic, id) = (partition.topic(), partition.id());
-    if !error.is_expected() && partition.set_tier_obstacle(Some(format!("can't {what}: {error}"))) {
+    if !error.is_expected() && partition.remote.set_obstacle(Some(format!("can't {what}: {error}"))) {
         tracing::warn!(%topic, partition = %id, %error, "tiered storage can't {what}; retrying");
     }
 }

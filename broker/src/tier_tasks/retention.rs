@@ -29,7 +29,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let partitions = tier.next_round(EVICTION_INTERVAL).await;
             // Deleting the history of a topic that is no longer tiered can't wait for a retention check.
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
-            tier.expire(disabled.filter(|partition| partition.is_tiered()).cloned().collect(), locally).await;
+            let disabled = disabled.filter(|partition| partition.remote.is_tiered());
+            tier.expire(disabled.cloned().collect(), locally).await;
             let (table, is_owner) = (Arc::clone(&tier.table), tier.generation().is_some());
             let (used, disk_bytes) =
                 tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
@@ -41,11 +42,12 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let listing = *tier.incomplete_listing.lock();
             let evict = move || {
                 for partition in partitions {
-                    let may_evict = is_owner && !partition.suspects_losses(listing);
-                    let evicted = partition.follow_head_start().and_then(|()| match may_evict {
-                        true => partition
+                    let remote = &partition.remote;
+                    let may_evict = is_owner && !remote.suspects_losses(listing);
+                    let evicted = remote.follow_head_start().and_then(|()| match may_evict {
+                        true => remote
                             .roll_for_eviction(disk_bytes, clock::now())
-                            .and(partition.evict(is_short, clock::now())),
+                            .and(remote.evict(is_short, clock::now())),
                         false => Ok(()),
                     });
                     if let Err(error) = evicted {
@@ -67,7 +69,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let inherit_all = async {
         loop {
             let partitions = tier.next_round(EVICTION_INTERVAL).await.into_iter();
-            let lacking: Vec<_> = partitions.filter(|partition| partition.may_inherit_producers()).collect();
+            let lacking: Vec<_> =
+                partitions.filter(|partition| partition.remote.may_inherit_producers()).collect();
             let inherit = |partition| tier.inherit_producers(partition);
             futures::stream::iter(lacking).for_each_concurrent(CHECKS_MAX, inherit).await;
         }
@@ -80,11 +83,11 @@ pub(super) async fn run(tier: Arc<Tier>) {
 type Rule = fn(&Partition, Head, &History) -> Result<Option<Head>, TieringError>;
 
 fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Head>, TieringError> {
-    Ok(partition.expire_locally(head, expiry_time())?)
+    Ok(partition.retention.expire_locally(head, expiry_time())?)
 }
 
 fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Head>, TieringError> {
-    partition.expire_parts(head, history, expiry_time())
+    partition.retention.expire_parts(head, history, expiry_time())
 }
 
 impl Tier {
@@ -100,14 +103,14 @@ impl Tier {
 
     async fn inherit_producers(&self, partition: Arc<Partition>) {
         let (replica, history) = (Arc::clone(&partition), Arc::clone(&self.history));
-        match blocking(move || replica.inherit_producers(&history)).await {
-            Ok(()) => _ = partition.set_tier_obstacle(None),
+        match blocking(move || replica.remote.inherit_producers(&history)).await {
+            Ok(()) => _ = partition.remote.set_obstacle(None),
             Err(error) => report(&partition, "read the state of producers", &error),
         }
     }
 
     async fn expire_one(&self, partition: &Arc<Partition>, rule: Rule) -> Result<(), TaskError> {
-        let Some((epoch, head)) = partition.led_head() else { return Ok(()) };
+        let Some((epoch, head)) = partition.remote.led_head() else { return Ok(()) };
         let (leader, history) = (Arc::clone(partition), Arc::clone(&self.history));
         let Some(expired) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
         self.change_head(partition, epoch, |current| current.expired_like(&head, expired)).await
@@ -118,7 +121,7 @@ impl Tier {
     /// # Errors
     /// A retriable code.
     pub async fn delete_records(&self, partition: &Partition, offset: Offset) -> Result<(), ErrorCode> {
-        let (epoch, head) = partition.led_head().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let (epoch, head) = partition.remote.led_head().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         if offset <= head.start {
             return Ok(());
         }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
-use loggos_tier::heads::{self, StoredHead};
+use loggos_tier::heads;
 use loggos_tier::tails::PendingTail;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{TaskError, Tier, blocking, report};
 use crate::partition::Partition;
 use crate::partition::changes::PartitionSet;
-use crate::partition::remote_log::Settling;
+use crate::partition::remote_log::{Settler, Settling};
 use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,8 +38,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
         let mut running = FuturesUnordered::new();
         loop {
             tokio::select! {
-                Some((partition, epoch, stored)) = queued.recv() => {
-                    running.push(settle(&tier, partition, (epoch, stored), (&restarts, &downloads)));
+                Some((partition, settler)) = queued.recv() => {
+                    running.push(settle(&tier, partition, settler, &restarts, &downloads));
                 }
                 Some(key) = running.next() => drop(finished.send(key)),
                 else => return,
@@ -57,12 +57,13 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let mut partitions = tier.partitions();
             let is_refresh = refreshed.elapsed() >= REFRESH_INTERVAL;
             partitions.retain(|partition| {
-                (is_refresh || partition.unsettled_epoch().is_some()) && !busy.contains(&key(partition))
+                (is_refresh || partition.remote.unsettled_epoch().is_some())
+                    && !busy.contains(&key(partition))
             });
             refreshed = if is_refresh { Instant::now() } else { refreshed };
-            for (partition, epoch, stored) in read(&tier, partitions).await.unwrap_or_default() {
+            for (partition, settler) in read(&tier, partitions).await.unwrap_or_default() {
                 busy.insert(key(&partition));
-                let _ = jobs.send((partition, epoch, stored));
+                let _ = jobs.send((partition, settler));
             }
             let is_used = *tier.is_used.borrow();
             tokio::select! {
@@ -81,7 +82,7 @@ fn key(partition: &Partition) -> (TopicId, PartitionId) {
 fn track(tier: &Tier, changed: PartitionSet) {
     let mut partitions = tier.partitions.lock();
     for (key, partition) in changed {
-        if partition.has_head() && !partition.is_closed() {
+        if partition.remote.has_head() && !partition.is_closed() {
             partitions.insert(key, partition);
         } else {
             partitions.remove(&key);
@@ -95,12 +96,12 @@ fn track(tier: &Tier, changed: PartitionSet) {
 pub(super) async fn read(
     tier: &Tier,
     partitions: Vec<Arc<Partition>>,
-) -> Result<Vec<(Arc<Partition>, LeaderEpoch, StoredHead)>, RegistryError> {
+) -> Result<Vec<(Arc<Partition>, Settler)>, RegistryError> {
     if partitions.is_empty() {
         return Ok(Vec::new());
     }
     // Noted first: after an election, no earlier leader moves the head.
-    let epochs: Vec<_> = partitions.iter().map(|partition| partition.unsettled_epoch()).collect();
+    let epochs: Vec<_> = partitions.iter().map(|partition| partition.remote.unsettled_epoch()).collect();
     let keys: Vec<_> = partitions.iter().map(|partition| key(partition)).collect();
     let heads = heads::read(&tier.registry, &keys).await;
     let heads =
@@ -108,10 +109,9 @@ pub(super) async fn read(
     let unsettled = move || {
         let all = partitions.into_iter().zip(epochs).zip(heads);
         let unsettled = all.filter_map(|((partition, epoch), stored)| {
-            partition.learn_head(stored);
-            epoch
-                .filter(|epoch| !partition.try_settle(*epoch, stored))
-                .map(|epoch| (partition, epoch, stored))
+            partition.remote.learn_head(stored);
+            let settler = Settler::new(&partition.remote, epoch?, stored);
+            (!settler.try_settle()).then_some((partition, settler))
         });
         unsettled.collect()
     };
@@ -122,19 +122,20 @@ pub(super) async fn read(
 async fn settle(
     tier: &Tier,
     partition: Arc<Partition>,
-    (epoch, stored): (LeaderEpoch, StoredHead),
-    (restarts, downloads): (&Semaphore, &Semaphore),
+    settler: Settler,
+    restarts: &Semaphore,
+    downloads: &Semaphore,
 ) -> (TopicId, PartitionId) {
     let _turn = if partition.config().cleanup_policy.compact { downloads } else { restarts }.acquire().await;
     let settled: Result<(), TaskError> = async {
         loop {
-            let (settling, history) = (Arc::clone(&partition), Arc::clone(&tier.history));
-            match blocking(move || settling.settle(epoch, stored, (&history, clock::now()))).await? {
+            let (settling, history) = (settler.clone(), Arc::clone(&tier.history));
+            match blocking(move || settling.settle(&history, clock::now())).await? {
                 Settling::Done => return Ok(()),
                 Settling::Downloading => {}
-                Settling::LacksTail => load_tail(tier, Arc::clone(&partition), epoch).await?,
+                Settling::LacksTail => load_tail(tier, &partition, settler.clone()).await?,
             }
-            if let Some(flushed) = partition.flushed() {
+            if let Some(flushed) = partition.replica.flushed() {
                 let _ = tokio::time::timeout(super::WORK_DEADLINE, flushed).await;
             }
         }
@@ -147,11 +148,11 @@ async fn settle(
     key(&partition)
 }
 
-async fn load_tail(tier: &Tier, partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<(), TaskError> {
+async fn load_tail(tier: &Tier, partition: &Partition, settler: Settler) -> Result<(), TaskError> {
     let node =
         tier.registry.session().get_latest(&PendingTail::path(partition.topic_id(), partition.id())).await?;
     let tail =
         PendingTail::from_bytes(&node.ok_or(RegistryError::Absent)?.data).map_err(RegistryError::from)?;
     let history = tier.history.retrying();
-    blocking(move || partition.append_tiered(&tail.read(&history)?, epoch, clock::now())).await
+    blocking(move || settler.append_tiered(&tail.read(&history)?, clock::now())).await
 }

@@ -102,7 +102,7 @@ fn due(mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
     let mut total = 0;
     partitions.retain(|partition| {
         // A turn reports the error.
-        let backlog = partition.backlog(clock::now());
+        let backlog = partition.remote.backlog(clock::now());
         total += backlog.as_ref().map_or(0, |backlog| backlog.due.map_or(0, |_| backlog.bytes));
         !backlog.is_ok_and(|backlog| backlog.due.is_none())
     });
@@ -134,7 +134,7 @@ impl Uploader {
     ) -> (Arc<Partition>, Result<bool, bool>) {
         let error = match self.upload(&partition).await {
             Ok(has_uploaded) => {
-                if has_uploaded && partition.set_tier_obstacle(None) {
+                if has_uploaded && partition.remote.set_obstacle(None) {
                     tracing::info!(topic = %partition.topic(), partition = %partition.id(), "uploads go on");
                 }
                 return (partition, Ok(has_uploaded));
@@ -154,10 +154,12 @@ impl Uploader {
         let Some(generation) = self.tier.generation() else { return Ok(false) };
         let (leader, history) = (Arc::clone(partition), Arc::clone(&self.tier.history));
         let begun = blocking(move || {
-            let Backlog { bytes, due: Some(kind) } = leader.backlog(clock::now())? else { return Ok(None) };
+            let Backlog { bytes, due: Some(kind) } = leader.remote.backlog(clock::now())? else {
+                return Ok(None);
+            };
             let bytes = if kind == UploadKind::Rewrite { leader.log().size() } else { bytes };
             Ok::<_, TieringError>(
-                leader.begin_upload(kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
+                Upload::begin(&leader, kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
             )
         });
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };

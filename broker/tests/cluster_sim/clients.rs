@@ -304,13 +304,15 @@ impl World {
                 continue;
             }
             let appended = match Marker::of(&request.batch) {
-                Some(marker) => partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()),
-                None => partition.append(request.batch.clone(), request.acks, clock::now()),
+                Some(marker) => {
+                    partition.appender.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now())
+                }
+                None => partition.appender.append(request.batch.clone(), request.acks, clock::now()),
             };
             match appended {
                 Ok(ticket) => {
                     request.attempt =
-                        Some(Attempt { leader, epoch: partition.leader().1, ticket, sent: self.now })
+                        Some(Attempt { leader, epoch: partition.replica.leader().1, ticket, sent: self.now })
                 }
                 Err(code) => {
                     let is_retriable = [
@@ -320,8 +322,8 @@ impl World {
                         ErrorCode::CORRUPT_MESSAGE,
                     ];
                     // A deposed leader lacks the batches that its successor has acknowledged.
-                    let is_current =
-                        partition.leader().1 == self.registry.partition(producer.partition).leader_epoch;
+                    let is_current = partition.replica.leader().1
+                        == self.registry.partition(producer.partition).leader_epoch;
                     // A replica that began after retention deleted a batch can't recognise its retry.
                     let age_ms = self.now - header.max_timestamp.raw();
                     let has_expired = code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -393,7 +395,7 @@ impl World {
             }
             Err(code) => {
                 let is_healthy_leader = partition.leads()
-                    && partition.unsettled_epoch().is_none()
+                    && partition.remote.unsettled_epoch().is_none()
                     && self.faults.corrupted != Some(broker);
                 let is_committed = from >= partition.log_start() && from.raw() < end;
                 let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && is_committed;

@@ -74,8 +74,8 @@ impl World {
                 self.count("expiry suspended");
             }
             partition.log().learn_times();
-            partition.expire_producers();
-            partition.expire();
+            partition.log().expire_producers(loggos_broker::partition::retention::expiry_time());
+            partition.retention.expire();
             let (start, history) =
                 (partition.log().log_start(), self.histories.get_mut(&partition.id()).unwrap());
             let due = history.first_since(self.now - RETENTION_MS);

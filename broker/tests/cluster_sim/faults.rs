@@ -317,12 +317,12 @@ impl World {
         };
         let history = self.histories.get_mut(&id).unwrap();
         let offset = Offset::new(self.rng.random_range(0..=history.never_retried_end.raw()));
-        if partition.has_head() {
+        if partition.remote.has_head() {
             self.delete_tiered_records(broker, &partition, offset);
         } else if partition.leads() && !self.is_compacted {
             // It may take effect although it fails.
             history.deleted_end = history.deleted_end.max(offset);
-            let _ = partition.delete_records(offset);
+            let _ = partition.retention.delete_records(offset);
         }
     }
 

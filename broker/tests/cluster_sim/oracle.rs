@@ -187,7 +187,7 @@ impl World {
             );
         }
         let copies = history.flushed.values().filter(|flushed| **flushed >= appended.end).count();
-        let needed = self.min_in_sync.min(partition.role().replicas.len());
+        let needed = self.min_in_sync.min(partition.replica.role().replicas.len());
         ensure!(
             AcknowledgedByMinInSync,
             copies >= needed,
@@ -303,9 +303,9 @@ impl World {
                 if self.tier.is_used {
                     self.check_uploaded(&replica)?;
                     // The tier alone has to give the same, once the leader has nothing more to upload.
-                    if replica.backlog(clock::now()).is_ok_and(|backlog| backlog.due.is_some()) {
+                    if replica.remote.backlog(clock::now()).is_ok_and(|backlog| backlog.due.is_some()) {
                         return Err(format!("an upload of {id} is due"));
-                    } else if replica.led_head().is_some() {
+                    } else if replica.remote.led_head().is_some() {
                         self.check_replica(broker, &replica, local_start.max(self.tier.head(id).end))?;
                     }
                 }
@@ -330,10 +330,10 @@ impl World {
     ) -> Result<Vec<Record>, String> {
         let (id, end) = (replica.id(), replica.log().log_end());
         let History { deleted_end, acknowledged_end, .. } = self.histories[&id];
-        if end < acknowledged_end || replica.last_stable_offset() < end {
+        if end < acknowledged_end || replica.replica.last_stable_offset() < end {
             return Err(format!(
                 "broker {broker} serves {id} up to {} of {end}, of {acknowledged_end}",
-                replica.last_stable_offset()
+                replica.replica.last_stable_offset()
             ));
         }
         let (mut read, mut from) = (Vec::new(), deleted_end);

@@ -328,7 +328,7 @@ impl World {
             if self.is_compacted && self.rng.random_bool(0.06) {
                 self.compact(&table, &partition);
             }
-            if partition.partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
+            if partition.remote.partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
                 let _ = partition.log().erase_deleted(&mut |_| {});
             }
             if self.faults.corrupted == Some(broker) && self.rng.random_bool(0.05) {
@@ -339,12 +339,16 @@ impl World {
     }
 
     fn compact(&mut self, table: &Table, partition: &Partition) {
-        if partition.prepare_cleaning(None).is_none() || table.dir().checkpoint().is_err() {
+        if partition.cleaner.prepare(None).is_none() || table.dir().checkpoint().is_err() {
             return;
         }
         let size = partition.log().size();
         let offset_map_bytes = if self.rng.random_bool(0.3) { 200 } else { 4096 };
-        partition.clean(CleanerResources { offset_map_bytes, hash_secret: [7; 16], throttle: &mut |_| {} });
+        partition.cleaner.clean(CleanerResources {
+            offset_map_bytes,
+            hash_secret: [7; 16],
+            throttle: &mut |_| {},
+        });
         if partition.log().size() < size {
             self.count("compacted");
         }

@@ -1,27 +1,26 @@
-//! Eviction of local segments, and retention across both tiers. The log start moves in the head first, so
-//! that no later leader brings deleted records back.
+//! Evicts the local segments that the tier has.
 
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_tier::retention::Retention;
-use loggos_tier::{Head, History};
+use loggos_tier::Head;
 
-use super::{Partition, TieringError};
-use crate::log::{LocalRetention, LogError, TopicConfig};
+use super::RemoteLog;
+use crate::log::{LocalRetention, LogError};
 
-impl Partition {
+impl RemoteLog {
     /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. On
     /// another disk a follower only rolls its log. Waits for the disk.
     ///
     /// # Errors
     /// The log's.
     pub fn evict(&self, is_short: bool, now: Timestamp) -> Result<(), LogError> {
-        let config = self.config();
+        let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
         let mut retention = LocalRetention::of(&config);
         retention.bytes = if is_short { Some(0) } else { retention.bytes };
-        let upto = if is_short && !self.leads() { self.followed_tiered_end() } else { self.evictable_end() };
+        let upto =
+            if is_short && !self.replica.leads() { self.followed_tiered_end() } else { self.evictable_end() };
         let upto = self.repair_start().map_or(upto, |start| start.min(upto));
         self.move_local_start(|| self.log.evict(upto, retention, now))
     }
@@ -31,7 +30,7 @@ impl Partition {
     /// # Errors
     /// The log's.
     pub fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
-        let config = self.config();
+        let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
@@ -43,7 +42,7 @@ impl Partition {
         let agrees = |head: &Head| self.log.log_end() < head.end || self.continues(head);
         self.head()
             .filter(|head| head.root.is_some() && agrees(head))
-            .map_or(Offset::ZERO, |head| head.end.min(self.high_watermark()))
+            .map_or(Offset::ZERO, |head| head.end.min(self.replica.high_watermark()))
     }
 
     /// Tells the followers of a new local start, since their fetches skip an idle partition.
@@ -51,7 +50,7 @@ impl Partition {
         let before = self.log.log_start();
         let outcome = change();
         if self.log.log_start() != before {
-            self.progress.waiters.moved();
+            self.replica.progress.waiters.moved();
         }
         outcome
     }
@@ -67,8 +66,8 @@ impl Partition {
 
     fn evictable_end(&self) -> Offset {
         let Some((_, head)) = self.led_head() else { return Offset::ZERO };
-        let is_emptied = self.tiering.state.lock().emptied == Some(head);
-        if is_emptied { Offset::ZERO } else { head.end.min(self.high_watermark()) }
+        let is_emptied = self.state.lock().emptied == Some(head);
+        if is_emptied { Offset::ZERO } else { head.end.min(self.replica.high_watermark()) }
     }
 
     /// Deletes the local records before the head's start. Waits for the disk.
@@ -76,66 +75,13 @@ impl Partition {
     /// # Errors
     /// The log's.
     pub fn follow_head_start(&self) -> Result<(), LogError> {
-        let start = self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.high_watermark()));
+        let start =
+            self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.replica.high_watermark()));
         if start > self.log.log_start() {
             self.move_local_start(|| self.log.delete_records_before(start)).map(drop)
         } else {
             Ok(())
         }
-    }
-
-    /// The head after disabling has deleted the history, or after retention by the local segments alone;
-    /// `None` if it stays. It needs no store, so records expire during an outage too. Waits for the disk.
-    ///
-    /// # Errors
-    /// The log's.
-    pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
-        let has_history = head.root.is_some() && head.start < self.log.log_start();
-        // Local records with old timestamps must not take younger history with them.
-        let adapt = |config: &mut TopicConfig| {
-            config
-                .retention_ms
-                .take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
-        };
-        let expired = if self.config().remote_storage_enable {
-            self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
-        } else if head.root.is_some() {
-            self.tiering.state.lock().emptied = Some(head);
-            head.emptied(self.log.log_start().max(head.start))
-        } else {
-            head
-        };
-        Ok(Some(expired).filter(|expired| *expired != head))
-    }
-
-    /// The head after retention of its parts; `None` if it stays. Waits for the disk and the store.
-    ///
-    /// # Errors
-    /// Theirs.
-    pub fn expire_parts(
-        &self,
-        head: Head,
-        history: &History,
-        now: Timestamp,
-    ) -> Result<Option<Head>, TieringError> {
-        if head.root.is_none() {
-            return Ok(None);
-        }
-        let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
-        let expire = |mut config: TopicConfig| {
-            // The size of a whole compacted log is the local one: its parts have superseded records too.
-            config
-                .retention_bytes
-                .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
-            let retention = Retention::new(&config, untiered_bytes, now);
-            if retention.is_due(&head) { retention.apply(history, head) } else { Ok(head) }
-        };
-        let due = expire(TopicConfig::clone(&self.config()))?;
-        let held = self.held_start(due.start, &|| Ok(due.bytes + untiered_bytes), &|bound| {
-            expire(bound).map(|head| head.start)
-        })?;
-        let expired = if held.max(head.start) < due.start { head.starting_at(held) } else { due };
-        Ok(Some(expired).filter(|expired| *expired != head))
     }
 
     /// The base offset of the first segment, if it has deleted records. Evicted ones need no erasure.
@@ -144,5 +90,11 @@ impl Partition {
             !self.is_tiered() || self.head().is_some_and(|head| head.root.is_none() || head.start > *base)
         };
         self.log.partly_deleted_segment().filter(is_deleted)
+    }
+
+    /// `head` without its history. Nothing is evicted below `head` from now on, as the commit may succeed.
+    pub(in crate::partition) fn empty(&self, head: Head) -> Head {
+        self.state.lock().emptied = Some(head);
+        head.emptied(self.log.log_start().max(head.start))
     }
 }

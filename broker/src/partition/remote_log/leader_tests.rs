@@ -15,9 +15,9 @@ use loggos_tier::store::MemoryStore;
 use super::*;
 use crate::config::BrokerConfig;
 use crate::log::{Log, LogDir, LogDirOptions, MarkerSource};
-use crate::partition::Acks;
 use crate::partition::fencing::Fencing;
 use crate::partition::replication::Role;
+use crate::partition::{Acks, Partition};
 
 const ME: BrokerId = BrokerId::new(1);
 
@@ -47,8 +47,8 @@ fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, Lo
     let (dir, epoch) = (open(Arc::new(SimDisk::new(0, Faults::default()))), head.last_epoch.next());
     let id = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
     let leader = lone_leader(dir.create(&[id], &config).unwrap().remove(0), config, epoch);
-    let stored = StoredHead { head, version: Some(0) };
-    while leader.settle(epoch, stored, (history, clock::now())).unwrap() == Settling::Downloading {}
+    let settler = Settler::new(&leader.remote, epoch, StoredHead { head, version: Some(0) });
+    while settler.settle(history, clock::now()).unwrap() == Settling::Downloading {}
     (leader, dir)
 }
 
@@ -58,7 +58,7 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
         let (history, mut head) = (History::new(Arc::new(MemoryStore::default())), Head::default());
         for (number, committed) in (0..).zip(outcomes) {
             let (leader, _dir) = successor(&history, head, "delete");
-            leader.inherit_producers(&history).unwrap();
+            leader.remote.inherit_producers(&history).unwrap();
             let (id, epoch, now) = (ProducerId::new(7), ProducerEpoch::new(number), clock::now());
             let producer = Some(BatchProducer { id, epoch, base_sequence: Sequence::new(0) });
             let mut builder =
@@ -69,16 +69,16 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
                 value: Some(b"value"),
                 headers: &[],
             });
-            leader.append(builder.build(), Acks::All, now).unwrap();
+            leader.appender.append(builder.build(), Acks::All, now).unwrap();
             let marker = Marker {
                 producer_id: id,
                 producer_epoch: epoch,
                 committed,
                 coordinator_epoch: number.into(),
             };
-            leader.append_marker(&marker, MarkerSource::CoordinatorV1, now).unwrap();
+            leader.appender.append_marker(&marker, MarkerSource::CoordinatorV1, now).unwrap();
             leader.log().flush();
-            let mut upload = leader.begin_upload(UploadKind::Everything, 1, &history).unwrap().unwrap();
+            let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
             if number == 0 {
                 // The first leader is lost between the part with its record and the one with its marker.
                 upload.part_bytes = 1;

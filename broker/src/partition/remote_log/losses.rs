@@ -4,7 +4,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_tier::loss::{self, Loss};
 use loggos_tier::{History, TierError};
 
-use super::Partition;
+use super::RemoteLog;
 
 #[derive(Default)]
 pub(super) struct Losses {
@@ -33,11 +33,11 @@ impl Losses {
     }
 }
 
-impl Partition {
+impl RemoteLog {
     /// Whether it has to look for losses, given the time of the last `listing` if that has missed objects.
     pub fn suspects_losses(&self, listing: Option<Timestamp>) -> bool {
         let has_parts = self.led_head().is_some_and(|(_, head)| head.root.is_some());
-        let known = &self.tiering.state.lock().losses;
+        let known = &self.state.lock().losses;
         let is_news = known.listing != listing && (listing.is_some() || !known.found.is_empty());
         has_parts && (is_news || known.is_suspected)
     }
@@ -47,10 +47,10 @@ impl Partition {
     /// # Errors
     /// The store's.
     pub fn check_parts(&self, history: &History, listing: Option<Timestamp>) -> Result<(), TierError> {
-        let rewrites = self.tiering.state.lock().losses.rewrites;
+        let rewrites = self.state.lock().losses.rewrites;
         let Some((_, head)) = self.led_head() else { return Ok(()) };
         let found = loss::unaccepted(&head, loss::find(history, &head, false)?);
-        let known = &mut self.tiering.state.lock().losses;
+        let known = &mut self.state.lock().losses;
         if known.rewrites == rewrites {
             *known = Losses { found, listing, is_suspected: false, rewrites };
         }
@@ -58,8 +58,8 @@ impl Partition {
     }
 
     /// The offsets from the log start on that the store is known to lack.
-    pub fn tier_losses(&self) -> Vec<Loss> {
-        let mut found = self.tiering.state.lock().losses.found.clone();
+    pub fn losses(&self) -> Vec<Loss> {
+        let mut found = self.state.lock().losses.found.clone();
         found.retain(|loss| {
             self.led_head().is_some_and(|(_, head)| head.root.is_some() && loss.offsets.end > head.start)
         });
@@ -69,7 +69,7 @@ impl Partition {
     /// Whether the tier has all its corrupt offsets, but evicting those would take the only copy of others.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
         let (Some(start), Some(head)) = (self.repair_start(), self.head()) else { return false };
-        let (holes, losses) = (self.log.holes(), self.tier_losses());
+        let (holes, losses) = (self.log.holes(), self.losses());
         let are_tiered = holes.iter().all(|hole| {
             hole.end <= head.end
                 && losses.iter().all(|loss| loss.offsets.end <= hole.start || hole.end <= loss.offsets.start)
@@ -77,15 +77,15 @@ impl Partition {
         are_tiered
             && holes.last().is_some_and(|last| start < last.start)
             && !self.log.is_compacted()
-            && !self.config().remote_log_copy_disable
+            && !self.replica.config().remote_log_copy_disable
     }
 
     /// The offset from which an upload repairs the tier.
     pub(super) fn repair_start(&self) -> Option<Offset> {
         let local_start = self.log.log_start();
-        let loss = self.tier_losses().into_iter().find(|loss| loss.offsets.end > local_start)?;
+        let loss = self.losses().into_iter().find(|loss| loss.offsets.end > local_start)?;
         let start = loss.offsets.start.max(local_start);
-        if self.config().cleanup_policy.compact || self.log.has_cleaned_from(start) {
+        if self.replica.config().cleanup_policy.compact || self.log.has_cleaned_from(start) {
             // Earlier parts may have records whose tombstones the cleaner has removed.
             self.head().map(|head| head.start).filter(|start| *start >= local_start)
         } else {

@@ -4,14 +4,14 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | the head as this replica knows it |
+//! | `mod` | [`RemoteLog`]: the head as this replica knows it |
 //! | `settling` | a new leader compares its log with the head |
 //! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
 //! | `losses` | what the store has lost, and what of that the log has |
 //! | `cold` | reads and lookups before the local start |
 //! | `tail` | packs the records after the head, for a snapshot |
-//! | `eviction` | eviction, and retention across both tiers |
+//! | `eviction` | deletes the local segments that the tier has |
 //!
 //! All of it is synchronous. The broker's `tier_tasks` module drives it, and so does the simulation.
 
@@ -25,6 +25,7 @@ mod settling;
 mod tail;
 mod upload;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
@@ -32,12 +33,14 @@ use loggos_tier::heads::{Leadership, StoredHead};
 use loggos_tier::{Head, TierError};
 use parking_lot::Mutex;
 
-use super::Partition;
-use crate::config::TopicConfig;
-use crate::log::LogError;
+use super::replica::Replica;
+use crate::log::{Log, LogError, LogId, TopicConfig};
 
-pub use settling::Settling;
+pub use settling::{Settler, Settling};
 pub use upload::{Backlog, TRAILER_BYTES, Upload, UploadKind};
+
+/// Begins the obstacle of a partition that has lost an object.
+const UNREADABLE: &str = "can't read from the tier";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TieringError {
@@ -50,17 +53,19 @@ pub enum TieringError {
     Unreadable(Offset),
 }
 
-#[derive(Default)]
-pub(super) struct Tiering {
+/// A replica's view of its partition in the tier.
+pub struct RemoteLog {
+    log: Arc<Log>,
+    replica: Arc<Replica>,
     /// Whether the partition may have a head: the topic is tiered, or its history is being deleted.
     has_head: AtomicBool,
     /// One more than the leader epoch in which this replica has compared its log with the head.
     settled: AtomicI32,
-    state: Mutex<State>,
+    state: Mutex<TierState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TierState {
     /// `None` until it is read.
     head: Option<StoredHead>,
     /// The leader epoch in which the log is being filled from the tier.
@@ -75,14 +80,19 @@ struct State {
     obstacle: Option<String>,
 }
 
-impl Tiering {
+impl RemoteLog {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        let (has_head, settled, state) = Default::default();
+        Self { log: Arc::clone(&replica.log), replica, has_head, settled, state }
+    }
+
     pub(super) fn configure(&self, config: &TopicConfig) {
         // A history that is being deleted must not return with the next enabling.
         let has_history = self.state.lock().head.is_some_and(|stored| stored.head.root.is_some());
         let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable || has_history;
         if self.has_head.swap(has_head, Ordering::AcqRel) && !has_head {
             self.settled.store(0, Ordering::Release);
-            *self.state.lock() = State::default();
+            *self.state.lock() = TierState::default();
         }
     }
 
@@ -92,35 +102,33 @@ impl Tiering {
     }
 
     /// A new partition has no head, and so serves at once. A fork begins in a later epoch.
-    pub(super) fn begin_epoch(&self, epoch: LeaderEpoch, log_end: Offset) {
-        if epoch.raw() == 0 && log_end == Offset::ZERO && self.has_head.load(Ordering::Acquire) {
+    pub(super) fn begin_epoch(&self, epoch: LeaderEpoch) {
+        if epoch.raw() == 0 && self.log.log_end() == Offset::ZERO && self.has_head.load(Ordering::Acquire) {
             self.state.lock().head.get_or_insert_default();
             self.settled.store(1, Ordering::Release);
         }
     }
-}
 
-impl Partition {
     /// Whether the registry may have a head for it.
     pub fn has_head(&self) -> bool {
-        self.tiering.has_head.load(Ordering::Acquire)
+        self.has_head.load(Ordering::Acquire)
     }
 
     /// Whether its log start is the head's. After tiering is disabled, that lasts until the head is empty.
     pub fn is_tiered(&self) -> bool {
         self.has_head()
-            && (self.config.read().remote_storage_enable
+            && (self.replica.config.read().remote_storage_enable
                 || self.head().is_some_and(|head| head.root.is_some()))
     }
 
     /// The last head that this replica has seen. A leader that serves has one.
     pub fn head(&self) -> Option<Head> {
-        self.has_head().then(|| self.tiering.state.lock().head).flatten().map(|stored| stored.head)
+        self.has_head().then(|| self.state.lock().head).flatten().map(|stored| stored.head)
     }
 
     /// Notes a head that was read or committed, unless a later one is known.
     pub fn learn_head(&self, stored: StoredHead) {
-        let mut state = self.tiering.state.lock();
+        let mut state = self.state.lock();
         if self.has_head() && state.head.is_none_or(|known| known.version < stored.version) {
             let has_moved =
                 state.head.replace(stored).is_none_or(|known| known.head.start != stored.head.start);
@@ -128,9 +136,9 @@ impl Partition {
             if has_moved {
                 // The lost records may be deleted now; if not, the next read reports them again.
                 if self.lost_object().is_some() {
-                    self.set_tier_obstacle(None);
+                    self.set_obstacle(None);
                 }
-                self.progress.waiters.moved();
+                self.replica.progress.waiters.moved();
             }
         }
     }
@@ -151,35 +159,61 @@ impl Partition {
     /// What a commit needs, if this replica leads and serves in `epoch`.
     pub fn leadership(&self, epoch: LeaderEpoch) -> Option<(Leadership, StoredHead)> {
         let state_version = {
-            let replication = self.progress.replication.lock();
+            let replication = self.replica.replication();
             let role = replication.role();
             (replication.leads() && role.leader_epoch == epoch).then_some(role.version)?
         };
-        let stored = self.tiering.state.lock().head.filter(|_| self.tiering.is_settled(epoch))?;
-        let (topic, topic_id, partition) = (self.topic.clone(), self.topic_id, self.id);
+        let stored = self.state.lock().head.filter(|_| self.is_settled(epoch))?;
+        let LogId { topic, topic_id, partition, .. } = self.log.id().clone();
         Some((Leadership { topic, topic_id, partition, state_version }, stored))
     }
 
     /// The epoch and the head, if this replica leads and serves.
     pub fn led_head(&self) -> Option<(LeaderEpoch, Head)> {
-        let epoch = self.leader().1;
+        let epoch = self.replica.leader().1;
         self.leadership(epoch).map(|(_, stored)| (epoch, stored.head))
     }
 
-    pub fn tier_obstacle(&self) -> Option<String> {
-        self.tiering.state.lock().obstacle.clone()
+    pub fn obstacle(&self) -> Option<String> {
+        self.state.lock().obstacle.clone()
     }
 
     /// Notes why tiering makes no progress; returns whether that is news.
-    pub fn set_tier_obstacle(&self, obstacle: Option<String>) -> bool {
-        std::mem::replace(&mut self.tiering.state.lock().obstacle, obstacle.clone()).is_some()
-            != obstacle.is_some()
+    pub fn set_obstacle(&self, obstacle: Option<String>) -> bool {
+        std::mem::replace(&mut self.state.lock().obstacle, obstacle.clone()).is_some() != obstacle.is_some()
+    }
+
+    /// Its obstacle, if that is a missing or corrupt object which a consumer needs.
+    pub fn lost_object(&self) -> Option<String> {
+        self.obstacle().filter(|obstacle| obstacle.starts_with(UNREADABLE))
+    }
+
+    /// The head and the local start, if there are offsets before that.
+    pub(super) fn evicted(&self) -> Option<(Head, Offset)> {
+        // Read first, as in `log_start`.
+        let upto = self.log.log_start();
+        self.head().filter(|head| head.start < upto && upto <= head.end).map(|head| (head, upto))
+    }
+
+    /// The epoch in which this replica leads, if it doesn't serve yet.
+    pub fn unsettled_epoch(&self) -> Option<LeaderEpoch> {
+        let epoch = self.replica.leader().1;
+        (self.replica.leads() && !self.is_settled(epoch)).then_some(epoch)
+    }
+
+    /// Whether the log reaches the tiered end, in the tier's last epoch. One leader writes each offset once.
+    fn continues(&self, head: &Head) -> bool {
+        self.log.log_end() >= head.end
+            && (head.root.is_none()
+                || self.log.log_start() >= head.end
+                || self.log.epoch_of(head.end.plus(-1)) == Some(head.last_epoch))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{PartitionId, TopicId};
+    use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+    use loggos_storage::disk_sim::{Faults, SimDisk};
     use loggos_tier::{Location, PartName, Stamp};
 
     use super::*;
@@ -189,7 +223,10 @@ mod tests {
         let (topic_id, partition) = (TopicId::from_bytes([1; 16]), PartitionId::new(0));
         let part = PartName { topic_id, partition, stamp: Stamp::default(), random: 0 };
         for root in [Some(Location { part, position: 0, len: 0, crc: 0 }), None] {
-            let tiering = Tiering::default();
+            let dir = leader_tests::open(Arc::new(SimDisk::new(0, Faults::default())));
+            let (id, config) = ((topic_id, TopicName::new("t"), partition), Arc::new(TopicConfig::default()));
+            let log = dir.create(&[id], &config).unwrap().remove(0);
+            let tiering = &leader_tests::lone_leader(log, config, LeaderEpoch::new(1)).remote;
             tiering.configure(&TopicConfig { remote_storage_enable: true, ..TopicConfig::default() });
             tiering.state.lock().head =
                 Some(StoredHead { head: Head { root, ..Head::default() }, version: None });

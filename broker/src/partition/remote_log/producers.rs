@@ -4,10 +4,10 @@
 use loggos_protocol::batch::BatchHeader;
 use loggos_tier::{Head, History, TierError};
 
-use super::Partition;
+use super::RemoteLog;
 
-impl Partition {
-    /// Whether [`Partition::inherit_producers`] has work.
+impl RemoteLog {
+    /// Whether [`RemoteLog::inherit_producers`] has work.
     pub fn may_inherit_producers(&self) -> bool {
         self.head_with_lacking_producers().is_some()
     }
@@ -42,6 +42,6 @@ impl Partition {
 
     /// Whether this topic wrote the newest part. A producer numbers its batches for a fork from 0 again.
     fn is_own(&self, head: &Head) -> bool {
-        head.root.is_some_and(|root| root.part.topic_id == self.topic_id)
+        head.root.is_some_and(|root| root.part.topic_id == self.log.id().topic_id)
     }
 }

@@ -2,6 +2,7 @@
 //! differs there, the tier wins: its records were committed, and consumers may have read them. That follows
 //! an unclean election, and it is how a fork and a restored partition begin.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::{self, Attributes, Batch, Limits, Marker};
@@ -11,121 +12,122 @@ use loggos_tier::heads::StoredHead;
 use loggos_tier::{Head, History, TierError, loss};
 use parking_lot::RwLockWriteGuard;
 
-use super::{Partition, TieringError};
-use crate::log::{AbortedTransaction, LogError, MarkerSource};
+use super::{RemoteLog, Replica, TieringError};
+use crate::log::{AbortedTransaction, Log, LogError, LogId, MarkerSource};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settling {
     Done,
-    /// A part was appended. The next call continues, best after [`Partition::flushed`].
+    /// A part was appended. The next call continues, best after [`Replica::flushed`].
     Downloading,
-    /// The next call continues after [`Partition::append_tiered`] with the tail of a read-only restore.
+    /// The next call continues after [`Settler::append_tiered`] with the tail of a read-only restore.
     LacksTail,
 }
 
-impl Partition {
-    /// The epoch in which this replica leads, if it doesn't serve yet.
-    pub fn unsettled_epoch(&self) -> Option<LeaderEpoch> {
-        let epoch = self.leader().1;
-        (self.leads() && !self.tiering.is_settled(epoch)).then_some(epoch)
+/// Settles the leader of one epoch.
+#[derive(Clone)]
+pub struct Settler {
+    log: Arc<Log>,
+    replica: Arc<Replica>,
+    remote: Arc<RemoteLog>,
+    epoch: LeaderEpoch,
+    head: Head,
+    /// The version of the head's node.
+    version: Option<i32>,
+}
+
+impl Settler {
+    /// `stored` must have been read after the election of `epoch`.
+    pub fn new(remote: &Arc<RemoteLog>, epoch: LeaderEpoch, stored: StoredHead) -> Self {
+        let (log, replica) = (Arc::clone(&remote.log), Arc::clone(&remote.replica));
+        Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
     }
 
-    /// Serves at once if the log continues `stored`, a head that was read after the election of `epoch`. That
-    /// holds after every clean election, and needs neither the disk nor the store.
-    pub fn try_settle(&self, epoch: LeaderEpoch, stored: StoredHead) -> bool {
-        let head = stored.head;
-        let is_settled = self.continues(&head)
-            && !self.lacks_tail(&head)
-            && self.log.log_start() >= head.start
-            && self.tiering.state.lock().downloading_in != Some(epoch)
-            && self.undecided(&head).is_empty();
+    /// Serves at once if the log continues the head. That holds after every clean election, and needs neither
+    /// the disk nor the store.
+    pub fn try_settle(&self) -> bool {
+        let is_settled = self.remote.continues(&self.head)
+            && !self.lacks_tail()
+            && self.log.log_start() >= self.head.start
+            && !self.is_downloading()
+            && self.undecided().is_empty();
         if is_settled {
-            self.serve(epoch, stored);
+            self.serve();
         }
         is_settled
     }
 
-    /// As [`Partition::try_settle`], but changes the log as far as needed. Waits for the disk, and for the
+    /// As [`Settler::try_settle`], but changes the log as far as needed. Waits for the disk, and for the
     /// store if the topic is compacted or the log lacks a marker.
     ///
     /// # Errors
     /// The log's and the store's; it can be called again.
-    pub fn settle(
-        &self,
-        epoch: LeaderEpoch,
-        stored: StoredHead,
-        (history, now): (&History, Timestamp),
-    ) -> Result<Settling, TieringError> {
-        let head = stored.head;
-        let is_downloading = self.tiering.state.lock().downloading_in == Some(epoch);
-        if !is_downloading
-            && (self.lacks_tail(&head) || (!self.continues(&head) && !self.has_last_batch(&head)?))
+    pub fn settle(&self, history: &History, now: Timestamp) -> Result<Settling, TieringError> {
+        if !self.is_downloading()
+            && (self.lacks_tail() || (!self.remote.continues(&self.head) && !self.has_last_batch()?))
         {
-            self.restart_from(&head, epoch)?;
+            self.restart()?;
         }
         let end = self.log.log_end();
-        if end < head.end {
-            self.download(&head, end, epoch, (history, now))?;
+        if end < self.head.end {
+            self.download(end, history, now)?;
             return Ok(Settling::Downloading);
-        } else if self.lacks_tail(&head) {
+        } else if self.lacks_tail() {
             return Ok(Settling::LacksTail);
         }
         let mut markers = Vec::new();
-        for (offset, marker) in self.undecided(&head) {
+        for (offset, marker) in self.undecided() {
             // Only a part with a record of the transaction is certain to list it.
-            let parts = history.parts_from(&head, offset, 1)?;
+            let parts = history.parts_from(&self.head, offset, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(offset))?;
             let committed = !is_aborted(&history.body(part)?.aborted, marker.producer_id, offset);
             markers.push(Marker { committed, ..marker });
         }
-        let _turn = self.leads_in(epoch)?;
-        self.log.begin_epoch(epoch);
+        let _turn = self.hold_role()?;
+        self.log.begin_epoch(self.epoch);
         for marker in markers {
-            self.log.append_marker(&marker, MarkerSource::Administrator, epoch, now)?;
+            self.log.append_marker(&marker, MarkerSource::Administrator, self.epoch, now)?;
         }
-        self.log.delete_records_before(head.start)?;
+        self.log.delete_records_before(self.head.start)?;
         self.follow_log();
-        self.serve(epoch, stored);
+        self.serve();
         Ok(Settling::Done)
     }
 
-    fn lacks_tail(&self, head: &Head) -> bool {
-        head.tail_end > Some(self.log.log_end())
+    fn is_downloading(&self) -> bool {
+        self.remote.state.lock().downloading_in == Some(self.epoch)
     }
 
-    fn serve(&self, epoch: LeaderEpoch, stored: StoredHead) {
-        let mut state = self.tiering.state.lock();
-        (state.head, state.downloading_in, state.obstacle) = (Some(stored), None, None);
+    fn lacks_tail(&self) -> bool {
+        self.head.tail_end > Some(self.log.log_end())
+    }
+
+    fn serve(&self) {
+        let mut state = self.remote.state.lock();
+        state.head = Some(StoredHead { head: self.head, version: self.version });
+        (state.downloading_in, state.obstacle) = (None, None);
         state.losses.begin_epoch();
-        self.tiering.settled.fetch_max(epoch.next().raw(), Ordering::AcqRel);
+        self.remote.settled.fetch_max(self.epoch.next().raw(), Ordering::AcqRel);
         drop(state);
-        self.progress.waiters.moved();
+        self.replica.progress.waiters.moved();
     }
 
-    /// Whether the log reaches the tiered end, in the tier's last epoch. One leader writes each offset once.
-    pub(super) fn continues(&self, head: &Head) -> bool {
-        self.log.log_end() >= head.end
-            && (head.root.is_none()
-                || self.log.log_start() >= head.end
-                || self.log.epoch_of(head.end.plus(-1)) == Some(head.last_epoch))
-    }
-
-    /// The same by the stored batch, since the epoch cache is inexact after a repair.
-    fn has_last_batch(&self, head: &Head) -> Result<bool, TieringError> {
-        let last = head.end.plus(-1);
-        if self.log.log_end() < head.end {
+    /// As [`RemoteLog::continues`], by the stored batch, since the epoch cache is inexact after a repair.
+    fn has_last_batch(&self) -> Result<bool, TieringError> {
+        let last = self.head.end.plus(-1);
+        if self.log.log_end() < self.head.end {
             return Ok(false);
         }
-        let slice = self.log.read(last, head.end, (1, true))?;
+        let slice = self.log.read(last, self.head.end, (1, true))?;
         let bytes = slice.and_then(|slice| slice.read().ok()).unwrap_or_default();
         let batch = batch::scan(&bytes).next().and_then(Result::ok).ok_or(TieringError::Unreadable(last))?;
-        Ok(batch.header.leader_epoch == head.last_epoch)
+        Ok(batch.header.leader_epoch == self.head.last_epoch)
     }
 
     /// The transactions that are open here with records in the tier, which has only decided ones; each with
     /// the offset of such a record, and its marker.
-    fn undecided(&self, head: &Head) -> Vec<(Offset, Marker)> {
-        if self.role().elr.high_watermark.is_some_and(|committed| committed > self.log.log_end()) {
+    fn undecided(&self) -> Vec<(Offset, Marker)> {
+        if self.replica.role().elr.high_watermark.is_some_and(|committed| committed > self.log.log_end()) {
             // An eligible replica has more, and new markers would make this log look as long.
             return Vec::new();
         }
@@ -133,7 +135,8 @@ impl Partition {
         let open = producers.states().filter_map(|(id, state)| {
             let first = state.first_offset()?;
             let later = state.batches.iter().map(|batch| batch.last_offset).filter(|last| *last > first);
-            let offset = later.chain([first]).find(|offset| (head.start..head.end).contains(offset))?;
+            let offset =
+                later.chain([first]).find(|offset| (self.head.start..self.head.end).contains(offset))?;
             let coordinator_epoch = state.last_marker.map_or(0, |last| last.coordinator_epoch);
             let marker =
                 Marker { producer_id: *id, producer_epoch: state.epoch, committed: false, coordinator_epoch };
@@ -143,69 +146,58 @@ impl Partition {
     }
 
     /// Empties the log. A compacted one begins at the log start, because it has to be whole.
-    fn restart_from(&self, head: &Head, epoch: LeaderEpoch) -> Result<(), LogError> {
-        let _turn = self.leads_in(epoch)?;
+    fn restart(&self) -> Result<(), LogError> {
+        let _turn = self.hold_role()?;
         let (start, end) = (self.log.log_start(), self.log.log_end());
         if start < end {
-            let (topic, partition, tiered_end) = (&self.topic, self.id, head.end);
+            let (LogId { topic, partition, .. }, tiered_end) = (self.log.id(), self.head.end);
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
-            let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != head.last_epoch);
+            let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != self.head.last_epoch);
             let before = last_epoch.map(|last| self.log.epoch_end(LeaderEpoch::new(last.raw() - 1)));
             // Only the manifest shows where the logs part, and an election never waits for the store.
-            let doubtful = before.map_or(head.end, |before| before.map_or(start, |(_, end)| end));
-            self.put_aside(doubtful.min(head.end).max(start))?;
+            let doubtful = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
+            self.replica.put_aside(doubtful.min(self.head.end).max(start))?;
         }
-        let is_whole = self.config().cleanup_policy.compact;
-        self.log.restart_at(if is_whole { head.start } else { head.end })?;
-        self.tiering.state.lock().downloading_in = Some(epoch);
-        self.after_truncation();
+        let is_whole = self.replica.config().cleanup_policy.compact;
+        self.log.restart_at(if is_whole { self.head.start } else { self.head.end })?;
+        self.remote.state.lock().downloading_in = Some(self.epoch);
+        self.replica.after_truncation();
         self.inherit_log();
         Ok(())
     }
 
-    fn download(
-        &self,
-        head: &Head,
-        from: Offset,
-        epoch: LeaderEpoch,
-        (history, now): (&History, Timestamp),
-    ) -> Result<(), TieringError> {
-        let parts = history.parts_from(head, from, 1)?;
+    fn download(&self, from: Offset, history: &History, now: Timestamp) -> Result<(), TieringError> {
+        let parts = history.parts_from(&self.head, from, 1)?;
         let part = parts.first().ok_or(TieringError::Unreadable(from))?;
         let body = match history.body(part) {
-            Err(error) if history.is_skipped(head, (&part.location, part.end), &error) => {
+            Err(error) if history.is_skipped(&self.head, &part.location, part.end, &error) => {
                 let before = self.log.epoch_of(from.plus(-1)).unwrap_or(LeaderEpoch::new(0));
-                let last_epoch = if part.end < head.end { before } else { head.last_epoch };
-                return self.append_tiered(&loss::placeholders(from..part.end, last_epoch), epoch, now);
+                let last_epoch = if part.end < self.head.end { before } else { self.head.last_epoch };
+                return self.append_tiered(&loss::placeholders(from..part.end, last_epoch), now);
             }
             body => body?,
         };
         let mut batches = batch::validate(body.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
-        let is_forked = part.location.part.topic_id != self.topic_id;
+        let is_forked = part.location.part.topic_id != self.log.id().topic_id;
         for batch in &mut batches {
             // Without their own marker, records would take the outcome of their producer's next transaction.
             let may_lack_marker = batch.header.is_transactional()
                 && !batch.header.is_control()
-                && batch.header.last_offset() < head.evicted_end;
+                && batch.header.last_offset() < self.head.evicted_end;
             if is_forked || may_lack_marker {
                 remove_producer(batch, &body.aborted);
             }
         }
-        self.append_tiered(&batches, epoch, now)
+        self.append_tiered(&batches, now)
     }
 
-    /// Continues the log of the leader of `epoch`, which doesn't serve yet, with batches from the store.
+    /// Continues the log with batches from the store.
     ///
     /// # Errors
     /// The log's.
-    pub fn append_tiered(
-        &self,
-        batches: &[Batch],
-        epoch: LeaderEpoch,
-        now: Timestamp,
-    ) -> Result<(), TieringError> {
-        let _turn = self.leads_in(epoch)?;
+    pub fn append_tiered(&self, batches: &[Batch], now: Timestamp) -> Result<(), TieringError> {
+        let _turn = self.hold_role()?;
         let known = batches.partition_point(|batch| batch.header.next_offset() <= self.log.log_end());
         let appended = self.log.append_as_follower(&batches[known..], now);
         self.log.flush();
@@ -215,23 +207,23 @@ impl Partition {
 
     /// Followers are compared with the log from the tier, and not with the one that was elected.
     fn inherit_log(&self) {
-        self.progress.replication.lock().inherits(self.log.log_end());
+        self.replica.replication().inherits(self.log.log_end());
         self.follow_log();
     }
 
     /// Tells replication where the log ends now.
     fn follow_log(&self) {
         let (end, flushed) = (self.log.log_end(), self.log.flushed_end());
-        self.progress.change(|replication| {
+        self.replica.progress.change(|replication| {
             replication.appended(end, clock::moment());
             replication.flushed(flushed);
         });
     }
 
-    /// Holds the role of leader in `epoch` for as long as the guard lives.
-    fn leads_in(&self, epoch: LeaderEpoch) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
-        let turn = self.turn.write();
-        if self.unsettled_epoch() == Some(epoch) { Ok(turn) } else { Err(LogError::Closed) }
+    /// Holds the role of an unsettled leader for as long as the guard lives.
+    fn hold_role(&self) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
+        let turn = self.replica.turn.write();
+        if self.remote.unsettled_epoch() == Some(self.epoch) { Ok(turn) } else { Err(LogError::Closed) }
     }
 }
 

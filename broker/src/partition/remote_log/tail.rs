@@ -6,7 +6,7 @@ use loggos_tier::round::LedTail;
 use loggos_tier::snapshot::{PAUSED, PartitionSnapshot, Rest};
 use loggos_tier::{Head, TierError};
 
-use super::{Partition, TieringError, Upload};
+use super::{RemoteLog, TieringError, Upload};
 use crate::log::LogError;
 
 /// A longer tail waits for its parts, since packing it would only double the upload.
@@ -14,13 +14,13 @@ const TAIL_BYTES_MAX: u64 = 64 << 20;
 /// Packing begins anew so often if eviction or the cleaner overtakes it.
 const ATTEMPTS: usize = 3;
 
-impl Partition {
+impl RemoteLog {
     /// Whether it leads, and knows a high watermark that no earlier leader's exceeds.
     pub fn can_pack(&self) -> bool {
-        self.led_head().is_some() && self.knows_high_watermark()
+        self.led_head().is_some() && self.replica.knows_high_watermark()
     }
 
-    /// Packs up to the high watermark; `None` unless it [`Partition::can_pack`]. If it `is_late`, it only
+    /// Packs up to the high watermark; `None` unless it [`RemoteLog::can_pack`]. If it `is_late`, it only
     /// confirms the `previous` tail. Waits for the disk and the store.
     ///
     /// # Errors
@@ -33,10 +33,13 @@ impl Partition {
     ) -> Result<Option<LedTail>, TierError> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS {
-            let Some((epoch, known)) = self.led_head().filter(|_| self.knows_high_watermark()) else { break };
-            let (head, upto) = (known.starting_at(self.log_start()), self.high_watermark());
-            let led = outcome.insert(self.confirm(previous, (epoch, head), upto));
-            match self.pack(led.clone(), (previous, &head, upto), packer, is_late) {
+            let Some((epoch, known)) = self.led_head().filter(|_| self.replica.knows_high_watermark()) else {
+                break;
+            };
+            let (head, upto) = (known.starting_at(self.log_start()), self.replica.high_watermark());
+            let attempt = Attempt { remote: self, previous, head, upto };
+            let led = outcome.insert(attempt.confirm(epoch));
+            match attempt.pack(led.clone(), packer, is_late) {
                 Ok(packed) => *led = packed,
                 Err(TieringError::Tier(error)) => return Err(error),
                 Err(error) => led.shortfall = Some(error.to_string()),
@@ -60,21 +63,27 @@ impl Partition {
             .states()
             .any(|(_, state)| state.transaction.is_some() || state.last_marker.is_some())
     }
+}
 
+/// One attempt to pack the records between `head` and `upto`.
+struct Attempt<'a> {
+    remote: &'a RemoteLog,
+    previous: Option<&'a PartitionSnapshot>,
+    head: Head,
+    upto: Offset,
+}
+
+impl Attempt<'_> {
     /// What is left of the previous tail. An unclean election may have replaced its records.
-    fn confirm(
-        &self,
-        previous: Option<&PartitionSnapshot>,
-        (leader_epoch, head): (LeaderEpoch, Head),
-        upto: Offset,
-    ) -> LedTail {
+    fn confirm(&self, leader_epoch: LeaderEpoch) -> LedTail {
+        let Self { remote: RemoteLog { log, .. }, previous, head, upto } = *self;
         let tail = previous.map(|previous| &previous.tail).filter(|tail| {
             tail.end <= head.end
-                || (tail.end <= upto && self.log.epoch_of(tail.end.plus(-1)) == Some(tail.last_epoch))
+                || (tail.end <= upto && log.epoch_of(tail.end.plus(-1)) == Some(tail.last_epoch))
         });
         LedTail {
-            topic_id: self.topic_id,
-            partition: self.id,
+            topic_id: log.id().topic_id,
+            partition: log.id().partition,
             leader_epoch,
             head: Some(head).filter(|head| previous.is_none_or(|previous| previous.head != *head)),
             reused_end: tail.map(|tail| tail.end),
@@ -86,18 +95,18 @@ impl Partition {
     fn pack(
         &self,
         mut led: LedTail,
-        (previous, head, upto): (Option<&PartitionSnapshot>, &Head, Offset),
         packer: &mut Packer<'_>,
         is_late: bool,
     ) -> Result<LedTail, TieringError> {
+        let Self { remote: RemoteLog { log, replica, .. }, previous, head, upto } = *self;
         let tail = previous.map(|previous| &previous.tail).filter(|_| led.reused_end.is_some());
         let reusable_end = |new_bytes| tail.map_or(head.end, |tail| tail.reusable_end(head.end, new_bytes));
         if reusable_end(0) >= upto {
             return Ok(led);
         }
         let before_end =
-            |from| Ok::<_, LogError>(self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?));
-        let shortfall = if self.config().remote_log_copy_disable {
+            |from| Ok::<_, LogError>(log.bytes_from(from)?.saturating_sub(log.bytes_from(upto)?));
+        let shortfall = if replica.config().remote_log_copy_disable {
             Some(PAUSED)
         } else if before_end(head.end)? > TAIL_BYTES_MAX {
             Some("more than 64 MiB wait for their upload")
@@ -113,9 +122,9 @@ impl Partition {
             let (start, mut batches) = (next, Vec::new());
             while next < upto
                 && let limit = (PACK_BYTES.saturating_sub(batches.len()), batches.is_empty())
-                && let Some(slice) = self.log.read(next, upto, limit)?
+                && let Some(slice) = log.read(next, upto, limit)?
             {
-                next = Upload::read(&self.log, slice, next, &mut batches)?;
+                next = Upload::read(log, slice, next, &mut batches)?;
             }
             if next <= start {
                 return Err(TieringError::Unreadable(start));
@@ -123,10 +132,10 @@ impl Partition {
             led.added.push(packer.push(&batches, start..next)?);
         }
         // The cleaner follows the tiered end, and may keep only a record that a restore truncates.
-        if self.head().is_some_and(|latest| latest.end > first) && self.log.has_cleaned_from(first) {
+        if self.remote.head().is_some_and(|latest| latest.end > first) && log.has_cleaned_from(first) {
             return Err(LogError::Closed.into());
         }
-        let last_epoch = self.log.epoch_of(next.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        let last_epoch = log.epoch_of(next.plus(-1)).unwrap_or(LeaderEpoch::NONE);
         Ok(LedTail { reused_end: led.reused_end.map(|_| first), last_epoch, ..led })
     }
 }

@@ -11,8 +11,9 @@ use loggos_registry::lease::Moment;
 use loggos_tier::part::{Builder, Built, PART_BYTES};
 use loggos_tier::{Head, History};
 
-use super::{Partition, TieringError};
-use crate::log::{LocalRetention, Log, LogError, LogSlice};
+use super::{RemoteLog, TieringError};
+use crate::log::{LocalRetention, Log, LogError, LogId, LogSlice};
+use crate::partition::Partition;
 
 /// The longest that a record waits for a part. Snapshots hold it meanwhile.
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
@@ -67,11 +68,11 @@ pub struct Upload {
     last_cleaned: Option<Timestamp>,
 }
 
-impl Partition {
+impl RemoteLog {
     /// Makes all stable records due; returns the tiered end that their upload will reach.
     pub fn request_upload(&self) -> Offset {
         let upto = self.uploadable_end();
-        self.tiering.state.lock().waiting.requested = upto;
+        self.state.lock().waiting.requested = upto;
         upto
     }
 
@@ -80,19 +81,19 @@ impl Partition {
     /// # Errors
     /// The log's.
     pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
-        let config = self.config();
+        let config = self.replica.config();
         let Some((epoch, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
             return Ok(Backlog::default());
         };
         let (from, upto) = (head.end.max(self.log.log_start()), self.uploadable_end());
-        let known = self.tiering.state.lock().waiting;
+        let known = self.state.lock().waiting;
         let bytes = match known.measured {
             _ if from >= upto => 0,
             (start, end, bytes) if (start, end) == (from, upto) => bytes,
             _ => self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?).max(1),
         };
         let since = known.since.filter(|_| known.measured.0 == from).unwrap_or_else(clock::moment);
-        let mut state = self.tiering.state.lock();
+        let mut state = self.state.lock();
         (state.waiting.measured, state.waiting.since) = ((from, upto, bytes), (bytes > 0).then_some(since));
         drop(state);
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
@@ -125,7 +126,7 @@ impl Partition {
     /// Whether the cleaner has made the log half as large as its parts, or has removed records that
     /// `max.compaction.lag.ms` wants gone.
     fn is_rewrite_due(&self, head: &Head, now: Timestamp) -> Result<bool, LogError> {
-        let config = self.config();
+        let config = self.replica.config();
         let is_whole =
             config.cleanup_policy.compact && head.root.is_some() && self.log.log_start() == head.start;
         if !is_whole || self.log.compaction_status().is_none_or(|status| status.last_cleaned.is_none()) {
@@ -141,62 +142,16 @@ impl Partition {
 
     /// The offset before which records can be uploaded.
     pub fn uploadable_end(&self) -> Offset {
-        self.last_stable_offset().min(self.log.flushed_end())
-    }
-
-    /// Begins an upload for the bucket's owner `generation`; `None` if it can't now. May wait for the store.
-    ///
-    /// # Errors
-    /// The store's.
-    pub fn begin_upload(
-        self: &Arc<Self>,
-        kind: UploadKind,
-        generation: u32,
-        history: &History,
-    ) -> Result<Option<Upload>, TieringError> {
-        let Some((epoch, base)) = self.led_head() else { return Ok(None) };
-        self.inherit_producers(history)?;
-        let (local_start, is_rewrite) = (self.log.log_start(), kind == UploadKind::Rewrite);
-        let (head, root) = if is_rewrite {
-            history.truncated(&base, self.repair_start().unwrap_or(base.start))?
-        } else {
-            let head = base.starting_at(self.log_start());
-            (head, history.root_to_continue(&head)?)
-        };
-        self.tiering.state.lock().losses.is_suspected |=
-            root.entries.last().is_some_and(|last| Some(last.location) == head.root);
-        let head = Head { evicted_end: head.evicted_end.max(local_start), ..head };
-        let builder =
-            Builder { topic_id: self.topic_id, partition: self.id, writer: (generation, epoch), head, root };
-        let upto = self.uploadable_end();
-        self.tiering.state.lock().is_rewriting = is_rewrite;
-        let upload = Upload {
-            part_bytes: PART_BYTES,
-            partition: Arc::clone(self),
-            kind,
-            base,
-            builder,
-            fallback: (is_rewrite && !self.log.is_compacted()).then(|| history.retrying()),
-            start: head.end,
-            upto,
-            last_cleaned: self.last_pass().1,
-        };
-        let must_wait = is_rewrite && (upto < base.end || self.last_pass().0);
-        Ok((head.end >= local_start && !must_wait).then_some(upload))
-    }
-
-    /// Whether the cleaner is at work, and when its last completed pass began.
-    fn last_pass(&self) -> (bool, Option<Timestamp>) {
-        (self.is_cleaning(), self.log.compaction_status().and_then(|status| status.last_cleaned))
+        self.replica.last_stable_offset().min(self.log.flushed_end())
     }
 
     /// The offset before which the cleaner may work, and whether it may remove tombstones and markers. The
     /// tier gets every record before the cleaner does, so that each of its prefixes is complete.
-    pub(in crate::partition) fn tier_cleaning_bounds(&self) -> (Offset, bool) {
+    pub(in crate::partition) fn cleaning_bounds(&self) -> (Offset, bool) {
         if !self.is_tiered() {
             return (Offset::new(i64::MAX), true);
         }
-        let state = self.tiering.state.lock();
+        let state = self.state.lock();
         let head = state.head.filter(|_| !state.is_rewriting).map(|stored| stored.head).unwrap_or_default();
         // History that was evicted before the topic became compacted has the records that tombstones delete.
         (head.end, head.start >= self.log.log_start() && !state.is_rewriting)
@@ -204,6 +159,48 @@ impl Partition {
 }
 
 impl Upload {
+    /// Begins an upload for the bucket's owner `generation`; `None` if it can't now. May wait for the store.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn begin(
+        partition: &Arc<Partition>,
+        kind: UploadKind,
+        generation: u32,
+        history: &History,
+    ) -> Result<Option<Self>, TieringError> {
+        let Partition { log, remote, cleaner, .. } = partition.as_ref();
+        let Some((epoch, base)) = remote.led_head() else { return Ok(None) };
+        remote.inherit_producers(history)?;
+        let (local_start, is_rewrite) = (log.log_start(), kind == UploadKind::Rewrite);
+        let (head, root) = if is_rewrite {
+            history.truncated(&base, remote.repair_start().unwrap_or(base.start))?
+        } else {
+            let head = base.starting_at(remote.log_start());
+            (head, history.root_to_continue(&head)?)
+        };
+        remote.state.lock().losses.is_suspected |=
+            root.entries.last().is_some_and(|last| Some(last.location) == head.root);
+        let head = Head { evicted_end: head.evicted_end.max(local_start), ..head };
+        let LogId { topic_id, partition: id, .. } = *log.id();
+        let builder = Builder { topic_id, partition: id, writer: (generation, epoch), head, root };
+        let upto = remote.uploadable_end();
+        remote.state.lock().is_rewriting = is_rewrite;
+        let upload = Self {
+            part_bytes: PART_BYTES,
+            partition: Arc::clone(partition),
+            kind,
+            base,
+            builder,
+            fallback: (is_rewrite && !log.is_compacted()).then(|| history.retrying()),
+            start: head.end,
+            upto,
+            last_cleaned: cleaner.last_pass().1,
+        };
+        let must_wait = is_rewrite && (upto < base.end || cleaner.last_pass().0);
+        Ok((head.end >= local_start && !must_wait).then_some(upload))
+    }
+
     pub const fn epoch(&self) -> LeaderEpoch {
         self.builder.writer.1
     }
@@ -263,7 +260,7 @@ impl Upload {
         }
         let aborted = log.aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
-        if self.partition.leadership(self.epoch()).is_none() || log.log_start() > first {
+        if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
         let trailer = (aborted, log.copy_producers_before(next));
@@ -304,7 +301,7 @@ impl Upload {
     pub fn may_commit(&self, built: &Head) -> bool {
         // A pass in between could remove a tombstone whose record is in an earlier part.
         self.kind != UploadKind::Rewrite
-            || (built.end >= self.upto && self.partition.last_pass() == (false, self.last_cleaned))
+            || (built.end >= self.upto && self.partition.cleaner.last_pass() == (false, self.last_cleaned))
     }
 
     /// The change of the head that commits `built`; it gives `None` if the head has changed in another way
@@ -320,7 +317,7 @@ impl Upload {
     /// Notes that `built` is committed.
     pub fn committed(&mut self, built: Head) {
         if self.kind == UploadKind::Rewrite {
-            self.partition.tiering.state.lock().losses.rewritten_from(self.start);
+            self.partition.remote.state.lock().losses.rewritten_from(self.start);
         }
         self.base = built;
     }
@@ -328,6 +325,6 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.partition.tiering.state.lock().is_rewriting = false;
+        self.partition.remote.state.lock().is_rewriting = false;
     }
 }

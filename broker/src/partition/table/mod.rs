@@ -20,6 +20,7 @@ use super::Partition;
 use super::changes::{Subscribers, Subscription};
 use super::fencing::Fencing;
 use super::replication::Role;
+use super::retention::expiry_time;
 use crate::config::BrokerConfig;
 use crate::log::{Log, LogDir};
 use crate::metadata::View;
@@ -153,8 +154,8 @@ impl Table {
     /// doesn't catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
     pub fn follows(&self, partition: &Partition) -> bool {
         let disk = self.disk_health.borrow().state;
-        let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.has_enough_in_sync());
-        (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.is_in_sync()
+        let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.replica.has_enough_in_sync());
+        (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.replica.is_in_sync()
     }
 
     pub const fn me(&self) -> BrokerId {
@@ -248,11 +249,11 @@ impl Table {
     /// Applies retention to all partitions. Waits for the disk.
     pub fn expire(&self) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
-        self.dir.expire_strays(super::retention::expiry_time());
+        self.dir.expire_strays(expiry_time());
         let mut blocked = Vec::new();
         for partition in self.all() {
             partition.log().learn_times();
-            partition.expire();
+            partition.retention.expire();
             blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
         }
         self.log_starts.notify_one();
@@ -266,6 +267,6 @@ impl Table {
     }
 
     pub fn expire_producers(&self) {
-        self.all().iter().for_each(|partition| partition.expire_producers());
+        self.all().iter().for_each(|partition| partition.log().expire_producers(expiry_time()));
     }
 }

@@ -370,7 +370,7 @@ mod tests {
                 assert!(Instant::now() < deadline, "the followers are not woken");
                 std::thread::yield_now();
             }
-            assert_eq!((table.all()[0].role().leader, table.leaders()), (leader, [leader].into()));
+            assert_eq!((table.all()[0].replica.role().leader, table.leaders()), (leader, [leader].into()));
             assert!(!has(&table, "a") && dir.path().join("a-0").exists());
         });
         assert!(!dir.path().join("a-0").exists());

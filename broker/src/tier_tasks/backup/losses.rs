@@ -21,7 +21,7 @@ impl Backup {
             let mut partitions = self.tier.next_round(INTERVAL).await;
             let listing = *self.tier.incomplete_listing.lock();
             let is_owner = self.tier.generation().is_some();
-            partitions.retain(|partition| is_owner && partition.suspects_losses(listing));
+            partitions.retain(|partition| is_owner && partition.remote.suspects_losses(listing));
             futures::stream::iter(partitions)
                 .for_each_concurrent(CHECKS_MAX, |partition| self.check_parts(partition, listing))
                 .await;
@@ -31,9 +31,9 @@ impl Backup {
     async fn check_parts(&self, partition: Arc<Partition>, listing: Option<Timestamp>) {
         let (leader, history) = (Arc::clone(&partition), self.tier.history.retrying());
         let (topic, id) = (partition.topic(), partition.id());
-        if let Err(error) = blocking(move || leader.check_parts(&history, listing)).await {
+        if let Err(error) = blocking(move || leader.remote.check_parts(&history, listing)).await {
             tracing::debug!(%topic, partition = %id, %error, "can't check the parts in the tier; retrying");
-        } else if let Some(first) = partition.tier_losses().first() {
+        } else if let Some(first) = partition.remote.losses().first() {
             tracing::error!(%topic, partition = %id, %first, "the tier has lost records; those on the disk are uploaded again");
         }
     }

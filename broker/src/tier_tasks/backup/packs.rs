@@ -59,7 +59,7 @@ impl Backup {
         let partitions = loop {
             let led = self.led(&self.metadata.view());
             let ready = led.iter().filter_map(|(topic_id, id)| self.tier.table.get_by_id(*topic_id, *id));
-            let ready: Vec<_> = ready.filter(|partition| partition.can_pack()).collect();
+            let ready: Vec<_> = ready.filter(|partition| partition.remote.can_pack()).collect();
             if ready.len() == led.len() || began.elapsed() >= READY_DEADLINE {
                 break ready;
             }
@@ -77,7 +77,7 @@ impl Backup {
                 let packs = packs.as_ref().filter(|_| !partition.config().remote_log_copy_disable);
                 let before = before.filter(|before| packs.is_none_or(|packs| before.tail.is_within(packs)));
                 let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
-                report.tails.extend(partition.pack_tail(before, &mut packer, is_late)?);
+                report.tails.extend(partition.remote.pack_tail(before, &mut packer, is_late)?);
             }
             packer.flush()?;
             let encoded = report.encode();

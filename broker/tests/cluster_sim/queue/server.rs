@@ -127,9 +127,10 @@ impl Queue {
             is_disk_filling: false,
         };
         partition
+            .retention
             .set_holds(Vec::from_iter((self.is_held && self.bug != Some(Bug::IgnoresHolds)).then_some(hold)));
         partition.log().learn_times();
-        partition.expire();
+        partition.retention.expire();
         let after = partition.log_start();
         ensure!(HeldRecordsStay, !self.is_held || after <= before.max(start), "{after} is beyond {start}");
         // It may take effect although it has failed.
@@ -225,7 +226,7 @@ impl Queue {
                 ("expired", total.expired),
             ];
             self.seen.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name));
-            let role = claim.partition.role();
+            let role = claim.partition.replica.role();
             let leadership = (role.leader_epoch == claim.epoch()).then_some(role.version);
             self.writes.push(InFlight {
                 from: server.address,

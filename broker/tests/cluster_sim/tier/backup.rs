@@ -175,7 +175,9 @@ impl World {
         let (mut packer, mut report) = (Packer::new(self.tier.store.as_ref(), name), Report::default());
         for partition in process.partitions() {
             let before = previous.by_key().remove(&(TOPIC_ID, partition.id()));
-            report.tails.extend(partition.pack_tail(before, &mut packer, self.rng.random_bool(0.03)).ok()?);
+            report
+                .tails
+                .extend(partition.remote.pack_tail(before, &mut packer, self.rng.random_bool(0.03)).ok()?);
         }
         packer.flush().ok().map(|()| report)
     }

@@ -80,7 +80,7 @@ impl World {
         for (id, state) in partition.log().producer_states() {
             let is_running = self.producers.iter().any(|producer| producer.id == id);
             if self.scenario == Scenario::Unclean && state.transaction.is_some() && !is_running {
-                let _ = partition.end_orphan(id, &state, false);
+                let _ = partition.appender.end_orphan(id, &state, false);
             }
         }
     }

@@ -24,7 +24,7 @@ use loggos_broker::config::Configs;
 use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
-use loggos_broker::partition::remote_log::{Settling, TieringError, Upload, UploadKind};
+use loggos_broker::partition::remote_log::{Settler, Settling, TieringError, Upload, UploadKind};
 use loggos_broker::partition::retention::expiry_time;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
 use loggos_registry::clock;
@@ -132,10 +132,10 @@ impl World {
         }
         for partition in self.process(broker).partitions() {
             self.check_replica_start(broker, &partition);
-            if !partition.has_head() {
+            if !partition.remote.has_head() {
                 continue;
             }
-            let (id, epoch) = (partition.id(), partition.unsettled_epoch());
+            let (id, epoch) = (partition.id(), partition.remote.unsettled_epoch());
             if epoch.is_some() || self.rng.random_bool(0.1) {
                 self.request_head(broker, HeadRequest { id, purpose: Purpose::Read(epoch), commit: None });
             }
@@ -177,10 +177,12 @@ impl World {
         (epoch, purpose): (LeaderEpoch, Purpose),
         change: impl Fn(Head) -> Option<Head>,
     ) -> bool {
-        let Some((leader, stored)) = partition.leadership(epoch) else { return false };
+        let Some((leader, stored)) = partition.remote.leadership(epoch) else { return false };
         let Some(head) = change(stored.head) else { return false };
         if self.bug == Some(Bug::EvictsBeforeCommit) {
-            partition.learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
+            partition
+                .remote
+                .learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
         }
         let commit = Some((leader, stored.version, head));
         self.request_head(broker, HeadRequest { id: partition.id(), purpose, commit });
@@ -210,14 +212,14 @@ impl World {
     pub fn take_head(&mut self, broker: BrokerId, request: &HeadRequest, mut stored: StoredHead) {
         let (id, is_hung) = (request.id, self.is_hung(broker));
         let Some(partition) = self.process(broker).partition(id) else { return };
-        partition.learn_head(stored);
+        partition.remote.learn_head(stored);
         let is_committed = request.commit.as_ref().is_some_and(|(_, _, head)| *head == stored.head);
         match request.purpose {
-            Purpose::Read(Some(epoch)) if partition.unsettled_epoch() == Some(epoch) => {
+            Purpose::Read(Some(epoch)) if partition.remote.unsettled_epoch() == Some(epoch) => {
                 if self.bug == Some(Bug::TrustsShortLog) && partition.log().log_end() < stored.head.end {
                     stored.head = stored.head.emptied(partition.log().log_start());
                 }
-                if !partition.try_settle(epoch, stored) {
+                if !Settler::new(&partition.remote, epoch, stored).try_settle() {
                     self.process(broker).tier.settling.insert(id, (epoch, stored));
                 }
             }
@@ -243,7 +245,8 @@ impl World {
     fn settle(&mut self, broker: BrokerId, partition: &Partition) {
         let (id, end) = (partition.id(), partition.log().log_end());
         let Some((epoch, stored)) = self.process(broker).tier.settling.remove(&id) else { return };
-        let settled = partition.settle(epoch, stored, (&self.history_of(broker), clock::now()));
+        let settled =
+            Settler::new(&partition.remote, epoch, stored).settle(&self.history_of(broker), clock::now());
         self.trace(format_args!("broker {broker} settles {:?} from {end}: {settled:?}", partition.log()));
         match settled {
             Ok(Settling::Downloading) => {
@@ -287,13 +290,13 @@ impl World {
 
     fn begin_upload(&mut self, broker: BrokerId, partition: &Arc<Partition>) -> Option<Uploading> {
         if !self.is_healing && self.rng.random_bool(0.15) {
-            partition.request_upload();
+            partition.remote.request_upload();
         }
-        let kind = partition.backlog(clock::now()).ok()?.due?;
+        let kind = partition.remote.backlog(clock::now()).ok()?.due?;
         if self.bug == Some(Bug::ForgetsEvictedProducers) {
             self.inherit_producers(broker, partition);
         }
-        let mut upload = partition.begin_upload(kind, 1, &self.history_of(broker)).ok()??;
+        let mut upload = Upload::begin(partition, kind, 1, &self.history_of(broker)).ok()??;
         upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
         let mut parts = VecDeque::new();
         while let Ok(Some(built)) = upload.next(&mut Vec::new(), self.rng.random(), clock::now()) {
@@ -303,9 +306,9 @@ impl World {
     }
 
     fn evict(&mut self, partition: &Partition) {
-        let _ = partition.follow_head_start();
+        let _ = partition.remote.follow_head_start();
         let start = partition.log().log_start();
-        let _ = partition.evict(self.rng.random_bool(0.1), clock::now());
+        let _ = partition.remote.evict(self.rng.random_bool(0.1), clock::now());
         if partition.log().log_start() > start {
             self.trace(format_args!("{:?} evicts before {}", partition.log(), partition.log().log_start()));
             self.count("evicted");
@@ -313,13 +316,13 @@ impl World {
     }
 
     fn expire(&mut self, broker: BrokerId, partition: &Partition) {
-        let Some((epoch, head)) = partition.led_head() else { return };
+        let Some((epoch, head)) = partition.remote.led_head() else { return };
         let early_ms = if self.bug == Some(Bug::ExpiresEarly) { 500 } else { 0 };
         let now = Timestamp::new(expiry_time().raw() + early_ms);
         let expired = if self.rng.random() {
-            partition.expire_locally(head, now).ok().flatten()
+            partition.retention.expire_locally(head, now).ok().flatten()
         } else {
-            partition.expire_parts(head, &self.history_of(broker), now).ok().flatten()
+            partition.retention.expire_parts(head, &self.history_of(broker), now).ok().flatten()
         };
         let Some(expired) = expired else { return };
         self.check_expiry(partition, head, expired.start);
@@ -328,19 +331,20 @@ impl World {
     }
 
     fn inherit_producers(&mut self, broker: BrokerId, partition: &Partition) {
-        if !partition.may_inherit_producers() {
+        if !partition.remote.may_inherit_producers() {
             return;
         }
         if self.bug == Some(Bug::ForgetsEvictedProducers) {
             partition.log().inherit_producers(None, partition.log().log_end());
-        } else if partition.inherit_producers(&self.history_of(broker)).is_ok() {
+        } else if partition.remote.inherit_producers(&self.history_of(broker)).is_ok() {
             self.count("producers inherited");
         }
     }
 
     /// As the handler of DeleteRecords, for a partition that may have a head.
     pub fn delete_tiered_records(&mut self, broker: BrokerId, partition: &Partition, offset: Offset) {
-        let Some((epoch, _)) = partition.led_head().filter(|_| partition.deletion_point(offset).is_ok())
+        let Some((epoch, _)) =
+            partition.remote.led_head().filter(|_| partition.retention.deletion_point(offset).is_ok())
         else {
             return;
         };
@@ -354,7 +358,7 @@ impl World {
     }
 
     fn delete_locally(&mut self, partition: &Partition, offset: Offset) {
-        if partition.delete_records(offset).is_ok() {
+        if partition.retention.delete_records(offset).is_ok() {
             self.count("tiered records deleted");
             self.histories.get_mut(&partition.id()).unwrap().tier.erased(offset);
         }

@@ -57,8 +57,8 @@ impl Known {
 
 impl World {
     pub(super) fn is_current_leader(&self, partition: &Partition) -> bool {
-        let is_current = partition.leader().1 == self.registry.partition(partition.id()).leader_epoch;
-        is_current && partition.leads() && partition.unsettled_epoch().is_none()
+        let is_current = partition.replica.leader().1 == self.registry.partition(partition.id()).leader_epoch;
+        is_current && partition.leads() && partition.remote.unsettled_epoch().is_none()
     }
 
     /// 1: a replica lacks only what is deleted or in the tier. 6: the log start is where deletions put it.
@@ -184,7 +184,7 @@ impl World {
         let mut is_evicted = false;
         for (offset, batch) in history.tier.last_batches.values().filter(|(at, _)| *at >= history.deleted_end)
         {
-            if let Ok(ticket) = partition.append(batch.clone(), Acks::None, clock::now()) {
+            if let Ok(ticket) = partition.appender.append(batch.clone(), Acks::None, clock::now()) {
                 let is_known = ticket.appended.base_offset == *offset;
                 ensure!(RetriesAreRecognised, is_known, "{:?} appends a retry of {offset}", partition.log());
                 is_evicted |= *offset < partition.log().log_start();
@@ -207,7 +207,10 @@ impl World {
             return if head.root.is_none() { Ok(()) } else { Err(format!("disabling leaves {head:?}")) };
         }
         if head.end.max(log.log_start()) < log.log_end() {
-            return Err(format!("{log:?} is not uploaded: {head:?}, {:?}", replica.backlog(clock::now())));
+            return Err(format!(
+                "{log:?} is not uploaded: {head:?}, {:?}",
+                replica.remote.backlog(clock::now())
+            ));
         }
         let is_bounded = self.is_compacted || log.size() <= LOCAL_BYTES_MAX;
         if is_bounded { Ok(()) } else { Err(format!("{log:?} keeps {} bytes", log.size())) }

@@ -41,7 +41,7 @@ impl History {
     }
 
     /// Whether a reader goes on after `error` in the part that ends at `end`.
-    pub fn is_skipped(&self, head: &Head, (location, end): (&Location, Offset), error: &TierError) -> bool {
+    pub fn is_skipped(&self, head: &Head, location: &Location, end: Offset, error: &TierError) -> bool {
         head.skips(end) && matches!(self.is_lost(location, error), Ok(true))
     }
 

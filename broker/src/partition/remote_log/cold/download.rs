@@ -10,22 +10,13 @@ use super::cache::{Failure, Start};
 use super::{ColdReads, Item, Key, Part, Value};
 use crate::log::CachedPart;
 use crate::partition::Partition;
+use crate::partition::remote_log::UNREADABLE;
 
 loggos_metrics::declare! {
     TIER_DOWNLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_downloaded_bytes_total",
         "Bytes of parts that this broker has downloaded into its cache";
     TIER_CORRUPT_READS_TOTAL: Counter(Count) = "loggos_tier_corrupt_reads_total",
         "Reads for consumers that found an object of the tier missing or corrupt";
-}
-
-/// Begins the obstacle of a partition that has lost an object.
-const UNREADABLE: &str = "can't read from the tier";
-
-impl Partition {
-    /// Its obstacle, if that is a missing or corrupt object which a consumer needs.
-    pub fn lost_object(&self) -> Option<String> {
-        self.tier_obstacle().filter(|obstacle| obstacle.starts_with(UNREADABLE))
-    }
 }
 
 /// Work that may run on any thread, and at any later time.
@@ -54,10 +45,9 @@ impl Job {
                     .map_or(Err(Failure::Outdated), |partition| cold.download(partition, key, in_memory));
                 let has_news = !matches!(result, Err(Failure::Store | Failure::Disk));
                 cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
-                partition
-                    .iter()
-                    .filter(|_| has_news)
-                    .for_each(|partition| partition.progress.waiters.moved());
+                if let Some(partition) = partition.filter(|_| has_news) {
+                    partition.replica.progress.waiters.moved();
+                }
             }
         }
     }
@@ -65,14 +55,15 @@ impl Job {
 
 impl ColdReads {
     fn download(&self, partition: &Partition, key: Key, in_memory: bool) -> Result<Value, Failure> {
-        let current = || partition.head().filter(|head| head.root.is_some() && head.written == key.manifest);
+        let current =
+            || partition.remote.head().filter(|head| head.root.is_some() && head.written == key.manifest);
         let head = current().ok_or(Failure::Outdated)?;
         let result = match key.item {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
             Item::Part(part) => match self.download_part(&key, part, in_memory) {
                 Err(DownloadError::Tier(error))
-                    if self.history.is_skipped(&head, (&part.location, part.end), &error)
-                        && partition.tier_losses().iter().all(|loss| loss.offsets.end != part.end) =>
+                    if self.history.is_skipped(&head, &part.location, part.end, &error)
+                        && partition.remote.losses().iter().all(|loss| loss.offsets.end != part.end) =>
                 {
                     self.empty_part(part, &head).map(Value::Part)
                 }
@@ -86,11 +77,10 @@ impl ColdReads {
         let (topic, id) = (partition.topic(), partition.id());
         match result {
             Ok(value) => {
-                if let (Item::Part(part), Some(obstacle)) = (key.item, partition.tier_obstacle())
-                    && obstacle.starts_with(UNREADABLE)
+                if let (Item::Part(part), Some(obstacle)) = (key.item, partition.remote.lost_object())
                     && obstacle.contains(&part.location.part.to_string())
                 {
-                    partition.set_tier_obstacle(None);
+                    partition.remote.set_obstacle(None);
                 }
                 Ok(value)
             }
@@ -103,7 +93,7 @@ impl ColdReads {
             // Otherwise the object may have expired, or been replaced, and was collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
-                if partition.set_tier_obstacle(Some(format!("{UNREADABLE}: {error}"))) | self.may_warn() {
+                if partition.remote.set_obstacle(Some(format!("{UNREADABLE}: {error}"))) | self.may_warn() {
                     tracing::error!(%topic, partition = %id, %error, "{UNREADABLE}; consumers wait until the object is restored or its records are deleted");
                 }
                 Err(Failure::Lost)

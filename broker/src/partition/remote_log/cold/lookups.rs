@@ -126,7 +126,7 @@ fn at_one_start(
     partition: &Partition,
     search: impl Fn() -> Result<Option<TimedOffset>, Unready>,
 ) -> Result<Option<TimedOffset>, Unready> {
-    if !partition.has_head() {
+    if !partition.remote.has_head() {
         return search();
     }
     loop {

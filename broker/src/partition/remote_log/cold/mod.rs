@@ -106,7 +106,7 @@ struct Evicted<'a> {
 
 impl<'a> Evicted<'a> {
     fn of(partition: &'a Arc<Partition>) -> Option<Self> {
-        partition.evicted().map(|(head, upto)| Self { partition, head, upto })
+        partition.remote.evicted().map(|(head, upto)| Self { partition, head, upto })
     }
 
     fn key(&self, item: Item) -> Key {
@@ -115,7 +115,7 @@ impl<'a> Evicted<'a> {
             Item::Query(_) => Offset::new(-1),
         };
         Key {
-            partition: (self.partition.topic_id, self.partition.id),
+            partition: (self.partition.topic_id(), self.partition.id()),
             manifest: self.head.written,
             position,
             item,
@@ -136,15 +136,6 @@ impl<'a> Evicted<'a> {
 
     fn known_part(&self, cache: &PartCache, offset: Offset) -> Option<Part> {
         self.known_parts(cache, offset).next().filter(|part| part.end > offset)
-    }
-}
-
-impl Partition {
-    /// The head and the local start, if there are offsets before that.
-    pub(in crate::partition) fn evicted(&self) -> Option<(Head, Offset)> {
-        // Read first, as in `log_start`.
-        let upto = self.log.log_start();
-        self.head().filter(|head| head.start < upto && upto <= head.end).map(|head| (head, upto))
     }
 }
 

@@ -17,6 +17,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::partition::FetchOrigin;
+use crate::partition::remote_log::Settler;
 use crate::partition::remote_log::leader_tests::{lone_leader, open};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
@@ -83,7 +84,7 @@ impl Twins {
             store.put(&built.name.to_string(), built.content).unwrap();
         }
         let head = builder.head.starting_at(Offset::new(start));
-        assert!(tiered.try_settle(EPOCH, StoredHead { head, version: Some(0) }));
+        assert!(Settler::new(&tiered.remote, EPOCH, StoredHead { head, version: Some(0) }).try_settle());
         let cold = ColdReads::new(Arc::new(History::new(store.clone())), &dir);
         Self { tiered, whole, cold, disk, store, _dir: dir }
     }
@@ -200,10 +201,10 @@ fn a_corrupt_part_is_reported_and_never_served() {
             *content = flipped.into();
         }
         assert_eq!(twins.read(&twins.tiered, 0, -1).err(), Some(ErrorCode::KAFKA_STORAGE_ERROR), "byte {at}");
-        assert!(twins.tiered.lost_object().is_some());
+        assert!(twins.tiered.remote.lost_object().is_some());
         assert!(twins.disk.list(Path::new("/data/cache")).unwrap().is_empty());
-        let head = twins.tiered.head().unwrap().starting_at(twins.tiered.high_watermark());
-        twins.tiered.learn_head(StoredHead { head, version: Some(1) });
-        assert_eq!(twins.tiered.lost_object(), None);
+        let head = twins.tiered.remote.head().unwrap().starting_at(twins.tiered.high_watermark());
+        twins.tiered.remote.learn_head(StoredHead { head, version: Some(1) });
+        assert_eq!(twins.tiered.remote.lost_object(), None);
     }
 }

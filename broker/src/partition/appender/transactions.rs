@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use loggos_protocol::batch::{Batch, BatchHeader, Marker};
-use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::admission::Guard;
-use super::{Acks, AppendError, Partition, Ticket, code_of};
+use super::{Acks, AppendError, Appender, Goal, Ticket, code_of};
 use crate::log::{MarkerSource, ProducerState};
+use crate::partition::admission::Guard;
 
 /// How long a batch waits for the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,14 +46,9 @@ enum Attempt {
     Verify(Guard),
 }
 
-impl Partition {
-    /// `read_committed` consumers see only the offsets before it.
-    pub fn last_stable_offset(&self) -> Offset {
-        self.log.last_stable_offset(self.high_watermark())
-    }
-
+impl Appender {
     /// Appends a transactional batch, at once if its transaction is open here. A producer's batches keep the
-    /// order of the calls. The result is that of [`Partition::append`], or the error of the verification.
+    /// order of the calls. The result is that of [`Appender::append`], or the error of the verification.
     pub fn append_transactional(
         self: &Arc<Self>,
         request: TransactionalBatch,
@@ -108,7 +103,7 @@ impl Partition {
     /// Appends the batch unless it needs a verification that `verified` does not provide.
     fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
         let (header, now) = (&request.batch.header, clock::moment());
-        let epoch = match self.check_writable(LeaderEpoch::NONE) {
+        let epoch = match self.leader.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
             Err(code) => return Attempt::Done(Err(self.reject(header, code))),
         };
@@ -153,7 +148,7 @@ impl Partition {
     /// Ends a transaction that no coordinator will end, provided that its producer is still in `state`.
     ///
     /// # Errors
-    /// `INVALID_TXN_STATE` if it is not, and as [`Partition::append_marker`].
+    /// `INVALID_TXN_STATE` if it is not, and as [`Appender::append_marker`].
     pub fn end_orphan(
         &self,
         producer_id: ProducerId,
@@ -175,17 +170,17 @@ impl Partition {
         source: MarkerSource,
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
-        let turn = self.turn.read();
-        let epoch = self.check_writable(LeaderEpoch::NONE)?;
-        if !self.has_enough_in_sync() {
+        let turn = self.replica.turn.read();
+        let epoch = self.leader.check_writable(LeaderEpoch::NONE)?;
+        if !self.replica.has_enough_in_sync() {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
-        self.log.replicated(self.high_watermark());
+        self.log.replicated(self.replica.high_watermark());
         let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
-        self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
+        self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);
-        self.progress.waiters.appended();
-        let response = self.wait(Acks::All, appended.end, false);
-        Ok(Ticket { appended, append_time: now, log_start: self.log_start(), response })
+        self.replica.progress.waiters.appended();
+        let response = self.replica.wait(Goal::Committed, appended.end);
+        Ok(Ticket { appended, append_time: now, log_start: self.remote.log_start(), response })
     }
 }

@@ -1,0 +1,165 @@
+//! A replica as the leader: which requests it may serve, and what it knows of its followers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+
+use super::remote_log::RemoteLog;
+use super::replica::{Replica, check_epoch};
+use super::replication::{Fetched, IsrChange, Role};
+
+pub struct Leader {
+    replica: Arc<Replica>,
+    remote: Arc<RemoteLog>,
+    /// The leader epoch since which no other replica can have led.
+    led_since: AtomicI32,
+}
+
+impl Leader {
+    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
+        Self { replica, remote, led_since: AtomicI32::new(i32::MAX) }
+    }
+
+    /// Notes that another replica may have led before `epoch`.
+    pub(super) fn interrupted_before(&self, epoch: LeaderEpoch) {
+        self.led_since.store(epoch.raw(), Ordering::Release);
+    }
+
+    /// The current leader epoch, if this replica has led in every epoch from `first` on.
+    pub(crate) fn epoch_if_led_since(&self, first: LeaderEpoch) -> Option<LeaderEpoch> {
+        let replication = self.replica.replication();
+        let is_continuous = replication.leads() && self.led_since.load(Ordering::Acquire) <= first.raw();
+        is_continuous.then(|| replication.role().leader_epoch)
+    }
+
+    /// Checks a client's current leader epoch (KIP-320).
+    ///
+    /// # Errors
+    ///
+    /// `NOT_LEADER_OR_FOLLOWER`, also if the lease has expired; `FENCED_LEADER_EPOCH` if the client's epoch
+    /// is older, and `UNKNOWN_LEADER_EPOCH` if it is newer.
+    pub fn check_leased(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(current_epoch, self.replica.has_lease())
+    }
+
+    /// As [`Leader::check_leased`], for a request about the log's end. Without a lease it is served while
+    /// the followers fetch, or once clients have had the time to find a successor.
+    ///
+    /// # Errors
+    /// As [`Leader::check_leased`].
+    pub fn check_latest(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        let may_act = self.is_confirmed() || self.replica.progress.fencing.has_redirected(clock::moment());
+        self.check_role(current_epoch, may_act)
+    }
+
+    /// As [`Leader::check_leased`], for a request about committed records, which even a deposed leader has
+    /// right.
+    ///
+    /// # Errors
+    /// As [`Leader::check_leased`].
+    pub fn check_committed(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(current_epoch, true)
+    }
+
+    /// As [`Leader::check_leased`], for an append that is acknowledged only when it is committed.
+    pub(super) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
+        let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
+        // Produce has no leader epoch, so its clients don't expect the errors about one.
+        let epoch =
+            self.check_role(current_epoch, is_confirmed).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        match self.awaits_comparison() {
+            false => Ok(epoch),
+            true if self.replica.has_enough_in_sync() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            true => Err(ErrorCode::NOT_ENOUGH_REPLICAS),
+        }
+    }
+
+    fn check_role(&self, current_epoch: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
+        let (leads, epoch) = {
+            let replication = self.replica.replication();
+            (replication.leads(), replication.role().leader_epoch)
+        };
+        if !leads || !may_act || !self.remote.is_settled(epoch) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        check_epoch(epoch, current_epoch)?;
+        Ok(epoch)
+    }
+
+    /// Whether the coordinator or all followers in sync confirm this broker as the leader.
+    pub(super) fn is_confirmed(&self) -> bool {
+        let fencing = &self.replica.progress.fencing;
+        self.replica.has_lease()
+            || fencing.is_followed_by(self.replica.replication().in_sync_followers(), clock::moment())
+    }
+
+    pub(super) fn awaits_comparison(&self) -> bool {
+        self.replica.replication().awaits_comparison()
+    }
+
+    pub(super) fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
+        let end = self.replica.replication().inherited_end();
+        let inherited = (self.remote.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
+        (last_epoch, by.end) > inherited && self.replica.replication().yields_to(by)
+    }
+
+    /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
+    pub fn isr_change(
+        &self,
+        lag_ms: i64,
+        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
+    ) -> Option<IsrChange> {
+        // A proposal never advances the high watermark, so no waiter needs waking.
+        let mut replication = self.replica.replication();
+        if !replication.leads() {
+            return None;
+        }
+        let requested = replication.pending_change().cloned();
+        requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, broker_epoch_of))
+    }
+
+    /// Whether this broker leads, and a live replica is outside the ISR or has yet to report its offset.
+    pub(super) fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
+        let replication = self.replica.replication();
+        let Role { replicas, isr, .. } = replication.role();
+        let is_missing = |replica| !isr.contains(replica) && is_alive(replica);
+        replication.leads() && (replicas.iter().any(is_missing) || !replication.knows_high_watermark())
+    }
+
+    /// Whether this broker leads, and knows that `follower` has flushed everything.
+    pub(crate) fn is_replicated_to(&self, follower: BrokerId) -> bool {
+        self.replica.replication().is_replicated_to(follower)
+    }
+
+    /// Whether this leader throttles its responses to `follower`.
+    pub fn is_throttled_for(&self, me: BrokerId, follower: BrokerId) -> bool {
+        let id = self.replica.log.id().partition;
+        let names = self.replica.config.read().leader_replication_throttled_replicas.contains(id, me);
+        names && !self.replica.replication().role().isr.contains(&follower)
+    }
+
+    /// How many records the slowest follower has yet to flush.
+    pub fn replica_lag(&self) -> i64 {
+        self.replica.replication().replica_lag()
+    }
+
+    /// The in-sync replicas that have everything before `offset`, furthest first.
+    pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
+        self.replica.replication().replicas_with(offset)
+    }
+
+    /// The least log start offset of the in-sync replicas.
+    ///
+    /// # Errors
+    ///
+    /// `NOT_LEADER_OR_FOLLOWER`, since only the leader knows it.
+    pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
+        self.check_leased(LeaderEpoch::NONE)?;
+        let own = self.replica.log.log_start();
+        Ok(self.replica.replication().low_watermark(own))
+    }
+}

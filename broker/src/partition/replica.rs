@@ -1,0 +1,240 @@
+//! What a replica has in any role: its log, its config, the high watermark and the requests that wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::oneshot;
+
+use super::fencing::Fencing;
+use super::replication::{self, Policy, Replication, Role};
+use super::waiters::{Acknowledgement, Goal, Waiters};
+use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
+
+/// The interval between errors about a replica that can't truncate.
+const LOG_EVERY_MS: i64 = 10_000;
+
+pub struct Replica {
+    pub(super) log: Arc<Log>,
+    /// Appends and truncations check the role under this lock, and a change of role waits for them.
+    pub(super) turn: RwLock<()>,
+    pub(super) progress: Arc<Progress>,
+    pub(super) config: RwLock<Arc<TopicConfig>>,
+}
+
+/// The state that the log's thread advances.
+pub(super) struct Progress {
+    replication: Mutex<Replication>,
+    pub fencing: Arc<Fencing>,
+    /// Whether the topic allows unclean elections, after which only the lease stops the old leader.
+    pub needs_lease: AtomicBool,
+    /// A copy for lock-free reads.
+    high_watermark: AtomicI64,
+    flushed: AtomicI64,
+    pub waiters: Waiters,
+}
+
+impl Progress {
+    /// Runs `change` and wakes the producers and fetches that it satisfies.
+    pub fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
+        let (given, reached, moved) = {
+            let mut replication = self.replication.lock();
+            let given = change(&mut replication);
+            let reached = replication.progress();
+            let before = self.high_watermark.swap(reached.high_watermark.raw(), Ordering::AcqRel);
+            assert!(before <= reached.high_watermark.raw(), "the high watermark fell without a truncation");
+            (given, reached, before != reached.high_watermark.raw())
+        };
+        let flushed = Offset::new(self.flushed.load(Ordering::Acquire));
+        self.waiters.reached(flushed, reached.high_watermark, |goal| self.verdict(goal, reached));
+        if moved {
+            self.waiters.moved();
+        }
+        given
+    }
+
+    /// The response to a producer whose goal is reached.
+    fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
+        // Every possible successor has a committed record, so that needs no lease.
+        let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
+        if needs_lease && (reached.is_resigning || !self.fencing.lease().holds(clock::moment())) {
+            // Another broker may lead already, so the producer has to refresh its metadata.
+            Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+        } else if goal == Goal::Committed && !reached.enough {
+            Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a goal is reached and may be acknowledged.
+    fn is_reached(&self, goal: Goal, end: Offset) -> bool {
+        let reached = self.replication.lock().progress();
+        let reached_end = match goal {
+            Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
+            Goal::Committed => reached.high_watermark,
+        };
+        reached_end >= end && self.verdict(goal, reached).is_ok()
+    }
+}
+
+impl LogListener for Progress {
+    fn flushed(&self, end: Offset) {
+        self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
+        self.change(|replication| replication.flushed(end));
+    }
+
+    fn failed(&self, _error: &LogError) {
+        self.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+}
+
+impl Replica {
+    pub(super) fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, fencing: Arc<Fencing>) -> Self {
+        let replication = Replication::new(me, log.flushed_end(), log.log_end());
+        let progress = Arc::new(Progress {
+            replication: Mutex::new(replication),
+            fencing,
+            needs_lease: AtomicBool::new(false),
+            high_watermark: AtomicI64::new(0),
+            flushed: AtomicI64::new(log.flushed_end().raw()),
+            waiters: Waiters::default(),
+        });
+        log.listen(Arc::clone(&progress) as Arc<dyn LogListener>);
+        Self { log, turn: RwLock::new(()), progress, config: RwLock::new(config) }
+    }
+
+    pub(super) fn configure(&self, config: Arc<TopicConfig>) {
+        let policy =
+            Policy { exposes_appended: config.exposes_appended(), min_in_sync: config.min_insync_replicas };
+        self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
+        *self.config.write() = config;
+        self.progress.change(|replication| replication.set_policy(policy));
+    }
+
+    /// Locks the state. Whatever can advance the high watermark goes through [`Progress::change`] instead.
+    pub(super) fn replication(&self) -> MutexGuard<'_, Replication> {
+        self.progress.replication.lock()
+    }
+
+    pub fn config(&self) -> Arc<TopicConfig> {
+        Arc::clone(&self.config.read())
+    }
+
+    pub fn role(&self) -> Role {
+        self.replication().role().clone()
+    }
+
+    pub fn leader(&self) -> (BrokerId, LeaderEpoch) {
+        let replication = self.replication();
+        (replication.role().leader, replication.role().leader_epoch)
+    }
+
+    pub fn leads(&self) -> bool {
+        self.replication().leads()
+    }
+
+    pub fn is_in_sync(&self) -> bool {
+        self.replication().is_in_sync()
+    }
+
+    pub(super) fn has_enough_in_sync(&self) -> bool {
+        self.replication().progress().enough
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.progress.fencing.lease().holds(clock::moment())
+    }
+
+    /// Checks a client's current leader epoch (KIP-320), in any role.
+    pub(crate) fn check_current_epoch(&self, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+        check_epoch(self.leader().1, current_epoch)
+    }
+
+    /// Consumers see only the offsets before it.
+    pub fn high_watermark(&self) -> Offset {
+        Offset::new(self.progress.high_watermark.load(Ordering::Acquire)).max(self.log.log_start())
+    }
+
+    /// Whether consumers may learn the log end, which is not so just after an election (KIP-207).
+    pub fn knows_high_watermark(&self) -> bool {
+        self.replication().knows_high_watermark()
+    }
+
+    /// `read_committed` consumers see only the offsets before it.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.log.last_stable_offset(self.high_watermark())
+    }
+
+    /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already.
+    pub(super) fn wait(&self, goal: Goal, end: Offset) -> Option<oneshot::Receiver<Acknowledgement>> {
+        if self.progress.is_reached(goal, end) {
+            return None;
+        }
+        let response = self.progress.waiters.wait(goal, end);
+        // The goal may have been reached between the check and the registration.
+        self.progress.change(|_| ());
+        if self.log.failure().is_some() {
+            self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
+        } else if !self.leads() && goal == Goal::Committed {
+            self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        Some(response)
+    }
+
+    /// Completes when the current log end is flushed, or never will be.
+    pub fn flushed(&self) -> Option<oneshot::Receiver<Acknowledgement>> {
+        self.wait(Goal::Flushed, self.log.log_end())
+    }
+
+    /// Saves the records from `offset` on, unless they are known to be uncommitted, as after any leader
+    /// change. That is known only if a leader has sent its high watermark since this process started.
+    pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
+        let LogId { topic, partition, .. } = self.log.id();
+        let (start, end, acknowledged) = (self.log.log_start(), self.log.log_end(), self.high_watermark());
+        if offset >= end || (acknowledged > start && offset >= acknowledged) {
+            return Ok(());
+        }
+        match self.log.move_aside(offset, clock::now()) {
+            Ok(directory) => {
+                let directory = directory.display();
+                tracing::warn!(%topic, %partition, first = %offset, next = %end, %directory, "truncated records that the leader lacks; a copy is put aside in this directory");
+                Ok(())
+            }
+            Err(error) => {
+                static LOGGED_AT: AtomicI64 = AtomicI64::new(i64::MIN);
+                let now = clock::reading().monotonic;
+                if now.saturating_sub(LOGGED_AT.load(Ordering::Relaxed)) >= LOG_EVERY_MS {
+                    LOGGED_AT.store(now, Ordering::Relaxed);
+                    tracing::error!(%topic, %partition, %error, "can't save divergent records before truncation; retrying, the replica stays out of sync");
+                }
+                Err(error)
+            }
+        }
+    }
+
+    pub(super) fn after_truncation(&self) {
+        let end = self.log.log_end();
+        self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
+        // A fetcher may wait for the flush of records that are gone.
+        self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let mut replication = self.replication();
+        replication.truncated(end);
+        // A log that restarts at a later offset is flushed up to it, and may get no record to say so.
+        replication.flushed(self.log.flushed_end());
+        self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);
+    }
+}
+
+/// Compares a client's current leader epoch with ours.
+pub(super) fn check_epoch(ours: LeaderEpoch, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+    match current_epoch {
+        LeaderEpoch::NONE => Ok(()),
+        _ if current_epoch < ours => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        _ if current_epoch > ours => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+        _ => Ok(()),
+    }
+}
