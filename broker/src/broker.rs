@@ -9,21 +9,17 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::kafka::disk_health::DiskHealth;
-use loggos_registry::Registry;
-use loggos_registry::clock;
+use loggos_registry::{Registry, clock};
 use loggos_storage::disk::FsDisk;
 use loggos_tier::catalog::Purpose;
+use loggos_tier::store::Store;
 use loggos_trust::Trust;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::api::{Context, SchemaValidator, Validation};
-use crate::authentication::Reloadable;
-use crate::authentication::{Authentication, Settings};
-use crate::cleaner;
-use crate::clock_survey;
-use crate::cluster_policy;
+use crate::api::{self, Context, SchemaValidator};
+use crate::authentication::{Authentication, Reloadable, Settings};
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
@@ -36,21 +32,22 @@ use crate::health::{self, ReplicaSync};
 use crate::lifecycle::controlled_shutdown;
 use crate::lifecycle::identity::{Identity, IdentityFiles};
 use crate::lifecycle::join::{self, Joined, Startup};
-use crate::lifecycle::registration::LeaseRenewer;
+use crate::lifecycle::registration::{LeaseRenewer, Registration};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, View};
 use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
-use crate::repair;
+use crate::repair::Repairer;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::share_delivery::{self, Shares};
+use crate::share_delivery::{self, Services, Shares};
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
+use crate::{cleaner, clock_survey, cluster_policy};
 
 /// How long startup waits for each of leader elections, open logs and the lease.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
@@ -68,23 +65,11 @@ pub struct Broker;
 pub struct BrokerHandle {
     /// Dropped first, so that a task which sees another field go is no failure.
     tasks: Tasks,
-    id: BrokerId,
+    context: Arc<Context>,
     identity: Identity,
-    address: SocketAddr,
-    listeners: Vec<ListenerSpec>,
     authentication: Arc<Authentication>,
-    dialer: Dialer,
-    registry: Registry,
-    metadata: Metadata,
-    admin: Admin,
-    security: Arc<Security>,
-    table: Arc<Table>,
-    tier: Arc<Tier>,
     dir: Arc<LogDir>,
-    validation: Arc<Validation>,
     watchdog: Watchdog,
-    facts: Arc<Collector>,
-    shares: Arc<Shares>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
     /// Resolves when the last connection is closed.
@@ -107,234 +92,270 @@ impl Broker {
 }
 
 async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result<BrokerHandle, BrokerError> {
-    let configs = BrokerConfig::from_startup(options.startup_configs())?;
-    if let Ok(bytes @ 1..) = usize::try_from(configs.queued_max_request_bytes) {
-        loggos_budget::Budget::of_process().set_limit(bytes);
-    }
+    // A wrong option or a taken port fails the start before it touches the logs.
+    let configs = read_configs(&options)?;
     let store = options.store()?;
-    for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
-        tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
-    }
     let mut listeners = options.listeners()?;
-    let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
-    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
-    let settings = Settings::read_all(&reloadable, &listeners, expects_secret)?;
-    let credentials =
-        BrokerCredentials::new(&reloadable, &listeners).map_err(BrokerError::InterBrokerListener)?;
+    let (settings, credentials) = read_authentication(&options, &configs, &listeners, &trust)?;
     let security = SecurityConfig::read(&configs, &listeners, &trust)?;
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
     let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
     let descriptors = Descriptors::of_process(&options);
+
     // Recovery and the connection to the ensemble run concurrently.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
     let connecting = cluster_policy::connect(&options, &trust);
     let (dir, registry) = join::connect_during(opening, connecting).await;
     let (dir, registry) = (Arc::new(dir?), registry?);
-    let startup = Startup {
-        options: &options,
-        trust: &trust,
-        listeners: &listeners,
-        token_digest: credentials.token_digest(),
-        dir: &dir,
-    };
+    let token_digest = credentials.token_digest();
+    let startup =
+        Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dir: &dir };
     let Joined { registration, epoch, session, metadata } = join::join(&startup, &registry).await?;
     let identity = registration.identity.clone();
-    let id = identity.broker_id;
-    let cluster_id = metadata.view().cluster_id.clone();
+    let (me, cluster_id) = (identity.broker_id, metadata.view().cluster_id.clone());
+
     let (security, securing) =
-        Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
-    let start = configs.sources().startup.clone();
-    let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
+        Security::start(me, registry.clone(), cluster_id, security, trust.clone()).await?;
+    let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone());
+    let dialer = Dialer::new(me, metadata.clone(), trust.clone(), credentials);
+    let table = Arc::new(Table::new(me, Arc::clone(&dir), configs, epoch));
     dir.run_blocking_with(block_in_place_if_possible);
-    let connections = Arc::new(OpenConnections::default());
-    let to_close = Arc::clone(&connections);
-    let watchdog = Watchdog::start(&table, Box::new(move || to_close.close_all()))
-        .map_err(|_| BrokerError::Interrupted)?;
-    let admin = Admin::new(id, registry.clone(), metadata.clone(), start.clone());
-    let lease_renewer =
-        LeaseRenewer::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
-    let controlling =
-        tasks.spawn("controller", Controller::new(id, registry.clone(), metadata.clone(), start).run());
-    let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
-    let authentication =
-        Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
-    let is_standalone = options.local_coordinator.is_none();
-    tasks.spawn("session-renewal", registry.session().renewal_failed());
-    tasks.spawn("lease", lease_renewer.run(session));
+    let (watchdog, connections) = start_watchdog(&table)?;
+    let wiring = Wiring { me, trust, registry, metadata, admin, dialer, security, table };
+
+    let controlling = wiring.start_membership(&mut tasks, registration, session);
     tasks.spawn("security", securing);
-    let peers = Peers::new(dialer.clone(), metadata.clone());
-    tasks.spawn("clock-survey", clock_survey::start(id, metadata.clone(), peers));
-    tasks.spawn_finite("authentication", Arc::clone(&authentication).run(registry.clone()));
-    tasks.spawn_finite(
-        "security-policy",
-        cluster_policy::follow(id, registry.clone(), trust.clone(), is_standalone),
-    );
-    tasks.spawn("topic-growth", admin.clone().grow_topics());
-    spawn_disk_health(&mut tasks, &table, &metadata, &admin, &dialer, &watchdog);
-    spawn_replicas(&mut tasks, id, &table, &metadata, &registry, &dialer);
-    tasks.spawn("log-cleaner", cleaner::run(admin.clone(), Arc::clone(&table)));
-    let tier = Tier::new(store, registry.clone(), Arc::clone(&table));
-    tier.spawn(&mut tasks);
-    let backup = Backup::new(Arc::clone(&tier), id, metadata.clone(), admin.clone(), trust.clone());
-    tasks.spawn("backup", backup.run(options.tier.is_some()));
-    tokio::join!(await_ready(&metadata, &table, id, epoch), clock_survey::await_first());
-    let configured = Arc::clone(&table);
-    let configs = Box::new(move || configured.configs());
-    let lease = Arc::clone(table.lease());
-    let holds = Box::new(move || lease.holds(clock::moment()));
-    let groups = Arc::new(
-        Groups::new(id, registry.groups(), metadata.clone(), configs, holds).with_admin(admin.clone()),
-    );
-    tasks.spawn("groups", Arc::clone(&groups).run());
-    let (transactions, queue) = Transactions::new(
-        id,
-        registry.clone(),
-        admin.clone(),
-        Arc::clone(&groups),
-        Peers::new(dialer.clone(), metadata.clone()),
-    );
-    let (shares, inbox) = Shares::new(Arc::clone(&table), Arc::clone(tier.cold()));
-    let services = share_delivery::Services {
-        registry: registry.clone(),
-        admin: admin.clone(),
-        groups: Arc::clone(&groups),
-        peers: Peers::new(dialer.clone(), metadata.clone()),
-    };
-    tasks.spawn("share-groups", Arc::clone(&shares).run(inbox, services));
-    let facts = Arc::new(Collector::new(
-        registry.clone(),
-        metadata.clone(),
-        Arc::clone(&table),
-        Arc::clone(tier.cold()),
-        Arc::clone(&groups),
-        Arc::clone(&shares),
-    ));
-    if let Err(reason) = admin.require(Feature::Transactions).await {
-        tracing::info!(%reason, "transactions are not enabled yet");
-    }
-    let offsets_topic =
-        Arc::new(OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), Arc::clone(&table)));
-    tasks.spawn("offsets-topic", Arc::clone(&offsets_topic).run());
-    let validation = Arc::new(Validation::default());
-    let context = Arc::new(Context {
-        me: id,
-        trust: trust.clone(),
-        metadata: metadata.clone(),
-        validation: Arc::clone(&validation),
-        departed: Arc::default(),
-        consumer_sessions: Default::default(),
-        far_followers: crate::api::FarFollowers::default(),
-        registry: registry.clone(),
-        admin: admin.clone(),
-        security: Arc::clone(&security),
-        table: Arc::clone(&table),
-        tier_reporter: Reporter::new(Arc::clone(&tier), options.store_url(), options.tier.is_none()),
-        tier: Arc::clone(&tier),
-        facts: Arc::clone(&facts),
-        backpressure: dir.backpressure(),
-        disk_queue: tokio::sync::Mutex::default(),
-        groups,
-        shares: Arc::clone(&shares),
-        offsets_topic,
-        transactions: Arc::clone(&transactions),
-        listeners: listeners.clone(),
-        dialer: dialer.clone(),
-        log_levels: options.log_levels,
-    });
-    tasks.spawn("departed-brokers", Arc::clone(&context.departed).follow(metadata.clone(), dialer.clone()));
-    tasks.spawn("orphaned-transactions", crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions)));
-    tasks.spawn("transactions", transactions.run(queue, crate::api::local_markers(Arc::clone(&context))));
+    let authentication = wiring.start_authentication(&mut tasks, settings, &options);
+    wiring.start_disk_health(&mut tasks, &watchdog);
+    wiring.start_replicas(&mut tasks);
+    let tier = wiring.start_tier(&mut tasks, store, &options);
+    tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_survey::await_first());
+    let context = wiring.start_coordinators(&mut tasks, tier, listeners, options).await;
+
     let (stop, stopping) = watch::channel(false);
-    let serving = sockets.serve(context, &authentication, descriptors, &connections, &stopping)?;
+    let serving = sockets.serve(context.clone(), &authentication, descriptors, &connections, &stopping)?;
     let (has_served, served) = oneshot::channel();
     tasks.spawn("listeners", serving.map(|()| has_served.send(()).unwrap_or_default()));
-    let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
-    tasks.spawn("audit-log", auditing.run(Arc::clone(&security)));
-    tasks.spawn("gauges", crate::gauges::run(Arc::clone(&table)));
-    let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
-    tasks.spawn("health", health::run(id, metadata.clone(), Arc::clone(&table), Arc::clone(&facts), sync));
-    tracing::info!(broker = %id, %address, "broker started");
+    let replica_sync = start_monitoring(&mut tasks, &context);
+    tracing::info!(broker = %me, %address, "broker started");
     Ok(BrokerHandle {
-        id,
+        tasks,
+        context,
         identity,
-        address,
-        listeners,
         authentication,
-        dialer,
-        registry,
-        metadata,
-        admin,
-        security,
-        table,
-        tier,
         dir,
-        validation,
         watchdog,
-        facts,
-        shares,
         replica_sync,
         stop,
         served,
         controlling,
-        tasks,
     })
 }
 
-fn spawn_disk_health(
-    tasks: &mut Tasks,
-    table: &Arc<Table>,
-    metadata: &Metadata,
-    admin: &Admin,
-    dialer: &Dialer,
-    watchdog: &Watchdog,
-) {
-    let peers = Arc::new(Peers::new(dialer.clone(), metadata.clone()));
-    let stepping_aside = SteppingAside {
-        table: Arc::clone(table),
-        metadata: metadata.clone(),
-        admin: admin.clone(),
-        peers: Arc::clone(&peers),
-        shared: Arc::clone(&watchdog.shared),
-    };
-    tasks.spawn("disk-health", stepping_aside.run());
-    tasks.spawn("log-starts", disk_health::follow_log_starts(Arc::clone(table), peers));
+fn read_configs(options: &BrokerOptions) -> Result<BrokerConfig, BrokerError> {
+    let configs = BrokerConfig::from_startup(options.startup_configs())?;
+    if let Ok(bytes @ 1..) = usize::try_from(configs.queued_max_request_bytes) {
+        loggos_budget::Budget::of_process().set_limit(bytes);
+    }
+    for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
+        tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
+    }
+    Ok(configs)
 }
 
-/// Starts the tasks that keep this broker's replicas current, intact and within their retention.
-fn spawn_replicas(
-    tasks: &mut Tasks,
-    id: BrokerId,
-    table: &Arc<Table>,
-    metadata: &Metadata,
-    registry: &Registry,
-    dialer: &Dialer,
-) {
-    let repairer = repair::Repairer {
-        me: id,
-        registry: registry.clone(),
-        metadata: metadata.clone(),
-        table: Arc::clone(table),
-        dialer: dialer.clone(),
-    };
-    tasks.spawn("leader-changes", follow(metadata.clone(), Arc::clone(table)));
-    tasks.spawn("retention", expire(Arc::clone(table), registry.clone()));
-    tasks.spawn("producer-expiry", expire_producers(Arc::clone(table)));
-    tasks.spawn("scrubber", crate::scrubber::run(Arc::clone(table)));
-    tasks.spawn("repair", repairer.run());
-    tasks.spawn("producer-limit", crate::producer_limit::run(Arc::clone(table)));
-    tasks.spawn("replica-fetchers", follower::run(id, metadata.clone(), Arc::clone(table), dialer.clone()));
-    tasks.spawn("isr", isr::run(registry.clone(), metadata.clone(), Arc::clone(table)));
+fn read_authentication(
+    options: &BrokerOptions,
+    configs: &BrokerConfig,
+    listeners: &[ListenerSpec],
+    trust: &Trust,
+) -> Result<(Vec<Settings>, BrokerCredentials), BrokerError> {
+    let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
+    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
+    let settings = Settings::read_all(&reloadable, listeners, expects_secret)?;
+    Ok((settings, BrokerCredentials::new(&reloadable, listeners).map_err(BrokerError::InterBrokerListener)?))
+}
+
+/// Starts the disk's watchdog, and returns it with the connections that it may close.
+fn start_watchdog(table: &Arc<Table>) -> Result<(Watchdog, Arc<OpenConnections>), BrokerError> {
+    let connections = Arc::new(OpenConnections::default());
+    let to_close = Arc::clone(&connections);
+    let watchdog = Watchdog::start(table, Box::new(move || to_close.close_all()));
+    Ok((watchdog.map_err(|_| BrokerError::Interrupted)?, connections))
+}
+
+/// The handles that a registered broker's tasks share.
+#[derive(Clone)]
+struct Wiring {
+    me: BrokerId,
+    trust: Trust,
+    registry: Registry,
+    metadata: Metadata,
+    admin: Admin,
+    dialer: Dialer,
+    security: Arc<Security>,
+    table: Arc<Table>,
+}
+
+impl Wiring {
+    fn peers(&self) -> Peers {
+        Peers::new(self.dialer.clone(), self.metadata.clone())
+    }
+
+    /// Starts the tasks of a cluster's member, and returns the one that stands for controller.
+    fn start_membership(&self, tasks: &mut Tasks, registration: Registration, session: i64) -> AbortHandle {
+        let Self { me, registry, metadata, admin, table, .. } = self.clone();
+        let configs = table.configs().sources().startup.clone();
+        let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
+        let controlling = tasks.spawn("controller", controller.run());
+        tasks.spawn("session-renewal", registry.session().renewal_failed());
+        tasks.spawn("lease", LeaseRenewer::new(registration, registry, metadata.clone(), table).run(session));
+        tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
+        tasks.spawn("topic-growth", admin.grow_topics());
+        controlling
+    }
+
+    fn start_authentication(
+        &self,
+        tasks: &mut Tasks,
+        settings: Vec<Settings>,
+        options: &BrokerOptions,
+    ) -> Arc<Authentication> {
+        let Self { me, trust, registry, security, .. } = self.clone();
+        let authentication =
+            Arc::new(Authentication::new(settings, trust.clone(), security, registry.clone()));
+        tasks.spawn_finite("authentication", authentication.clone().run(registry.clone()));
+        let is_standalone = options.local_coordinator.is_none();
+        tasks.spawn_finite("security-policy", cluster_policy::follow(me, registry, trust, is_standalone));
+        authentication
+    }
+
+    fn start_disk_health(&self, tasks: &mut Tasks, watchdog: &Watchdog) {
+        let Self { metadata, admin, table, .. } = self.clone();
+        let (peers, shared) = (Arc::new(self.peers()), watchdog.shared.clone());
+        tasks.spawn("log-starts", disk_health::follow_log_starts(table.clone(), peers.clone()));
+        tasks.spawn("disk-health", SteppingAside { table, metadata, admin, peers, shared }.run());
+    }
+
+    /// Starts the tasks that keep this broker's replicas current, intact and within their retention.
+    fn start_replicas(&self, tasks: &mut Tasks) {
+        let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
+        tasks.spawn("leader-changes", follow(metadata.clone(), table.clone()));
+        tasks.spawn("retention", expire(table.clone(), registry.clone()));
+        tasks.spawn("producer-expiry", expire_producers(table.clone()));
+        tasks.spawn("scrubber", crate::scrubber::run(table.clone()));
+        tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
+        tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer.clone()));
+        tasks.spawn("isr", isr::run(registry.clone(), metadata.clone(), table.clone()));
+        tasks.spawn("log-cleaner", cleaner::run(admin, table.clone()));
+        tasks.spawn("repair", Repairer { me, registry, metadata, table, dialer }.run());
+    }
+
+    fn start_tier(&self, tasks: &mut Tasks, store: Arc<dyn Store>, options: &BrokerOptions) -> Arc<Tier> {
+        let Self { me, trust, registry, metadata, admin, table, .. } = self.clone();
+        let tier = Tier::new(store, registry, table);
+        tier.spawn(tasks);
+        let backup = Backup::new(tier.clone(), me, metadata, admin, trust);
+        tasks.spawn("backup", backup.run(options.tier.is_some()));
+        tier
+    }
+
+    fn start_groups(&self, tasks: &mut Tasks) -> Arc<Groups> {
+        let Self { me, registry, metadata, admin, table, .. } = self.clone();
+        let lease = table.lease().clone();
+        let holds = Box::new(move || lease.holds(clock::moment()));
+        let configs = Box::new(move || table.configs());
+        let groups = Arc::new(Groups::new(me, registry.groups(), metadata, configs, holds).with_admin(admin));
+        tasks.spawn("groups", groups.clone().run());
+        groups
+    }
+
+    fn start_shares(&self, tasks: &mut Tasks, tier: &Tier, groups: Arc<Groups>) -> Arc<Shares> {
+        let Self { registry, admin, table, .. } = self.clone();
+        let (shares, inbox) = Shares::new(table, tier.cold().clone());
+        let services = Services { registry, admin, groups, peers: self.peers() };
+        tasks.spawn("share-groups", shares.clone().run(inbox, services));
+        shares
+    }
+
+    /// Starts groups, share delivery and transactions, which complete what the handlers need.
+    async fn start_coordinators(
+        self,
+        tasks: &mut Tasks,
+        tier: Arc<Tier>,
+        listeners: Vec<ListenerSpec>,
+        options: BrokerOptions,
+    ) -> Arc<Context> {
+        let groups = self.start_groups(tasks);
+        let shares = self.start_shares(tasks, &tier, groups.clone());
+        let (peers, cold) = (self.peers(), tier.cold().clone());
+        let Self { me, trust, registry, metadata, admin, dialer, security, table } = self;
+        let (transactions, queue) =
+            Transactions::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
+        let facts = Collector::new(
+            registry.clone(),
+            metadata.clone(),
+            table.clone(),
+            cold,
+            groups.clone(),
+            shares.clone(),
+        );
+        if let Err(reason) = admin.require(Feature::Transactions).await {
+            tracing::info!(%reason, "transactions are not enabled yet");
+        }
+        let offsets_topic =
+            OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), table.clone());
+        let context = Arc::new(Context {
+            me,
+            trust,
+            metadata: metadata.clone(),
+            validation: Arc::default(),
+            departed: Arc::default(),
+            consumer_sessions: Default::default(),
+            far_followers: Default::default(),
+            registry,
+            admin,
+            security,
+            table: table.clone(),
+            tier_reporter: Reporter::new(tier.clone(), options.store_url(), options.tier.is_none()),
+            tier,
+            facts: Arc::new(facts),
+            backpressure: table.dir().backpressure(),
+            disk_queue: Default::default(),
+            groups,
+            shares,
+            offsets_topic: Arc::new(offsets_topic),
+            transactions: transactions.clone(),
+            listeners,
+            dialer: dialer.clone(),
+            log_levels: options.log_levels,
+        });
+        tasks.spawn("offsets-topic", context.offsets_topic.clone().run());
+        tasks.spawn("departed-brokers", context.departed.clone().follow(metadata, dialer));
+        tasks.spawn("orphaned-transactions", crate::orphans::run(table, transactions.clone()));
+        tasks.spawn("transactions", transactions.run(queue, api::local_markers(context.clone())));
+        context
+    }
+}
+
+fn start_monitoring(tasks: &mut Tasks, context: &Context) -> watch::Receiver<ReplicaSync> {
+    let Context { me, metadata, admin, dialer, security, table, facts, .. } = context;
+    let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
+    tasks.spawn("audit-log", auditing.run(security.clone()));
+    tasks.spawn("gauges", crate::gauges::run(table.clone()));
+    let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
+    tasks.spawn("health", health::run(*me, metadata.clone(), table.clone(), facts.clone(), sync));
+    replica_sync
 }
 
 impl BrokerHandle {
-    pub const fn kafka_addr(&self) -> SocketAddr {
-        self.address
+    pub fn kafka_addr(&self) -> SocketAddr {
+        self.context.listeners[0].listen
     }
 
     /// Its listeners, with the ports that they have bound.
     pub fn listeners(&self) -> &[ListenerSpec] {
-        &self.listeners
+        &self.context.listeners
     }
 
     pub fn authentication(&self) -> Arc<Authentication> {
@@ -343,28 +364,28 @@ impl BrokerHandle {
 
     /// Supplies the schemas. Until then, batches for topics with validation get a retriable error.
     pub fn validate_with(&self, validator: Arc<dyn SchemaValidator>) {
-        self.validation.validator.get_or_init(|| validator);
+        self.context.validation.validator.get_or_init(|| validator);
     }
 
     pub fn dialer(&self) -> Dialer {
-        self.dialer.clone()
+        self.context.dialer.clone()
     }
 
-    pub const fn broker_id(&self) -> BrokerId {
-        self.id
+    pub fn broker_id(&self) -> BrokerId {
+        self.context.me
     }
 
     pub fn security(&self) -> Arc<Security> {
-        Arc::clone(&self.security)
+        Arc::clone(&self.context.security)
     }
 
     /// Its facts. Drop them before the shutdown: they hold the session.
     pub fn facts(&self) -> Arc<Collector> {
-        Arc::clone(&self.facts)
+        Arc::clone(&self.context.facts)
     }
 
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
-        self.table.disk_health()
+        self.context.table.disk_health()
     }
 
     pub fn replica_sync(&self) -> ReplicaSync {
@@ -378,11 +399,11 @@ impl BrokerHandle {
 
     /// Whether the coordinator has recently confirmed its session.
     pub fn has_lease(&self) -> bool {
-        self.table.lease().holds(clock::moment())
+        self.context.table.lease().holds(clock::moment())
     }
 
     pub fn partitions(&self) -> usize {
-        self.table.all().len()
+        self.context.table.all().len()
     }
 
     /// Shuts down: transfers leadership, stops serving, closes the session, flushes and checkpoints.
@@ -391,34 +412,35 @@ impl BrokerHandle {
     }
 
     async fn end(self) {
-        self.security.audit.flush().await;
+        let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
+        security.audit.flush().await;
         // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
-        let is_alone = self.metadata.view().brokers.keys().all(|broker| *broker == self.id);
+        let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
         if !is_alone {
-            self.tier.snapshot_before(Purpose::Shutdown).await;
+            tier.snapshot_before(Purpose::Shutdown).await;
         }
         // The next controller can take over at once.
         self.controlling.abort();
-        controlled_shutdown::run(self.id, &self.admin, &self.metadata, &self.table).await;
+        controlled_shutdown::run(*me, admin, metadata, table).await;
         self.tasks.begin_shutdown();
-        self.shares.begin_shutdown();
+        shares.begin_shutdown();
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
         if is_alone {
-            self.tier.snapshot_before(Purpose::Shutdown).await;
+            tier.snapshot_before(Purpose::Shutdown).await;
         }
         // Ending the tasks drops their handles on the session.
         self.tasks.shutdown().await;
-        self.shares.report();
-        if let Err(error) = self.registry.resign().await {
+        shares.report();
+        if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
-        if let Err(error) = self.registry.deregister_broker(self.id).await {
+        if let Err(error) = registry.deregister_broker(*me).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
-        drop((self.authentication, self.dialer, self.tier, self.shares));
-        drop((self.facts, self.metadata, self.admin, self.security, self.table));
-        self.registry.end(CLOSE_SESSION_DEADLINE).await;
+        let registry = registry.clone();
+        drop((self.authentication, self.context));
+        registry.end(CLOSE_SESSION_DEADLINE).await;
         let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
         let closed = tasks::spawn_blocking(move || {
             watchdog.stop();
