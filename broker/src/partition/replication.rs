@@ -489,7 +489,16 @@ impl Replication {
         if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
     }
 
+    /// Whether the registry has recorded `end` as committed, or the whole ISR has flushed up to it. Too small
+    /// an ISR commits only what an earlier leader may have committed.
+    fn may_commit(&self, end: Offset) -> bool {
+        let has_flushed = |broker| self.followers.get(&broker).is_some_and(|known| known.flushed >= end);
+        let are_enough = self.progress().enough || end <= self.inherited_end;
+        self.role.elr.high_watermark >= Some(end) || (are_enough && self.in_sync_followers().all(has_flushed))
+    }
+
     fn advance_high_watermark(&mut self) {
+        let before = self.high_watermark.max(Offset::ZERO);
         if self.leads() {
             let joining = self.pending.iter().flat_map(|pending| &pending.isr);
             let others = self.role.isr.iter().chain(joining).filter(|broker| **broker != self.me);
@@ -508,6 +517,10 @@ impl Replication {
             self.is_compared |= self.high_watermark > self.inherited_end;
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
+        }
+        if self.high_watermark > before {
+            assert!(self.high_watermark <= self.exposable(), "the high watermark exposes unflushed records");
+            debug_assert!(!self.leads() || self.may_commit(self.high_watermark), "the ISR lacks records");
         }
         assert!(
             self.high_watermark <= self.own_end.max(Offset::ZERO),

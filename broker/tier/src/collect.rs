@@ -131,6 +131,10 @@ impl Collector {
 
     /// The live heads and those of the kept snapshots, the newest first.
     fn heads<'a>(&'a self, roots: &'a Roots) -> impl Iterator<Item = (&'a PartitionKey, &'a Head)> {
+        debug_assert!(
+            roots.newest.kept.iter().all(|summary| self.kept.contains_key(&summary.number)),
+            "garbage is judged before every kept snapshot is read"
+        );
         let kept = self.kept.values().rev().flat_map(|holdings| &holdings.heads);
         roots.heads.iter().filter(|(_, head)| head.root.is_some()).chain(kept.map(|(key, head)| (key, head)))
     }
@@ -162,6 +166,7 @@ impl Collector {
                 vacant.insert(Holdings::of(&snapshot::load(store, number)?));
             }
         }
+        debug_assert!(dropped.iter().all(|number| !self.kept.contains_key(number)), "a kept one is dropped");
         let mut manifests: BTreeMap<_, Manifest> = BTreeMap::new();
         for (key, head) in &released.heads {
             manifests.entry(Manifest::id(key, head)).or_default().released.push((key.0, *head));
@@ -179,12 +184,13 @@ impl Collector {
             }
             garbage.retain(|part: &PartName| part.stamp.generation <= roots.newest.generation);
             if garbage.len() >= DELETE_BATCH || !(pass.may_go_on)() {
-                pass.delete(garbage.drain(..))?;
+                pass.delete_parts(std::mem::take(&mut garbage))?;
             }
         }
-        pass.delete(garbage)?;
+        pass.delete_parts(garbage)?;
         self.removed.clear();
         pass.delete(released.packs.iter().filter(|pack| self.is_garbage(pack, roots)))?;
+        assert!(!dropped.contains(&roots.newest.number), "the newest snapshot is collected");
         pass.delete(dropped.into_iter().map(snapshot::name))
     }
 
@@ -231,7 +237,7 @@ impl Collector {
         missing += needed.into_iter().filter(|pack| !packs.contains_key(pack)).count();
         missing += self.kept.keys().filter(|number| !numbers.contains(number)).count();
         pass.outcome.missing = Some(missing.max(reached.lost.is_some().into()));
-        pass.delete(orphans)?;
+        pass.delete_parts(orphans)?;
         pass.delete(packs.keys().filter(|pack| self.is_garbage(pack, roots)))?;
         (pass.outcome.has_scanned, pass.outcome.has_more) = (!has_more, pass.outcome.has_more || has_more);
         Ok(())
@@ -243,6 +249,13 @@ impl Pass<'_> {
         let stopped =
             || StoreError::Unavailable("this broker may no longer delete from it".to_owned()).into();
         if (self.may_go_on)() { Ok(()) } else { Err(stopped()) }
+    }
+
+    fn delete_parts(&mut self, parts: Vec<PartName>) -> Result<(), TierError> {
+        let generation = self.roots.newest.generation;
+        self.delete(parts.iter().inspect(|part| {
+            assert!(part.stamp.generation <= generation, "a part of the store's next owner is collected");
+        }))
     }
 
     fn delete(&mut self, names: impl IntoIterator<Item = impl ToString>) -> Result<(), TierError> {
