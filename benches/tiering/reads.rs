@@ -265,8 +265,9 @@ fn seek(tib: i64, figures: &mut Figures) -> Outcome {
         batch.push(&RecordView::default());
         let mut batch = batch.build();
         batch.header.base_offset = offset;
-        let built =
-            builder.push(batch.to_bytes().to_vec(), Vec::new(), (0, Timestamp::new(0))).ok_or("no part")?;
+        let built = builder
+            .push(batch.to_bytes().to_vec(), Vec::new(), None, 0, Timestamp::new(0))
+            .ok_or("no part")?;
         if [0, parts - 1].contains(&offset.raw()) {
             figures.note(
                 format!("Bytes in the registry at part {}", offset.next()),

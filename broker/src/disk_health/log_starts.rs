@@ -35,7 +35,7 @@ pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
         }
         for (leader, followed) in by_leader {
             let starts = log_starts(&peers, leader, &followed).await;
-            let _ = tasks::spawn_blocking(move || starts.into_iter().for_each(delete_before)).await;
+            let _ = tasks::spawn_blocking(move || delete_before(starts)).await;
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -66,9 +66,11 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
     starts
 }
 
-fn delete_before((partition, start): (Arc<Partition>, Offset)) {
-    let log = partition.log();
-    if let Err(error) = log.delete_records_before(start.min(log.log_end())) {
-        tracing::debug!(log = %log.id(), %error, "can't delete what the leader has deleted; retrying");
+fn delete_before(starts: Vec<(Arc<Partition>, Offset)>) {
+    for (partition, start) in starts {
+        let log = partition.log();
+        if let Err(error) = log.delete_records_before(start.min(log.log_end())) {
+            tracing::debug!(log = %log.id(), %error, "can't delete what the leader has deleted; retrying");
+        }
     }
 }

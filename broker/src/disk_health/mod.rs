@@ -46,7 +46,8 @@ pub(crate) fn usage(directory: &std::path::Path) -> (f64, u64) {
 /// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so
 /// it leaves only where `min.insync.replicas` replicas remain whose brokers' disks are healthy.
 pub fn departures(
-    (me, fault): (BrokerId, DiskState),
+    me: BrokerId,
+    fault: DiskState,
     view: &View,
     configs: &BrokerConfig,
     has_healthy_disk: impl Fn(BrokerId) -> bool,
@@ -88,7 +89,7 @@ mod tests {
         let start = Configs::from([("min.insync.replicas".to_owned(), "2".to_owned())]);
         let configs = BrokerConfig::from_startup(start).expect("valid configs");
         let view = view(live, &[(leader, &[1, 2, 3], isr)]);
-        let due = departures((BrokerId::new(1), fault), &view, &configs, |id| healthy.contains(&id.raw()));
+        let due = departures(BrokerId::new(1), fault, &view, &configs, |id| healthy.contains(&id.raw()));
         due.first().map(|(_, elected)| (elected.leader.raw(), elected.isr.len()))
     }
 

@@ -63,7 +63,7 @@ impl SteppingAside {
     /// Leaves the ISRs that it can; returns true if the view showed none.
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
         let (view, configs) = (self.metadata.view(), self.table.configs());
-        let due = departures((self.table.me(), fault), &view, &configs, |broker| healthy.contains(&broker));
+        let due = departures(self.table.me(), fault, &view, &configs, |broker| healthy.contains(&broker));
         if due.is_empty() {
             return true;
         }

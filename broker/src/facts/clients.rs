@@ -18,10 +18,10 @@ const POSITIONS_MAX: usize = 100_000;
 
 /// One connection's activity. The connection owns it.
 #[derive(Debug, Default)]
-pub(crate) struct Client(Mutex<State>);
+pub(crate) struct Client(Mutex<Activity>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Activity {
     facts: ClientFacts,
     positions: BTreeMap<(TopicId, PartitionId), Offset>,
     fetched_at: Option<Instant>,

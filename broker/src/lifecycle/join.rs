@@ -130,7 +130,7 @@ async fn try_join(
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
     let (incarnations, is_newcomer) =
-        incarnations(&found, id, (!start.dir.logs().is_empty(), *assigned == Some(id)), name);
+        incarnations(&found, id, !start.dir.logs().is_empty(), *assigned == Some(id), name);
     // A directory that never had this id yields to the broker that has it.
     if is_newcomer && found.rejection.is_some_and(|rejection| rejection.broker_id == id) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
@@ -200,7 +200,8 @@ fn known_id(
 fn incarnations(
     found: &Found,
     id: BrokerId,
-    (has_logs, is_new): (bool, bool),
+    has_logs: bool,
+    is_new: bool,
     name: String,
 ) -> (Incarnations, bool) {
     let of = |identity: &Option<Identity>| {
@@ -268,7 +269,7 @@ mod tests {
         let of = |known, next, has_logs| {
             let found = Found { known, next, rejection: None };
             let (incarnations, is_newcomer) =
-                incarnations(&found, BrokerId::new(1), (has_logs, false), "new".to_owned());
+                incarnations(&found, BrokerId::new(1), has_logs, false, "new".to_owned());
             (incarnations.names().join(","), is_newcomer)
         };
         let expected = |text: &str, is_newcomer| (text.to_owned(), is_newcomer);

@@ -94,7 +94,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         if (is_sweep && are_many) || !idle.partitions.is_empty() {
             idle.sort_out(&mut candidates, began < idle.until && is_electing(), is_check_due);
         }
-        let mut due = check(&view, candidates, lag, &mut pending).await;
+        let due = check(&view, candidates, lag, &mut pending).await;
         if is_sweep {
             sweep_rest = if are_many { began.elapsed() * SWEEP_REST_FACTOR } else { Duration::ZERO };
         }
@@ -105,13 +105,8 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         }
         let is_settled = pending.is_empty() && idle.partitions.is_empty();
         pause = if is_settled { sweep_interval.saturating_sub(swept.elapsed()) } else { Duration::ZERO };
-        let mut chunks = Vec::new();
-        while !due.is_empty() {
-            chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
-        }
-        let (registry, table) = (&registry, &table);
-        let changes = chunks.into_iter().map(|chunk| write(registry, table, chunk));
-        futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).collect::<()>().await;
+        let writes = futures::stream::iter(due.rchunks(STATES_MAX));
+        writes.for_each_concurrent(CHANGES_MAX, |chunk| write(&registry, &table, chunk)).await;
     }
 }
 
@@ -174,7 +169,6 @@ async fn check(
 
 /// An ISR change that is due.
 pub struct Due {
-    partition: Arc<Partition>,
     pub state: NewState,
     /// The current state, which is written instead if a check fails.
     pub unchanged: NewState,
@@ -183,7 +177,7 @@ pub struct Due {
 }
 
 /// The change that is due for a partition, if this broker leads it.
-pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
+pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
     let broker_epoch_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
     let mut change = partition.leader.isr_change(lag_ms, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) {
@@ -220,11 +214,11 @@ pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> 
     let none =
         IsrChange { leader: role.leader, isr: role.isr.clone(), elr: role.elr.clone(), ..change.clone() };
     let (state, unchanged) = (state(if is_cancelled { &none } else { &change }), state(&none));
-    Some(Due { partition: Arc::clone(partition), checks, state, unchanged })
+    Some(Due { checks, state, unchanged })
 }
 
 /// Writes a batch of changes, and applies the successful ones to this broker's partitions.
-async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
+async fn write(registry: &Registry, table: &Table, due: &[Due]) {
     let states: Vec<NewState> = due.iter().map(|one| one.state.clone()).collect();
     let checks: Vec<Vec<Op>> = due.iter().map(|one| one.checks.clone()).collect();
     let fates = match registry.set_states_apart(&states, &checks, &[]).await {
@@ -261,6 +255,6 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
         // A joining replica has a new broker epoch, and rewriting the current state fences all earlier
         // attempts.
         let ended = registry.set_states(std::slice::from_ref(&one.unchanged), &[]).await;
-        tracing::debug!(topic = %one.partition.topic(), partition = %one.partition.id(), ?ended, "not taken");
+        tracing::debug!(topic = %one.state.topic, partition = %one.state.partition, ?ended, "not taken");
     }
 }

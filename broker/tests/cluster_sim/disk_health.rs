@@ -49,7 +49,7 @@ impl World {
             self.trace(format_args!("the disk of broker {broker} is {state:?}"));
         }
         let Some(fault) = seen.fault.filter(|_| self.bug != Some(Bug::StaysWithSickDisk)) else { return };
-        for ((_, id), elected) in disk_health::departures((broker, fault), view, &configs, is_healthy) {
+        for ((_, id), elected) in disk_health::departures(broker, fault, view, &configs, is_healthy) {
             self.count(fault.name());
             self.request(broker, Some(election_write(view, id, elected)));
         }

@@ -249,7 +249,7 @@ pub(crate) mod tests {
             last_offset: first.plus(records),
         }];
         let built =
-            builder.push(batches.clone(), aborted.clone(), (u64::MAX, Timestamp::NONE)).expect("next");
+            builder.push(batches.clone(), aborted.clone(), None, u64::MAX, Timestamp::NONE).expect("next");
         assert_eq!(PartName::parse(&built.name.to_string()), Some(built.name));
         assert_eq!(Head::from_bytes(&built.head.to_bytes()).ok(), Some(built.head));
         store.put(&built.name.to_string(), built.content).expect("stored");
@@ -311,10 +311,10 @@ pub(crate) mod tests {
 
     #[test]
     fn batches_that_do_not_continue_the_head_make_no_part() {
-        let (first, unused) = (batch(Offset::ZERO), (0, Timestamp::NONE));
+        let first = batch(Offset::ZERO);
         let gap = [first.clone(), batch(Offset::new(2))].concat();
         for batches in [Vec::new(), batch(Offset::new(1)), gap, first[..first.len() - 1].to_vec()] {
-            assert!(builder().push(batches, Vec::new(), unused).is_none());
+            assert!(builder().push(batches, Vec::new(), None, 0, Timestamp::NONE).is_none());
         }
     }
 }

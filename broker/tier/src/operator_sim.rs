@@ -128,7 +128,7 @@ struct World {
 impl World {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
         let store = Arc::new(MemoryStore::default());
-        ownership::claim(&*store, &Header::default(), "first", (1, Timestamp::NONE)).unwrap();
+        ownership::claim(&*store, &Header::default(), "first", 1, Timestamp::NONE).unwrap();
         Self {
             random: StdRng::seed_from_u64(seed),
             bug,
@@ -168,7 +168,7 @@ impl World {
         let writer = (self.newest.generation, EPOCH);
         let mut builder = Builder { topic_id: topic.id, partition: PARTITION, writer, head, root };
         if let Some(built) =
-            builder.push(topic.batches_from(head.end), Vec::new(), (self.random.random(), self.tick()))
+            builder.push(topic.batches_from(head.end), Vec::new(), None, self.random.random(), self.tick())
         {
             self.store.put(&built.name.to_string(), built.content).unwrap();
             topic.head = built.head;
@@ -331,7 +331,7 @@ impl World {
         self.topics = self.convert(wanted, false, None)?;
         let (kept, now) = (self.newest.kept.clone(), self.tick());
         self.promised.extend(kept.iter().map(|one| (one.number, self.now + PROMISED_MS)));
-        self.newest = ownership::claim_for_restore(&*self.store, &now.to_string(), (1, now)).unwrap();
+        self.newest = ownership::claim_for_restore(&*self.store, &now.to_string(), 1, now).unwrap();
         if self.bug == Some(Bug::RestorePinsNothing) {
             self.newest.kept = kept;
         }

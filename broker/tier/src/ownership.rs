@@ -126,7 +126,8 @@ pub fn claim(
     store: &dyn Store,
     before: &Header,
     cluster_id: &str,
-    (token, time): (u64, Timestamp),
+    token: u64,
+    time: Timestamp,
 ) -> Result<(), TierError> {
     let number = before.number + 1;
     let (mut kept, hours) = (before.kept.clone(), before.owner.map_or(0, |owner| owner.hours));
@@ -157,7 +158,8 @@ pub fn claim(
 pub fn claim_for_restore(
     store: &dyn Store,
     cluster_id: &str,
-    (token, time): (u64, Timestamp),
+    token: u64,
+    time: Timestamp,
 ) -> Result<Header, TierError> {
     let mut next = 1;
     for _ in 0..CLAIM_ATTEMPTS {
@@ -175,7 +177,7 @@ pub fn claim_for_restore(
         before.generation = before.generation.saturating_add(u32::try_from(skipped).unwrap_or(u32::MAX));
         before.number += skipped;
         next = before.number + 1;
-        claim(store, &before, cluster_id, (token, time))?;
+        claim(store, &before, cluster_id, token, time)?;
     }
     Err(StoreError::Exists(snapshot::name(next)).into())
 }
@@ -214,7 +216,7 @@ mod tests {
         fn write(&mut self, store: &MemoryStore, token: u64) {
             let (token, newest) = (*self.catalog.pending.get_or_insert(token), &self.catalog.newest);
             if newest.number == 0 {
-                return claim(store, newest, &self.id, (token, Timestamp::NONE)).unwrap();
+                return claim(store, newest, &self.id, token, Timestamp::NONE).unwrap();
             }
             let header = Header { number: newest.number + 1, token, ..newest.clone() };
             let name = snapshot::name(header.number);
@@ -246,9 +248,8 @@ mod tests {
                     }
                     1 if highest > 0 => {
                         let id = format!("restored {step}");
-                        let claim =
-                            claim_for_restore(&store, &id, (random.random(), Timestamp::NONE)).unwrap();
-                        assert_eq!(claim_for_restore(&store, &id, (0, Timestamp::NONE)).unwrap(), claim);
+                        let claim = claim_for_restore(&store, &id, random.random(), Timestamp::NONE).unwrap();
+                        assert_eq!(claim_for_restore(&store, &id, 0, Timestamp::NONE).unwrap(), claim);
                         highest = claim.number;
                         clusters.push(Cluster { id, catalog: Catalog::of(claim), may_write: false });
                     }
@@ -308,7 +309,7 @@ mod tests {
         refused(&owner, &empty, Refusal::MissingSnapshot(2));
         store.put(&snapshot::name(2), "corrupt".into()).unwrap();
         assert_eq!(owner.check(&store), Verdict::Owner);
-        assert_eq!(claim_for_restore(&store, "c", (9, Timestamp::NONE)).unwrap().number, 3);
+        assert_eq!(claim_for_restore(&store, "c", 9, Timestamp::NONE).unwrap().number, 3);
         refused(&owner, &store, Refusal::Replaced("c".into()));
     }
 }

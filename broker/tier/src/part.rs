@@ -69,21 +69,14 @@ pub struct Built {
 
 impl Builder {
     /// Makes the next part out of whole batches with valid checksums; `None` unless they continue the head.
+    /// `producers` is a copy of the producer state at the part's end.
     pub fn push(
         &mut self,
         batches: Vec<u8>,
-        aborted: Vec<AbortedTransaction>,
-        random_and_now: (u64, Timestamp),
-    ) -> Option<Built> {
-        self.push_with_producers(batches, (aborted, None), random_and_now)
-    }
-
-    /// The same, with a copy of the producer state at the part's end.
-    pub fn push_with_producers(
-        &mut self,
-        batches: Vec<u8>,
-        (mut aborted, producers): (Vec<AbortedTransaction>, Option<Vec<u8>>),
-        (random, now): (u64, Timestamp),
+        mut aborted: Vec<AbortedTransaction>,
+        producers: Option<Vec<u8>>,
+        random: u64,
+        now: Timestamp,
     ) -> Option<Built> {
         let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
         let mut epochs = Epochs::new(self.root.epochs.iter().copied());

@@ -14,7 +14,7 @@ use loggos_registry::clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::decisions::Decisions;
+use crate::decisions::{Decisions, ReadTail};
 use crate::loss::{self, Loss};
 use crate::part::{Builder, PART_BYTES};
 use crate::snapshot::PartitionSnapshot;
@@ -125,8 +125,9 @@ impl Converter {
         let known_len = decisions.known_len(&batches, tail.previous_end);
         let finished = decisions.finish(
             &Participant::Partition(topic.clone(), partition),
-            (batches, known_len),
-            (writer.1, now),
+            ReadTail { batches, known_len },
+            writer.1,
+            now,
             |producer, since| match last_marker(history, head, producer, since) {
                 Err(error) if error.is_data_loss() => {
                     let cause = format!("a transaction of producer {producer} is aborted, since {error}");
@@ -158,7 +159,7 @@ impl Converter {
                 end = next.header.next_offset();
             }
             let aborted = finished.producers.aborted(builder.head.end..end);
-            let built = builder.push(content, aborted, (random, now));
+            let built = builder.push(content, aborted, None, random, now);
             let built =
                 built.ok_or_else(|| TierError::Corrupt(format!("with offset {}", builder.head.end)))?;
             history.store().put(&built.name.to_string(), built.content)?;

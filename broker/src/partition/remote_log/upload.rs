@@ -232,9 +232,9 @@ impl Upload {
                 .take_while(|view| view.header.next_offset() <= first)
                 .map(|view| view.bytes.len())
                 .sum();
-            let trailer = (body.aborted, log.copy_producers_before(part.end));
+            let producers = log.copy_producers_before(part.end);
             let built =
-                self.builder.push_with_producers(body.batches[before..].to_vec(), trailer, (random, now));
+                self.builder.push(body.batches[before..].to_vec(), body.aborted, producers, random, now);
             return built.map(Some).ok_or(TieringError::Unreadable(first));
         }
         let bytes = log.bytes_from(first)?.saturating_sub(log.bytes_from(self.upto)?);
@@ -263,8 +263,8 @@ impl Upload {
         if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
-        let trailer = (aborted, log.copy_producers_before(next));
-        let built = self.builder.push_with_producers(std::mem::take(batches), trailer, (random, now));
+        let producers = log.copy_producers_before(next);
+        let built = self.builder.push(std::mem::take(batches), aborted, producers, random, now);
         built.map(Some).ok_or(TieringError::Unreadable(first))
     }
 

@@ -222,7 +222,7 @@ impl Backup {
     ) -> Result<(), BackupError> {
         let (token, view) = (*catalog.pending.get_or_insert_with(rand::random), self.metadata.view());
         catalog::write(&self.tier.registry, &catalog, version).await?;
-        self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, (token, clock::now())))
+        self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, token, clock::now()))
             .await
     }
 }

@@ -79,7 +79,7 @@ impl Backup {
     /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks.
     async fn round(&self, purpose: Option<Purpose>, checks: bool) -> Result<Finished, BackupError> {
         let (registry, session) = (&self.tier.registry, self.tier.registry.session());
-        let mut fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
+        let fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
         let (catalog, version) = self.check_or_reset(purpose == Some(Purpose::Reset)).await?;
         if catalog.is_restoring {
             return Err(BackupError::Restoring);
@@ -107,10 +107,8 @@ impl Backup {
             is_packing: true,
             checks_packs: checks,
         };
-        fence = session.set(ROUND, &round.to_bytes(), Some(fence)).await?;
-        let reports = self.reports(round.id, draft.leaders.values().copied().collect()).await;
-        fence = session.set(ROUND, &Round::default().to_bytes(), Some(fence)).await?;
-        let (reports, secret, configs) = (reports?, self.secret()?, self.tier.table.configs());
+        let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
+        let (secret, configs) = (self.secret()?, self.tier.table.configs());
         let keeping = Keeping {
             newest: configs.loggos_tier_snapshots_newest,
             hours: confirmed.map_or(u32::MAX, |_| configs.loggos_tier_snapshots_hours),
@@ -143,10 +141,24 @@ impl Backup {
         // A pending upload may still arrive, and reach parts that a collection would delete.
         let is_written = is_due || is_required || catalog.pending.is_some();
         let (snapshot, catalog) = match is_written {
-            true => self.write(draft, secret, (catalog, version), fence).await?,
+            true => self.write(draft, secret, catalog, version, fence).await?,
             false => (draft.snapshot, catalog),
         };
         Ok(Finished { snapshot, earlier_topics, catalog, fence, is_written })
+    }
+
+    /// Announces `round` until the leaders have reported; returns their reports and the new fence.
+    async fn have_tails_packed(
+        &self,
+        round: &Round,
+        draft: &Draft,
+        fence: i32,
+    ) -> Result<(BTreeMap<BrokerId, Report>, i32), BackupError> {
+        let session = self.tier.registry.session();
+        let fence = session.set(ROUND, &round.to_bytes(), Some(fence)).await?;
+        let reports = self.reports(round.id, draft.leaders.values().copied().collect()).await;
+        let fence = session.set(ROUND, &Round::default().to_bytes(), Some(fence)).await?;
+        Ok((reports?, fence))
     }
 
     /// The secret that seals snapshots. The operator of an open cluster may never have saved it.
@@ -200,7 +212,8 @@ impl Backup {
         &self,
         mut draft: Draft,
         secret: Option<ClusterSecret>,
-        (mut catalog, version): (Catalog, Option<i32>),
+        mut catalog: Catalog,
+        version: Option<i32>,
         fence: i32,
     ) -> Result<(Snapshot, Catalog), BackupError> {
         draft.snapshot.header.token = *catalog.pending.get_or_insert_with(rand::random);

@@ -93,7 +93,7 @@ impl World {
             Verdict::Created(header) => *catalog = Catalog::of(header),
             Verdict::Unclaimed => {
                 let token = *catalog.pending.get_or_insert(self.rng.random());
-                ownership::claim(store, &Header::default(), CLUSTER_ID, (token, clock::now()))?;
+                ownership::claim(store, &Header::default(), CLUSTER_ID, token, clock::now())?;
                 return Ok(false);
             }
             Verdict::Refused(refusal) => {

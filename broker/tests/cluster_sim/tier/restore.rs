@@ -109,8 +109,8 @@ impl World {
         let claim = if self.bug == Some(Bug::RestoresWithoutClaim) {
             self.tier.backup.catalog.newest.clone()
         } else {
-            let stamp = (self.rng.random(), clock::now());
-            ownership::claim_for_restore(self.tier.store.intact.as_ref(), "second", stamp).unwrap()
+            let (token, now) = (self.rng.random(), clock::now());
+            ownership::claim_for_restore(self.tier.store.intact.as_ref(), "second", token, now).unwrap()
         };
         let (number, history) = (self.any(&claim.kept).number, self.tier.store.history());
         let restored = self.restore(self.tier.store.history(), number, (TOPIC_ID, claim.generation));

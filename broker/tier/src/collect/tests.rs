@@ -41,7 +41,7 @@ impl Cluster {
     fn new(seed: u64) -> Self {
         let store = Arc::new(MemoryStore::default());
         FOREIGN.iter().for_each(|name| store.put(name, Bytes::new()).unwrap());
-        ownership::claim(store.as_ref(), &Header::default(), "first", (1, Timestamp::NONE)).unwrap();
+        ownership::claim(store.as_ref(), &Header::default(), "first", 1, Timestamp::NONE).unwrap();
         Self {
             random: StdRng::seed_from_u64(seed),
             newest: snapshot::load_header(store.as_ref(), 1).unwrap(),
@@ -80,7 +80,7 @@ impl Cluster {
         let mut builder = Builder { topic_id: key.0, partition: key.1, writer, head, root };
         let batches = (head.end.raw()..base.end.raw() + 2).flat_map(|at| batch(Offset::new(at))).collect();
         let built =
-            builder.push(batches, Vec::new(), (self.random.random(), Timestamp::new(self.now))).unwrap();
+            builder.push(batches, Vec::new(), None, self.random.random(), Timestamp::new(self.now)).unwrap();
         self.store.put(&built.name.to_string(), built.content).unwrap();
         self.uploads.push((key, base, built.head));
     }
@@ -356,7 +356,7 @@ fn a_replaced_owner_deletes_nothing_that_its_successor_needs() {
     cluster.snapshot(0);
     let (history, old_roots, mut old) = (cluster.history(), cluster.roots(), Collector::default());
     cluster.newest =
-        ownership::claim_for_restore(cluster.store.as_ref(), "second", (2, Timestamp::NONE)).unwrap();
+        ownership::claim_for_restore(cluster.store.as_ref(), "second", 2, Timestamp::NONE).unwrap();
     cluster.heads.insert(key, head);
     cluster.epochs.insert(key, LeaderEpoch::new(1));
     cluster.append(key, false);

@@ -41,6 +41,13 @@ pub struct Finished {
     pub producers: Producers,
 }
 
+/// A partition's tail, as a restore has read it.
+pub struct ReadTail {
+    pub batches: Vec<Batch>,
+    /// See [`Decisions::known_len`].
+    pub known_len: usize,
+}
+
 impl Decisions {
     /// # Errors
     /// The path of a transaction's node that can't be decoded, and why.
@@ -113,10 +120,12 @@ impl Decisions {
     pub fn finish<E>(
         &self,
         partition: &Participant,
-        (mut tail, known_len): (Vec<Batch>, usize),
-        (epoch, now): (LeaderEpoch, Timestamp),
+        tail: ReadTail,
+        epoch: LeaderEpoch,
+        now: Timestamp,
         mut last_marker: impl FnMut(ProducerId, Timestamp) -> Result<Option<Marker>, E>,
     ) -> Result<Finished, E> {
+        let ReadTail { batches: mut tail, known_len } = tail;
         let truncated = tail.split_off(known_len);
         let mut producers = Producers::default();
         tail.iter().for_each(|batch| producers.appended(batch, now));

@@ -190,8 +190,13 @@ fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
             let last = markers.rfind(|marker| marker.producer_id == producer);
             Ok::<_, Infallible>(last.filter(|_| bug != Some(Bug::NoSearchBeforeTheTail)))
         };
-        let Ok(mut finished) =
-            decisions.finish(&partition(at), (tail, known_len), (LeaderEpoch::new(9), NOW), search);
+        let Ok(mut finished) = decisions.finish(
+            &partition(at),
+            ReadTail { batches: tail, known_len },
+            LeaderEpoch::new(9),
+            NOW,
+            search,
+        );
         let end = Offset::new((history.len() + finished.batches.len()) as i64);
         assert!(finished.batches.last().is_none_or(|last| last.header.next_offset() == end), "seed {seed}");
         assert_eq!(finished.producers.last_stable_offset(end), end, "seed {seed}");

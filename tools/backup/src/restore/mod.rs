@@ -270,9 +270,9 @@ impl Restore {
         let mut catalog = Catalog { is_read_only: true, ..Catalog::default() };
         target.check_empty(&prepared.plan, begun.is_some()).await?;
         if self.writes() {
-            let (cluster_id, stamp) = (target.cluster_id.clone(), (rand::random(), clock::now()));
+            let (id, token, now) = (target.cluster_id.clone(), rand::random(), clock::now());
             let claim =
-                self.on_store(move |store| ownership::claim_for_restore(store, &cluster_id, stamp)).await?;
+                self.on_store(move |store| ownership::claim_for_restore(store, &id, token, now)).await?;
             // An old cluster that still ran may have taken and dropped snapshots meanwhile.
             if claim.number != newest.number + u64::from(!has_claimed) {
                 generation = claim.generation;

@@ -79,6 +79,13 @@ pub(super) struct Demand {
     pub distance: usize,
 }
 
+impl Demand {
+    /// What it takes of a cache of `capacity` bytes.
+    fn size(self, capacity: u64) -> u64 {
+        if self.bytes == 0 { 0 } else { self.bytes.max(capacity / PARTS_MAX) }
+    }
+}
+
 /// A download to begin.
 #[derive(Debug)]
 pub(super) struct Start<K, R> {
@@ -88,7 +95,7 @@ pub(super) struct Start<K, R> {
     pub in_memory: bool,
 }
 
-enum State<T> {
+enum Download<T> {
     Queued,
     Running { attempt: u64, since: Moment },
     Ready(T),
@@ -96,7 +103,7 @@ enum State<T> {
 
 struct Slot<R, T> {
     reader: R,
-    state: State<T>,
+    state: Download<T>,
     demand: Demand,
     /// Orders the queue.
     ticket: u64,
@@ -121,9 +128,22 @@ enum Evictable {
     HeldTooLong,
 }
 
+/// A part that may be evicted; the least goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Victim<K> {
+    evictable: Evictable,
+    wanted: Moment,
+    key: K,
+    size: u64,
+}
+
+fn evictable_bytes<K>(victims: &VecDeque<Victim<K>>, upto: Evictable) -> u64 {
+    victims.iter().take_while(|victim| victim.evictable <= upto).map(|victim| victim.size).sum()
+}
+
 impl<R, T> Slot<R, T> {
     fn evictable(&self, now: Moment) -> Option<Evictable> {
-        if !matches!(self.state, State::Ready(_)) || self.demand.bytes == 0 {
+        if !matches!(self.state, Download::Ready(_)) || self.demand.bytes == 0 {
             None
         } else if self.is_read && self.readers == 1 {
             Some(Evictable::ReadOnce)
@@ -140,7 +160,7 @@ impl<R, T> Slot<R, T> {
         // Hashing the attempt gives a jitter that a simulation can repeat.
         let jitter = 0.5 + (attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as f64 / 256.0;
         self.retry_at = now.plus(Duration::from_millis(pause as u64).mul_f64(jitter));
-        (self.state, self.failures) = (State::Queued, self.failures.saturating_add(1));
+        (self.state, self.failures) = (Download::Queued, self.failures.saturating_add(1));
     }
 }
 
@@ -183,7 +203,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     /// A value, without any effect.
     pub(super) fn peek(&self, key: &K) -> Option<T> {
         match &self.slots.get(key)?.state {
-            State::Ready(value) => Some(value.clone()),
+            Download::Ready(value) => Some(value.clone()),
             _ => None,
         }
     }
@@ -196,7 +216,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         self.counter += 1;
         let slot = self.slots.entry(key).or_insert_with(|| Slot {
             reader: reader.clone(),
-            state: State::Queued,
+            state: Download::Queued,
             demand,
             ticket: self.counter,
             wanted: now,
@@ -215,13 +235,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         slot.demand.distance = slot.demand.distance.min(demand.distance);
         (slot.reader, slot.wanted, slot.is_read) = (reader, now, false);
         let hangs = match &slot.state {
-            State::Ready(value) => {
+            Download::Ready(value) => {
                 // There is room for another part ahead.
                 self.has_changed |= is_reached;
                 return Ok(value.clone());
             }
-            State::Running { since, .. } => now.since(*since) >= OUTAGE_MS,
-            State::Queued => false,
+            Download::Running { since, .. } => now.since(*since) >= OUTAGE_MS,
+            Download::Queued => false,
         };
         self.has_changed |= slot.ticket == self.counter;
         let is_outage = now.since(slot.since) >= OUTAGE_MS && (hangs || slot.failures > 0 || self.is_failing);
@@ -230,7 +250,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
 
     /// Notes that a reader is done with a part.
     pub(super) fn release(&mut self, key: &K) {
-        if let Some(slot) = self.slots.get_mut(key).filter(|slot| matches!(slot.state, State::Ready(_))) {
+        if let Some(slot) = self.slots.get_mut(key).filter(|slot| matches!(slot.state, Download::Ready(_))) {
             (slot.is_read, slot.readers, self.has_changed) = (true, slot.readers.saturating_add(1), true);
         }
     }
@@ -238,7 +258,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     /// Has a value downloaded again if it `is_bad`. Returns whether it was.
     pub(super) fn discard(&mut self, key: &K, is_bad: impl FnOnce(&T) -> bool, now: Moment) -> bool {
         let Some(slot) = self.slots.get_mut(key) else { return false };
-        let State::Ready(value) = &slot.state else { return false };
+        let Download::Ready(value) = &slot.state else { return false };
         if !is_bad(value) {
             return false;
         }
@@ -253,7 +273,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
 
     /// Notes that a download has got more bytes, so that it doesn't time out.
     pub(super) fn note_progress(&mut self, key: &K, now: Moment) {
-        if let Some(Slot { state: State::Running { since, .. }, .. }) = self.slots.get_mut(key) {
+        if let Some(Slot { state: Download::Running { since, .. }, .. }) = self.slots.get_mut(key) {
             *since = now;
         }
     }
@@ -261,13 +281,14 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     /// Notes the end of a download.
     pub(super) fn finish(&mut self, key: &K, attempt: u64, result: Result<T, Failure>, now: Moment) {
         self.has_changed = true;
-        let is_awaited = |slot: &&mut Slot<R, T>| matches!(slot.state, State::Running { attempt: running, .. } if running == attempt);
+        let is_awaited = |slot: &&mut Slot<R, T>| matches!(slot.state, Download::Running { attempt: running, .. } if running == attempt);
         let Some(slot) = self.slots.get_mut(key).filter(is_awaited) else {
             return self.evicted.extend(result.ok());
         };
         match result {
             Ok(value) => {
-                (slot.state, slot.wanted, slot.since, slot.is_lost) = (State::Ready(value), now, now, false);
+                (slot.state, slot.wanted, slot.since, slot.is_lost) =
+                    (Download::Ready(value), now, now, false);
                 (self.requests_max, self.is_failing) = ((self.requests_max + 1).min(REQUESTS_MAX), false);
             }
             Err(Failure::Store) => {
@@ -279,14 +300,14 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 slot.back_off(attempt, now);
             }
             Err(Failure::Disk) if slot.in_memory => slot.back_off(attempt, now),
-            Err(Failure::Disk) => (slot.state, self.disk_failed) = (State::Queued, Some(now)),
+            Err(Failure::Disk) => (slot.state, self.disk_failed) = (Download::Queued, Some(now)),
             Err(Failure::Outdated) => drop(self.slots.remove(key)),
         }
     }
 
     /// How soon time alone can change the next plan.
     pub(super) fn next_plan(&self) -> Option<Duration> {
-        let waits = self.slots.values().any(|slot| matches!(slot.state, State::Queued));
+        let waits = self.slots.values().any(|slot| matches!(slot.state, Download::Queued));
         let pause = if waits { PLAN_INTERVAL } else { Duration::from_millis(IDLE_MS as u64) };
         (!self.slots.is_empty() || !self.evicted.is_empty()).then_some(pause)
     }
@@ -295,7 +316,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     pub(super) fn bytes(&self) -> u64 {
         self.slots
             .values()
-            .filter(|slot| !matches!(slot.state, State::Queued))
+            .filter(|slot| !matches!(slot.state, Download::Queued))
             .map(|slot| slot.demand.bytes)
             .sum()
     }
@@ -305,39 +326,33 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         let in_memory = self.disk_failed.is_some_and(|failed| now.since(failed) < MEMORY.1);
         let capacity = if in_memory { MEMORY.0 } else { limits.bytes };
         self.expire(in_memory, now);
-        let earned = now.since(self.quota.1).max(0) as f64 / 1000.0 * limits.bytes_per_second;
-        let saved_max = 2.0 * PLAN_INTERVAL.as_secs_f64() * limits.bytes_per_second;
-        self.quota = ((self.quota.0 + earned).min(saved_max), now);
+        self.refill_quota(limits.bytes_per_second, now);
 
-        let size =
-            |demand: Demand| if demand.bytes == 0 { 0 } else { demand.bytes.max(capacity / PARTS_MAX) };
         let (mut queue, mut victims) = (Vec::new(), Vec::new());
         let (mut running, mut used, mut ahead) = (0, 0, 0);
         for (key, slot) in &self.slots {
-            running += usize::from(matches!(slot.state, State::Running { .. }));
-            if matches!(slot.state, State::Queued) {
+            running += usize::from(matches!(slot.state, Download::Running { .. }));
+            if matches!(slot.state, Download::Queued) {
                 queue.extend((slot.retry_at <= now).then_some((slot.demand.distance, slot.ticket, *key)));
             } else if slot.in_memory == in_memory {
-                let (size, evictable) = (size(slot.demand), slot.evictable(now));
+                let (size, evictable, wanted) =
+                    (slot.demand.size(capacity), slot.evictable(now), slot.wanted);
                 used += size;
                 if slot.demand.distance > 0 && evictable != Some(Evictable::Unused) {
                     ahead += size;
                 }
-                victims.extend(evictable.map(|evictable| (evictable, slot.wanted, *key, size)));
+                victims.extend(evictable.map(|evictable| Victim { evictable, wanted, key: *key, size }));
             }
         }
         queue.sort_unstable();
         victims.sort_unstable();
         let mut victims = VecDeque::from(victims);
-        let sum = |victims: &VecDeque<(Evictable, Moment, K, u64)>, upto: Evictable| -> u64 {
-            victims.iter().take_while(|victim| victim.0 <= upto).map(|victim| victim.3).sum()
-        };
-        let mut read_once = sum(&victims, Evictable::ReadOnce);
+        let mut read_once = evictable_bytes(&victims, Evictable::ReadOnce);
         while (read_once > READ_ONCE_BYTES_MAX || used > capacity)
-            && let Some((_, _, key, size)) = victims.pop_front_if(|victim| victim.0 <= Evictable::Unused)
+            && let Some(victim) = victims.pop_front_if(|victim| victim.evictable <= Evictable::Unused)
         {
-            (read_once, used) = (read_once.saturating_sub(size), used - size);
-            self.evict(&key);
+            (read_once, used) = (read_once.saturating_sub(victim.size), used - victim.size);
+            self.evict(&victim.key);
         }
 
         let (mut starts, mut is_blocked) = (Vec::new(), false);
@@ -347,12 +362,12 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 break;
             }
             let demand = self.slots[&key].demand;
-            let size = size(demand);
+            let size = demand.size(capacity);
             if size > 0 {
                 // No part overtakes one that waits for room, which might then never get it.
                 is_blocked = is_blocked || self.quota.0 < 0.0 || {
                     let upto = if distance > 0 { Evictable::Unused } else { Evictable::HeldTooLong };
-                    let held = used - sum(&victims, upto);
+                    let held = used - evictable_bytes(&victims, upto);
                     match distance {
                         0 => held > 0 && held + size > capacity,
                         _ => held + size > capacity || ahead + size > AHEAD_BYTES_MAX.min(capacity / 2),
@@ -362,21 +377,32 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                     continue;
                 }
                 while used + size > capacity
-                    && let Some((_, _, key, size)) = victims.pop_front()
+                    && let Some(victim) = victims.pop_front()
                 {
-                    used -= size;
-                    self.evict(&key);
+                    used -= victim.size;
+                    self.evict(&victim.key);
                 }
                 (used, ahead) = (used + size, ahead + if distance > 0 { size } else { 0 });
                 self.quota.0 -= demand.bytes as f64;
             }
-            let Some(slot) = self.slots.get_mut(&key) else { continue };
-            (self.counter, running) = (self.counter + 1, running + 1);
-            (slot.state, slot.in_memory) = (State::Running { attempt: self.counter, since: now }, in_memory);
-            starts.push(Start { key, reader: slot.reader.clone(), attempt: self.counter, in_memory });
+            running += 1;
+            starts.extend(self.start(key, in_memory, now));
         }
         self.has_changed = false;
         (std::mem::take(&mut self.evicted), starts)
+    }
+
+    fn start(&mut self, key: K, in_memory: bool, now: Moment) -> Option<Start<K, R>> {
+        let slot = self.slots.get_mut(&key)?;
+        self.counter += 1;
+        (slot.state, slot.in_memory) = (Download::Running { attempt: self.counter, since: now }, in_memory);
+        Some(Start { key, reader: slot.reader.clone(), attempt: self.counter, in_memory })
+    }
+
+    fn refill_quota(&mut self, bytes_per_second: f64, now: Moment) {
+        let earned = now.since(self.quota.1).max(0) as f64 / 1000.0 * bytes_per_second;
+        let saved_max = 2.0 * PLAN_INTERVAL.as_secs_f64() * bytes_per_second;
+        self.quota = ((self.quota.0 + earned).min(saved_max), now);
     }
 
     /// Times downloads out, and drops what is no longer wanted: on a full disk, all that is not in use.
@@ -385,13 +411,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         for (key, slot) in &self.slots {
             let idle = now.since(slot.wanted);
             let is_expired = match slot.state {
-                State::Queued => idle >= IDLE_MS,
-                State::Running { attempt, since } => {
+                Download::Queued => idle >= IDLE_MS,
+                Download::Running { attempt, since } => {
                     timed_out.extend((now.since(since) >= REQUEST_TIMEOUT_MS).then_some((*key, attempt)));
                     false
                 }
-                State::Ready(_) if slot.demand.bytes == 0 => idle >= KEEP_MS.1,
-                State::Ready(_) => {
+                Download::Ready(_) if slot.demand.bytes == 0 => idle >= KEEP_MS.1,
+                Download::Ready(_) => {
                     idle >= KEEP_MS.0 || (slot.in_memory != in_memory && slot.evictable(now).is_some())
                 }
             };
@@ -402,7 +428,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     }
 
     fn evict(&mut self, key: &K) {
-        if let Some(Slot { state: State::Ready(value), .. }) = self.slots.remove(key) {
+        if let Some(Slot { state: Download::Ready(value), .. }) = self.slots.remove(key) {
             self.evicted.push(value);
         }
     }
