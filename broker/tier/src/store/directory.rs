@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, IoSlice};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use loggos_registry::clock;
 use loggos_storage::disk::{Disk, OpenMode};
 
-use super::{Object, Store, StoreError};
+use super::{Object, Sink, Store, StoreError};
 
 /// The directory of unfinished objects. It stays, and so tells a store from an empty mount point.
 const INCOMING: &str = ".incoming";
@@ -160,12 +160,7 @@ impl Store for DirectoryStore {
         }
     }
 
-    fn read(
-        &self,
-        name: &str,
-        range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
+    fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
         let opened = self.disk.open(&self.path(name)?, OpenMode { read_only: true, ..OpenMode::default() });
         let file = match opened {
             // Only a store that is there can lack an object.

@@ -1,13 +1,13 @@
 //! A store in memory, for tests and simulations.
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Object, Store, StoreError};
+use super::{Object, Sink, Store, StoreError};
 
 #[derive(Debug, Default)]
 pub struct MemoryStore {
@@ -27,12 +27,7 @@ impl Store for MemoryStore {
         if is_ours { Ok(()) } else { Err(StoreError::Exists(name.to_owned())) }
     }
 
-    fn read(
-        &self,
-        name: &str,
-        range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
+    fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         let content = self.objects.lock().get(name).cloned();
         let content = content.ok_or_else(|| StoreError::NotFound(name.to_owned()))?;

@@ -1,10 +1,10 @@
 //! Counts a store's requests and errors.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Object, Store, StoreError};
+use super::{Object, Sink, Store, StoreError};
 
 loggos_metrics::declare! {
     TIER_REQUESTS_TOTAL: Counter(Count) = "loggos_tier_requests_total",
@@ -48,12 +48,7 @@ impl<S: Store> Store for Metered<S> {
         counted("create", self.0.create(name, content))
     }
 
-    fn read(
-        &self,
-        name: &str,
-        range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
+    fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
         match self.0.read(name, range, sink) {
             // These objects are polled, and usually absent.
             absent @ Err(StoreError::NotFound(_)) if name.starts_with(super::LIVENESS) => {

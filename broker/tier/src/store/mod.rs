@@ -111,6 +111,9 @@ pub struct Object {
     pub len: u64,
 }
 
+/// Takes the chunks of an object as they arrive.
+pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
+
 /// Every call blocks until it is done or makes no progress. Only [`Retrying`] repeats a failed one.
 pub trait Store: Debug + Send + Sync {
     /// Writes an object atomically and durably.
@@ -120,12 +123,7 @@ pub trait Store: Debug + Send + Sync {
     fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError>;
 
     /// Streams an object, or a range of it, until `sink` breaks. A range beyond its end is shortened.
-    fn read(
-        &self,
-        name: &str,
-        range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError>;
+    fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError>;
 
     /// Visits the objects below a directory such as `parts`, at any depth and in any order.
     fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError>;

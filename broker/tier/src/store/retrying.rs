@@ -1,13 +1,13 @@
 //! A store that repeats failed requests, for all callers but the uploader and the cache, which adapt their
 //! concurrency to failures.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Object, Store, StoreError};
+use super::{Object, Sink, Store, StoreError};
 
 /// Their pauses add up to about 13 s.
 pub(super) const RETRIES: u32 = 7;
@@ -56,12 +56,7 @@ impl Store for Retrying {
     }
 
     /// Resumes after the bytes that `sink` has got.
-    fn read(
-        &self,
-        name: &str,
-        mut range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
+    fn read(&self, name: &str, mut range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
         self.retry(|| {
             self.store.read(name, range.clone(), &mut |chunk| {
                 range.get_or_insert(0..u64::MAX).start += chunk.len() as u64;

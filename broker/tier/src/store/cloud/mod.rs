@@ -5,7 +5,7 @@ pub mod options;
 mod transport;
 
 use std::fmt;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutOptions};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{Object, Store, StoreError, redacted};
+use super::{Object, Sink, Store, StoreError, redacted};
 
 /// The object with which conditional writes are probed. It stays, so that a later probe is one request.
 const PROBE: &str = "conditional-write-probe";
@@ -154,12 +154,7 @@ impl Store for CloudStore {
         }
     }
 
-    fn read(
-        &self,
-        name: &str,
-        range: Option<Range<u64>>,
-        sink: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
+    fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(());
         }
