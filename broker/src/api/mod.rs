@@ -98,6 +98,7 @@ mod telemetry;
 mod throttling;
 mod transactional;
 mod txn_offset_commit;
+mod unregister_broker;
 mod update_features;
 mod write_txn_markers;
 
@@ -176,6 +177,7 @@ table::api_keys! {
     UpdateFeaturesRequest: update_features(guard, async handle) throttled audited;
     DescribeClusterRequest: describe_cluster(guard, async handle) throttled;
     DescribeProducersRequest: describe_producers(guard, sync handle) throttled;
+    UnregisterBrokerRequest: unregister_broker(guard, async handle) throttled;
     DescribeTransactionsRequest: describe_transactions(guard, async handle) throttled;
     ListTransactionsRequest: list_transactions(guard, async handle) throttled;
     ConsumerGroupHeartbeatRequest: consumer_group_heartbeat(guard, async handle) throttled;

@@ -62,6 +62,7 @@ fn needs(key: ApiKey, version: i16) -> &'static str {
         | ElectLeaders
         | AlterPartitionReassignments
         | AlterUserScramCredentials
+        | UnregisterBroker
         | UpdateFeatures
         | WriteTxnMarkers => "alter cluster",
         DescribeClientQuotas | ListConfigResources => "describe-configs cluster",
@@ -318,6 +319,7 @@ fn send_request<'a>(
             to.send(GetTelemetrySubscriptionsRequest::default().with_client_instance_id(id.raw()))
         }
         ApiKey::UpdateFeatures => to.send(UpdateFeaturesRequest::default()),
+        ApiKey::UnregisterBroker => to.send(UnregisterBrokerRequest::default()),
         ApiKey::ListGroups => to.send(ListGroupsRequest::default()),
         ApiKey::ListTransactions => to.send(ListTransactionsRequest::default()),
         ApiKey::DescribeAcls => to.send(DescribeAclsRequest::default()),

@@ -1,4 +1,4 @@
-//! What `kafka-features.sh` and `kafka-configs.sh --broker-logger` send.
+//! What `kafka-cluster.sh`, `kafka-features.sh` and `kafka-configs.sh --broker-logger` send.
 
 use loggos_harness::wire::{Client, text};
 use loggos_harness::{STEADY, Server};
@@ -8,6 +8,15 @@ use loggos_protocol::kafka::messages::*;
 const BROKER_LOGGER: i8 = 8;
 
 pub fn sweep(client: &mut Client) {
+    let live = client.call(0, &DescribeClusterRequest::default()).brokers[0].broker_id;
+    for (id, code) in
+        [(live, ErrorCode::INVALID_REQUEST), (BrokerId(77), ErrorCode::BROKER_ID_NOT_REGISTERED)]
+    {
+        client.sweep(
+            |_| UnregisterBrokerRequest::default().with_broker_id(id),
+            |_, response| assert_eq!(ErrorCode::new(response.error_code), code),
+        );
+    }
     for (feature, level, code) in [
         ("transaction.version", 2, ErrorCode::NONE),
         ("eligible.leader.replicas.version", 1, ErrorCode::NONE),

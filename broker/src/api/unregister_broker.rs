@@ -1,0 +1,43 @@
+//! UnregisterBroker. A registration ends with its session, so this only confirms that it has ended.
+
+use loggos_protocol::acl::Operation::Alter;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use loggos_protocol::registry::path;
+
+use super::guard::{Check, Verdict};
+use super::{RequestContext, invalid_request};
+use crate::controller::AdminError;
+
+pub(super) fn guard(_: &UnregisterBrokerRequest, check: &mut Check<'_>) -> Verdict<UnregisterBrokerResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        UnregisterBrokerResponse::default().with_error_code(denial.code).with_error_message(denial.message)
+    })
+}
+
+pub(super) async fn handle(
+    context: &RequestContext,
+    request: UnregisterBrokerRequest,
+) -> UnregisterBrokerResponse {
+    let response = UnregisterBrokerResponse::default();
+    match check_departed(context, BrokerId::new(request.broker_id.0)).await {
+        Ok(()) => response,
+        Err(error) => {
+            response.with_error_code(error.code.raw()).with_error_message(Some(error.message.into()))
+        }
+    }
+}
+
+async fn check_departed(context: &RequestContext, id: BrokerId) -> Result<(), AdminError> {
+    let session = context.registry.session();
+    if session.get_latest(&path::broker(id)).await?.is_some() {
+        return Err(invalid_request(format!("Broker {id} still has a session. Stop it first.")));
+    }
+    if session.get(&path::lives(id)).await?.is_none() {
+        let message = format!("Broker ID {id} is not currently registered");
+        return Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message));
+    }
+    Ok(())
+}
