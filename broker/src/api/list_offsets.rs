@@ -33,6 +33,8 @@ const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 /// The latest tiered offset (KIP-1005).
 const LATEST_TIERED: i64 = -5;
+/// The earliest offset that is not tiered yet (KIP-1023).
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
@@ -104,7 +106,7 @@ fn list(
 ) -> Result<Option<TimedOffset>, Unready> {
     if matches!(
         (requested.timestamp, version),
-        (MAX_TIMESTAMP, ..7) | (EARLIEST_LOCAL, ..8) | (LATEST_TIERED, ..9)
+        (MAX_TIMESTAMP, ..7) | (EARLIEST_LOCAL, ..8) | (LATEST_TIERED, ..9) | (EARLIEST_PENDING_UPLOAD, ..11)
     ) {
         return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
@@ -122,18 +124,16 @@ fn list(
         Ok(known) => Ok(Some(at(offset, known.unwrap_or(epoch)))),
         Err(_) => Ok(Some(at(offset, LeaderEpoch::NONE))),
     };
+    let tiered =
+        || partition.remote.head().filter(|head| head.root.is_some() && head.end > partition.log_start());
     match requested.timestamp {
         LATEST => Ok(Some(at(end, epoch))),
         EARLIEST => with_epoch(partition.log_start()),
         EARLIEST_LOCAL => with_epoch(partition.log().log_start().max(partition.log_start())),
         MAX_TIMESTAMP => cold.latest_by_time(partition, end),
-        LATEST_TIERED => {
-            let head = partition
-                .remote
-                .head()
-                .filter(|head| head.root.is_some() && head.end > partition.log_start());
-            Ok(head.map(|head| at(head.end.plus(-1), head.last_epoch)))
-        }
+        LATEST_TIERED => Ok(tiered().map(|head| at(head.end.plus(-1), head.last_epoch))),
+        EARLIEST_PENDING_UPLOAD if !partition.config().remote_storage_enable => Ok(None),
+        EARLIEST_PENDING_UPLOAD => with_epoch(tiered().map_or(partition.log_start(), |head| head.end)),
         time => cold.offset_at(partition, Timestamp::new(time), end),
     }
 }

@@ -57,6 +57,12 @@ impl Api {
         version >= self.flexible_from
     }
 
+    /// The version in which the message structs read and write `version`. `kafka-protocol` lacks
+    /// ListOffsets 11, which has the fields of 10.
+    pub(super) const fn layout(&self, version: i16) -> i16 {
+        if matches!((self.key, version), (ApiKey::ListOffsets, 11)) { 10 } else { version }
+    }
+
     /// The version of the header in front of a request of `version`.
     pub const fn request_header_version(&self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
@@ -82,7 +88,7 @@ const fn api(key: ApiKey, name: &'static str, min: i16, max: i16, flexible_from:
 pub const APIS: &[Api] = &[
     api(ApiKey::Produce, "Produce", 3, 13, 9),
     api(ApiKey::Fetch, "Fetch", 4, 18, 12),
-    api(ApiKey::ListOffsets, "ListOffsets", 1, 10, 6),
+    api(ApiKey::ListOffsets, "ListOffsets", 1, 11, 6),
     api(ApiKey::Metadata, "Metadata", 0, 13, 9),
     api(ApiKey::OffsetCommit, "OffsetCommit", 2, 9, 8),
     api(ApiKey::OffsetFetch, "OffsetFetch", 1, 9, 6),
@@ -189,7 +195,11 @@ mod tests {
                 ApiKey::WriteTxnMarkers => WriteTxnMarkersRequest::VERSIONS,
                 key => key.valid_versions(),
             };
-            assert!(known.min <= api.versions.min && api.versions.max <= known.max, "{}", api.name);
+            assert!(
+                known.min <= api.versions.min && api.layout(api.versions.max) <= known.max,
+                "{}",
+                api.name
+            );
             for version in api.versions.min..=api.versions.max {
                 let headers = (api.request_header_version(version), api.response_header_version(version));
                 let expected =

@@ -59,7 +59,7 @@ impl Request {
     pub fn decode<T: KafkaRequest>(&self) -> Result<T, WireError> {
         assert_eq!(T::KEY, api::number(self.header.key()), "the handler is for another API key");
         let RequestHeader { api, version, .. } = self.header;
-        decode_guarded(api.name, &self.body, version, api.is_flexible(version), REQUEST_FIELDS)
+        decode_guarded(api.name, &self.body, api.layout(version), api.is_flexible(version), REQUEST_FIELDS)
     }
 }
 
@@ -95,7 +95,7 @@ where
     T: Encodable + HeaderVersion,
 {
     let mut out = begin_response(header);
-    encode_into(&mut out, header.api.name, header.version, body)?;
+    encode_into(&mut out, header.api.name, header.api.layout(header.version), body)?;
     Ok(end_frame(out))
 }
 
@@ -131,7 +131,7 @@ pub fn encode_request<T: KafkaRequest>(
 ) -> Result<Bytes, WireError> {
     let api = known(T::KEY, version, correlation_id)?;
     let mut out = begin_request(api, version, correlation_id, client_id)?;
-    encode_into(&mut out, api.name, version, body)?;
+    encode_into(&mut out, api.name, api.layout(version), body)?;
     Ok(end_frame(out))
 }
 
@@ -164,6 +164,7 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 /// `Malformed`, `TooManyElements`, and `UnsupportedVersion` as [`encode_request`].
 pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i32, T::Response), WireError> {
     let (ResponseHeader { api, version, correlation_id }, body) = split_response(T::KEY, frame, version)?;
+    let version = api.layout(version);
     Ok((correlation_id, decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?))
 }
 

@@ -32,6 +32,7 @@ use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::scratch::Scratch;
 
 const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A fetch of partition 0 of each topic.
@@ -101,7 +102,7 @@ fn list(server: &Server, topic: &str, timestamp: i64) -> ListOffsetsPartitionRes
     let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-    Client::connect(server).call(9, &request).topics.remove(0).partitions.remove(0)
+    Client::connect(server).call(11, &request).topics.remove(0).partitions.remove(0)
 }
 
 fn cache_files(server: &Server) -> Vec<PathBuf> {
@@ -262,6 +263,7 @@ fn lookups_by_time_are_exact_with_an_empty_local_log_and_never_below_the_log_sta
     assert_eq!([0, 11, 90, 91].map(|time| tiered.offset("t", base + time)), [0, 1, 1, -1]);
     let found = list(&tiered.servers[0], "t", MAX_TIMESTAMP);
     assert_eq!((found.timestamp, found.leader_epoch), (base + 90, 0));
+    assert_eq!(list(&tiered.servers[0], "t", EARLIEST_PENDING_UPLOAD).offset, 9);
 
     tiered.cli("topic delete-records t --before 2 --execute");
     assert_eq!(bounds.map(|bound| tiered.offset("t", bound)), [2, 9, 8, 9, 4]);
