@@ -1,7 +1,8 @@
 //! DescribeProducers (KIP-664): the producers that a replica knows, with their open transactions.
 
 use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::ids::{Offset, PartitionId, ProducerId};
+use loggos_protocol::ids::{Offset, PartitionId, ProducerId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_producers_response::{self, PartitionResponse, TopicResponse};
 use loggos_protocol::kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
@@ -38,6 +39,9 @@ pub(super) fn handle(
                 Ok(partition) => response.with_active_producers(
                     partition.log().producers().states().map(|(id, state)| describe(*id, state)).collect(),
                 ),
+                Err(_) if !TopicName::is_valid(name.as_str()) => {
+                    response.with_error_code(ErrorCode::INVALID_TOPIC_EXCEPTION.raw())
+                }
                 Err(_)
                     if name.as_str() == offsets_topic::TOPIC
                         && offsets_topic::placeholder(&context.metadata.view()).is_some() =>

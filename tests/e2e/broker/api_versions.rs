@@ -574,6 +574,8 @@ fn markers(client: &mut Client) {
             assert_eq!(last.map(|producer| producer.producer_epoch), Some(2));
         },
     );
+    let invalid = DescribeProducersRequest::default().with_topics(vec![topic.with_name(name(""))]);
+    assert_eq!(client.call(0, &invalid).topics[0].partitions[0].error_code, 17, "an invalid topic");
 }
 
 fn logins(client: &mut Client, server: &Server) {
