@@ -206,8 +206,8 @@ final class Cluster {
             // Kafka's defaults where ours differ on purpose; a small journal; long timeouts for a busy machine.
             Map.of("default.replication.factor", "1", "min.insync.replicas", "1", "loggos.audit", "off", "loggos.journal.bytes", "8388608",
                 "loggos.disk.timeout.ms", "30000", "zookeeper.session.timeout.ms", "18000").forEach(settings::putIfAbsent);
-            // This test relies on a default of Kafka's that would slow all others down.
-            if (run.method.endsWith("testClassicConsumerCloseOnBrokerShutdown")) settings.putIfAbsent("group.initial.rebalance.delay.ms", "3000");
+            // This test needs its consumer to get no partition within 100 ms. Kafka spends them on creating __consumer_offsets.
+            if (run.method.endsWith("testClassicConsumerCloseOnBrokerShutdown")) settings.put("group.initial.rebalance.delay.ms", "3000");
             brokers.put(id, this);
         }
 
