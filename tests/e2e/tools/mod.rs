@@ -3,6 +3,7 @@
 mod command_line;
 mod config_files;
 mod doctor;
+mod documents;
 #[cfg(feature = "librdkafka-tests")]
 mod kafka_tools;
 #[cfg(feature = "librdkafka-tests")]
