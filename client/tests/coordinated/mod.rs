@@ -153,6 +153,7 @@ fn a_stream_whose_session_has_expired_delivers_nothing() {
         let connector = ConsumerConnector::connect(config).await.expect("a member");
         let mut stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
         next(&mut stream).await;
+        eventually("more is prefetched", || connector.metrics().prefetched_bytes > 0).await;
         (connector, stream)
     });
     awake.block_on(async { next(&mut server.stream(&stub).await.1).await });

@@ -49,7 +49,7 @@ async fn a_writer_waits_for_a_reader_that_is_cut_off(address: &str) {
     let (proxy, service) = (Proxy::start(address).await, connect(address, DEADLINE).await);
     let (reader, writer) = (connect(&proxy.address, DEADLINE).await.cache("/w"), service.cache("/w"));
     writer.create(b"old", DEADLINE).await.expect("created");
-    read(&reader).await;
+    fill(&reader).await;
     proxy.set(Link::NoResponses);
     assert!(matches!(writer.set(b"timed out", None, BRIEFLY).await, Err(LockError::Timeout)));
     let writers = async || service.session().children("/w-__cache__").await.expect("listed");

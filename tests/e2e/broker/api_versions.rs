@@ -2,7 +2,7 @@
 //! and has the expected content.
 
 use loggos_harness::wire::{Client, batch, describe_quorum, name, set_password, text};
-use loggos_harness::{Server, loggos_ok};
+use loggos_harness::{STEADY, Server, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
@@ -658,7 +658,7 @@ fn telemetry(client: &mut Client) {
 
 #[test]
 fn every_advertised_version_is_served() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     loggos_ok(&["topic", "create", "swept", "--partitions", "1", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
     let advertised = client.call(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{Server, loggos_ok};
+use loggos_harness::{STEADY, Server, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::ErrorCode;
@@ -41,7 +41,7 @@ fn given(response: &FetchResponse) -> Vec<String> {
 
 #[test]
 fn every_partition_is_first_in_its_turn() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let mut client = Client::connect(&server);
     for topic in TOPICS {
         loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
@@ -68,7 +68,7 @@ fn every_partition_is_first_in_its_turn() {
 
 #[test]
 fn a_backlog_comes_in_whole_batches_from_each_partition_in_turn() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let mut client = Client::connect(&server);
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(&RecordView {

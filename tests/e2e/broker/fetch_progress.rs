@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{Server, eventually};
+use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::batch::split;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -138,7 +138,7 @@ fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
 
 #[test]
 fn a_session_goes_on_over_other_connections_until_it_is_closed_or_abandoned() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let [mut consumer, mut abandoned] =
         [(); 2].map(|()| Consumer::new(&server, [("t".to_owned(), 0)].into(), FetchRequest::default(), 1000));
     let is_gone = |request: &FetchRequest| {

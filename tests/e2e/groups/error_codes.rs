@@ -76,7 +76,7 @@ pub fn committed(client: &mut Client, id: &str) -> i64 {
 
 #[test]
 fn an_abandoned_commit_rewinds_no_group() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     loggos_ok(&["topic", "create", "there", "--bootstrap", &server.bootstrap()]);
     let (mut before, mut now) = (Client::connect(&server), Client::connect(&server));
     let (id, generation) = member(&mut now, "g");
@@ -94,7 +94,9 @@ fn an_abandoned_commit_rewinds_no_group() {
 
 #[test]
 fn classic_groups_return_kafka_s_error_codes() {
-    let server = Server::start(&["--set", "group.max.size=1", "--set", "offset.metadata.max.bytes=10"]);
+    let server = Server::start(
+        &[&STEADY[..], &["--set", "group.max.size=1", "--set", "offset.metadata.max.bytes=10"]].concat(),
+    );
     for topic in ["there", "other"] {
         loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
     }
@@ -176,7 +178,7 @@ fn beat(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
 
 #[test]
 fn consumer_groups_return_kafka_s_error_codes() {
-    let server = Server::start(&["--set", "group.consumer.max.size=1"]);
+    let server = Server::start(&[&STEADY[..], &["--set", "group.consumer.max.size=1"]].concat());
     loggos_ok(&["topic", "create", "there", "--partitions", "3", "--bootstrap", &server.bootstrap()]);
     let mut client = Client::connect(&server);
     let joined = client.call(1, &beat("me", 0));

@@ -87,7 +87,7 @@ fn unloaded_groups_are_served_counted_evicted_and_purged_like_loaded_ones() {
 fn a_mirrors_records_take_only_spare_room() {
     let (_server, mut client) = start(&["loggos.group.offsets.max=2", "loggos.facts.interval.ms=2000000000"]);
     for id in ["a", "__loggos_mirror.a", "__loggos_mirror.a", "b"] {
-        assert_eq!(client.commit(id, &[0]), [0]);
+        assert_eq!(commit(&mut client, id, &[0]), [0]);
     }
     assert_eq!(commit(&mut client, "__loggos_mirror.b", &[0]), [28]);
     assert_eq!(listed(&mut client), ["a", "b"]);

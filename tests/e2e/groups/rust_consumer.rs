@@ -10,7 +10,7 @@ use loggos_client::{
     Partitioner, Producer, ProducerConfig, Received, Subscription,
 };
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{DEADLINE, Server, loggos, loggos_ok, skip};
+use loggos_harness::{DEADLINE, STEADY, Server, loggos, loggos_ok, skip};
 use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
 use tokio::time::{Instant, timeout};
 
@@ -64,14 +64,14 @@ fn position(received: &Received) -> (i32, i64) {
 
 #[test]
 fn members_share_partitions_seek_pause_and_leave_their_offsets_to_their_successors() {
-    share_seek_pause_and_leave(&Server::start(&[]));
+    share_seek_pause_and_leave(&Server::start(&STEADY));
 }
 
 #[test]
 fn kip_848_groups_work_on_a_real_zookeeper_as_well() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let ensemble = format!("{}/kafka", zookeeper.address());
-    share_seek_pause_and_leave(&Server::start(&["--coordinator", &ensemble, "--session-timeout-ms", "3000"]));
+    share_seek_pause_and_leave(&Server::start(&["--coordinator", &ensemble, STEADY[0], STEADY[1]]));
 }
 
 fn share_seek_pause_and_leave(server: &Server) {

@@ -218,9 +218,15 @@ fn zoo_cfg_and_myid_form_an_ensemble() {
     eventually("two follow", || {
         nodes.iter().filter(|node| four_letter(node.addresses[0], "srvr").contains("follower")).count() == 2
     });
-    runtime().block_on(async {
-        let (client, data) = (connect(&nodes[0].addresses[0].to_string()).await, vec![7; 1_500_000]);
-        client.create("/large", &data, &OPEN).await.expect("it is within jute.maxbuffer");
+    // An election may cost the response.
+    eventually("a node within jute.maxbuffer is created", || {
+        runtime().block_on(async {
+            let (client, data) = (connect(&nodes[0].addresses[0].to_string()).await, vec![7; 1_500_000]);
+            matches!(
+                client.create("/large", &data, &OPEN).await,
+                Ok(_) | Err(zookeeper_client::Error::NodeExists)
+            )
+        })
     });
 }
 

@@ -105,7 +105,7 @@ fn open_transaction(cluster: &str, topic: &str) -> BaseProducer {
 }
 
 fn moves_and_returns(old: String) {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let it = Move::new(old, &server);
     let (old, new) = (&it.old, &it.new);
     it.change(old, "topic create orders --config retention.ms=-1 --config flush.messages=7");
@@ -156,7 +156,7 @@ fn moves_and_returns(old: String) {
 
 #[test]
 fn topics_and_groups_move_and_return() {
-    let old = Server::start(&[]);
+    let old = Server::start(&STEADY);
     moves_and_returns(old.bootstrap());
 }
 
@@ -169,7 +169,7 @@ fn apache_kafka_topics_and_groups_move_and_return() {
 
 #[test]
 fn conflicts_members_and_late_writes_are_failures() {
-    let (here, there) = (Server::start(&[]), Server::start(&[]));
+    let (here, there) = (Server::start(&STEADY), Server::start(&STEADY));
     let it = Move::new(here.bootstrap(), &there);
     let (old, new) = (&it.old, &it.new);
     for (cluster, topic, lines) in
@@ -197,7 +197,7 @@ fn conflicts_members_and_late_writes_are_failures() {
 
 #[test]
 fn acls_and_quotas_follow_into_a_secured_cluster_and_passwords_are_named() {
-    let (here, there) = (Server::start(&[]), Server::secured(&[]));
+    let (here, there) = (Server::start(&STEADY), Server::secured(&[]));
     let it = Move::new(here.bootstrap(), &there);
     it.dir.ok(&format!("user create mover --admin {}", there.as_server()));
     for line in ["topic create orders", "acl allow shop write topic orders", "quota set shop --produce 1MB/s"]
@@ -247,9 +247,10 @@ fn resets_and_revocations_follow_until_the_promotion_and_a_lost_cluster_fails_ov
 
     acl(old, "delete allow", "fenced");
     acl(new, "delete allow", "expelled");
-    for line in ["topic delete retired", "topic delete again", "topic create again"] {
+    for line in ["topic delete retired", "topic delete again"] {
         it.change(old, line);
     }
+    eventually("the name is free", || loggos(&["topic", "create", "again", "-b", old]).status.success());
     it.run(
         "start --once",
         1,
@@ -318,7 +319,7 @@ fn counting(it: &Move, cluster: &str, first: usize) -> Program {
 #[ignore = "needs Apache Kafka and Kafka Streams: make interop"]
 fn apache_kafka_streams_moves_there_and_back_and_handles_each_record_once() {
     let Some(kafka) = Kafka::start() else { return };
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let it = Move::new(kafka.address.to_string(), &server);
     for topic in ["events", "counts"] {
         it.change(&it.old, &format!("topic create {topic} --partitions 3"));

@@ -5,8 +5,10 @@ use loggos_harness::share::{ACCEPT, GAP, Member, REJECT, RELEASE, ack};
 use loggos_harness::{eventually, until};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, Record, RecordHeader, RecordView};
 use loggos_protocol::kafka::{ErrorCode, redrive};
+use rand::RngExt;
 
 use super::fixture::{Queue, attempt, letter_header, values};
+use crate::support::random::seeded;
 
 fn offsets(letters: &[Record]) -> Vec<String> {
     letters.iter().map(|letter| letter_header(letter, "offset")).collect()
@@ -64,7 +66,8 @@ fn a_record_that_is_too_large_or_gone_gets_a_letter_with_headers_only() {
     queue.cli(&format!("topic alter {target} --config max.message.bytes=2000"));
     queue.produce(0..1);
     // The last one fits only if it is compressed.
-    let noise = String::from_iter((0..5000).map(|_| rand::random_range('!'..='~')));
+    let mut random = seeded("noise");
+    let noise = String::from_iter((0..5000).map(|_| random.random_range('!'..='~')));
     let jobs = [noise, "x".repeat(1000), "x".repeat(1000), "x".repeat(5000)];
     queue.brokers.produce(&queue.name, 0, &batch_of(jobs));
     let mut member = queue.join();

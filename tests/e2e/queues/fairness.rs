@@ -78,7 +78,9 @@ fn reassign(queue: &Queue, topic: &str, replicas: &[BrokerId]) {
 fn locks_outlast_a_removed_replica_and_a_hanging_target_gets_one_letter_from_two_leaders_and_delays_no_other()
 {
     let ensemble = Coordinator::start();
-    let servers = cluster::brokers(&ensemble.address(), 3, &["--session-timeout-ms", "30000"]);
+    // The target hangs only while its paused follower stays in the ISR.
+    let options = ["--session-timeout-ms", "60000", "--set", "replica.lag.time.max.ms=600000"];
+    let servers = cluster::brokers(&ensemble.address(), 3, &options);
     let queues = ["hanging", "healthy"].map(|name| Queue::on(&servers[0].bootstrap(), name, 1, &[], &[]));
     let ids = [0, 1, 2].map(|at| {
         until("the broker is known", || {

@@ -121,6 +121,12 @@ fn an_abandoned_group_expires_unless_it_has_configs_or_a_backlog_and_skips_nothi
     let session = runtime
         .block_on(loggos_registry::Session::connect(&coordinator, loggos_harness::DEADLINE))
         .expect("a session");
+    // Only an expiry prunes these, and that may come before the restart.
+    for older in ["a", "b", "c", "d"] {
+        runtime
+            .block_on(session.create_path(&format!("/cluster/expired_share_groups/{older}")))
+            .expect("a write");
+    }
     for (group, start) in [("configured", 5), ("backlog", 2), ("finished", 5), ("oldest", 1)] {
         assert_eq!(reset(&queue.brokers, group, "configured", 0, start), ErrorCode::NONE);
         // As if it had been empty since 1970.
@@ -129,11 +135,6 @@ fn an_abandoned_group_expires_unless_it_has_configs_or_a_backlog_and_skips_nothi
         let mut head = HeadRecord::from_bytes(&node.data).expect("its record");
         head.empty_since = Some(Timestamp::new(1));
         runtime.block_on(session.set(&path, &head.to_bytes(), None)).expect("a write");
-    }
-    for older in ["a", "b", "c", "d"] {
-        runtime
-            .block_on(session.create_path(&format!("/cluster/expired_share_groups/{older}")))
-            .expect("a write");
     }
     assert_eq!(server.stop(), Some(0));
     server.restart();

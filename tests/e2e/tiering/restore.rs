@@ -21,6 +21,16 @@ use crate::support::scratch::Scratch;
 
 const FREQUENT: [&str; 4] =
     ["--set", "loggos.tier.snapshot.interval.ms=500", "--set", "group.consumer.heartbeat.interval.ms=100"];
+/// On a busy machine, elections would interrupt the rounds, and a failed worker would keep its partition for
+/// most of a deadline.
+const UNDER_TRAFFIC: [&str; 6] = [
+    "--lease-ms",
+    "1500",
+    "--set",
+    "group.consumer.min.session.timeout.ms=10000",
+    "--set",
+    "group.consumer.session.timeout.ms=10000",
+];
 pub(super) const ON_REQUEST: [&str; 2] = ["--set", "loggos.tier.snapshot.interval.ms=3600000"];
 
 /// A directory store that outlives its clusters, and its URL.
@@ -58,7 +68,7 @@ pub(super) fn take_exact_snapshot(server: &Server) {
 
 /// A cluster that dies server by server may leave an inexact snapshot, which the restore passes over.
 fn restored_with_transfers(count: usize, url: &str) -> Tiered {
-    let cluster = Tiered::start(count, Some(url), &FREQUENT);
+    let cluster = Tiered::start(count, Some(url), &[&FREQUENT[..], &UNDER_TRAFFIC].concat());
     eventually("all brokers are live", || cluster.cli("broker list").lines().count() > count);
     let kept = snapshot::list(&*loggos_tier::store::open(url).expect("a store")).expect("snapshots");
     let output = loggos(&Vec::from_iter(restore(url, &cluster.servers[0]).split_whitespace()));
@@ -70,7 +80,8 @@ fn restored_with_transfers(count: usize, url: &str) -> Tiered {
 
 /// Loses a cluster under traffic, and restores it into one of each of the sizes in turn.
 fn transfers_balance(url: &str, sizes: impl IntoIterator<Item = usize>) {
-    let (mut cluster, mut balanced) = (Tiered::start(3, Some(url), &FREQUENT), 0);
+    let (mut cluster, mut balanced) =
+        (Tiered::start(3, Some(url), &[&FREQUENT[..], &UNDER_TRAFFIC].concat()), 0);
     transfers::create_topics(&cluster);
     let mut random = seeded("losses");
     for size in sizes {

@@ -3,14 +3,12 @@
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
 
 use std::collections::BTreeSet;
-
 use std::path::Path;
 use std::sync::Arc;
 
 use loggos_harness::wire::Client;
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{DEADLINE, Server, cluster, eventually, http_get};
-
+use loggos_harness::{DEADLINE, STEADY, Server, cluster, eventually, http_get};
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry};
@@ -236,10 +234,19 @@ fn a_dead_leader_makes_snapshots_inexact_and_the_last_exact_one_stays() {
     let dir = TempDir::with_prefix("loggos-tiering-").unwrap();
     let url = dir.path().display().to_string();
     let options = [&["--tier", &url], &EAGER[..], &FORGETFUL].concat();
-    let (first, second) = Server::pair(&options);
-    let mut tiered = Tiered { servers: vec![first, second], url: url.clone(), dir };
+    // A new controller would lose a round, so only the leader's session may expire.
+    let steady = [&["--tier", &url], &STEADY[..], &FORGETFUL].concat();
+    let mut tiered = Tiered {
+        servers: vec![Server::start(&[&steady[..], &["--broker-id", "1"]].concat())],
+        url: url.clone(),
+        dir,
+    };
+    let ensemble = coordinator(&tiered);
+    tiered
+        .servers
+        .push(Server::start(&[&options[..], &["--broker-id", "2", "--coordinator", &ensemble]].concat()));
     // Snapshots expire only while another broker confirms the controller's clock.
-    tiered.servers.extend(cluster::brokers(&coordinator(&tiered), 1, &options));
+    tiered.servers.extend(cluster::brokers(&ensemble, 1, &steady));
     Client::connect(&tiered.servers[0]).create("lone", &[2], &[]);
     let end = tiered.produce("lone", 100);
     exact_up_to(&tiered.url, "lone", end);
@@ -337,7 +344,7 @@ fn securing_a_cluster_seals_its_snapshots_and_drops_those_in_the_clear() {
     std::fs::write(&secret, loggos_trust::ClusterSecret::generate().to_text().as_bytes()).unwrap();
     // Replacing the secret can interrupt a round, whose pack only a scan collects.
     let server =
-        Server::start(&[&["--tier", &url, "--secret", &secret], &EAGER[..], &FREQUENT, &SCANNING].concat());
+        Server::start(&[&["--tier", &url, "--secret", &secret], &STEADY[..], &FREQUENT, &SCANNING].concat());
     let (store, own) = (open(&url), server.as_server());
     scratch.ok(&format!("user create shop --produce orders {own}"));
     snapshot_where(&url, "a snapshot in the clear", |snapshot| snapshot.header.secret_id.is_none());
@@ -351,8 +358,9 @@ fn securing_a_cluster_seals_its_snapshots_and_drops_those_in_the_clear() {
     wait_until_without_orphans(&url, &[]);
     let mut nodes = None;
     eventually("the newest snapshot is opened", || {
+        // A snapshot may be collected while it is listed.
         let number = snapshot::list(store.as_ref())
-            .unwrap()
+            .unwrap_or_default()
             .pop()
             .map_or(sealed.header.number, |newest| newest.number);
         let is_sealed =

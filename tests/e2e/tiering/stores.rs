@@ -200,6 +200,8 @@ fn a_misconfigured_bucket_is_named_and_nothing_is_evicted() {
 fn an_upload_outlasts_its_timeout_while_it_is_sent_but_not_afterwards() {
     const CHUNKS: usize = 32;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    // Linux may otherwise grow the buffer until it holds the whole upload.
+    socket2::SockRef::from(&listener).set_recv_buffer_size(128 << 10).expect("a socket option");
     let url = Minio::url_at(listener.local_addr().expect("an address"), "a");
     let server = std::thread::spawn(move || {
         [(100, "HTTP/1.1 200 OK\r\nETag: 0\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"), (0, "")].map(

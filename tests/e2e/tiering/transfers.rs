@@ -8,7 +8,7 @@ use loggos_client::{
     Admin, AnyError, Cluster, GroupConfig, Message, OffsetReset, Output, Pipeline, Received, Subscription,
     TransactionalConfig, TransactionalConsumer, TransactionalProducer,
 };
-use loggos_harness::eventually;
+use loggos_harness::until;
 use rand::RngExt;
 use tokio::runtime::{Builder, Runtime};
 
@@ -39,6 +39,8 @@ pub fn start(cluster: &Tiered) -> Runtime {
     for role in ["v1", "v2", "aborter"] {
         let mut config = TransactionalConfig::new(&bootstrap, role);
         config.epoch_per_transaction = role == "v2";
+        // Each snapshot must have all three ids, however late a worker starts.
+        until("the id exists", || runtime.block_on(TransactionalProducer::init(config.clone())).ok());
         let group = GroupConfig { reset: OffsetReset::Earliest, ..GroupConfig::new(&bootstrap, GROUP) };
         runtime.spawn(async move {
             while let Err(error) = work(config.clone(), (role != "aborter").then(|| group.clone())).await {
@@ -77,21 +79,26 @@ async fn work(config: TransactionalConfig, group: Option<GroupConfig>) -> Result
 
 /// The group's offsets by partition.
 fn offsets(cluster: &Tiered) -> BTreeMap<i32, i64> {
-    let offsets = runtime().block_on(async {
-        let config = GroupConfig::new(&cluster.bootstrap(), GROUP).fetch.cluster;
-        Admin::new(Cluster::new(config)).group_offsets(&GROUP.into()).await
-    });
-    offsets.into_iter().flatten().map(|(id, offset)| (id.partition.raw(), offset.raw())).collect()
+    let fetch = || {
+        runtime().block_on(async {
+            let config = GroupConfig::new(&cluster.bootstrap(), GROUP).fetch.cluster;
+            Admin::new(Cluster::new(config)).group_offsets(&GROUP.into()).await
+        })
+    };
+    let offsets = until("the group has a coordinator", || fetch().ok());
+    offsets.into_iter().map(|(id, offset)| (id.partition.raw(), offset.raw())).collect()
 }
 
 /// Waits until more than `count` orders are committed, and returns their number.
 pub fn wait_for(cluster: &Tiered, count: i64) -> i64 {
     let mut committed = 0;
-    eventually("transfers are committed", || {
-        std::thread::sleep(Duration::from_millis(100));
-        committed = offsets(cluster).values().sum();
-        committed > count
-    });
+    // The deadline is for each step, since the rate depends on the machine.
+    while committed <= count {
+        committed = until("transfers are committed", || {
+            std::thread::sleep(Duration::from_millis(100));
+            Some(offsets(cluster).values().sum::<i64>()).filter(|now| *now > committed)
+        });
+    }
     committed
 }
 

@@ -92,7 +92,9 @@ impl Brokers {
         let request = CreateTopicsRequest::default().with_timeout_ms(30_000).with_topics(vec![requested]);
         until("the topic is created", || {
             let code = ErrorCode::new(self.call_any(7, &request).ok()?.topics[0].error_code);
-            [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS].contains(&code).then_some(())
+            // A topic that is still being deleted also exists, but has no metadata.
+            (code.is_none() || code == ErrorCode::TOPIC_ALREADY_EXISTS && self.topic(topic).is_some())
+                .then_some(())
         });
         until("the topic has leaders", || {
             self.topic(topic).filter(|topic| topic.leaders.iter().all(Option::is_some))
