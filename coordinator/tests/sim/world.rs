@@ -4,8 +4,7 @@
 mod disks;
 mod links;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{Incarnation, ServerId, Slot};
@@ -78,32 +77,6 @@ pub struct Chunk {
     bytes: bytes::Bytes,
 }
 
-struct Scheduled {
-    at: True,
-    order: u64,
-    what: SimEvent,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
-}
-
 /// The whole simulation.
 pub struct World {
     /// The parameters of this run.
@@ -123,7 +96,7 @@ pub struct World {
     /// Whether faults still happen.
     pub failing: bool,
     founding: Config,
-    queue: BinaryHeap<Reverse<Scheduled>>,
+    queue: BTreeMap<(True, u64), SimEvent>,
     order: u64,
 }
 
@@ -160,7 +133,7 @@ impl World {
             workload,
             failing: true,
             founding: founding.clone(),
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             order: 0,
         };
         for member in founding.members {
@@ -198,7 +171,7 @@ impl World {
     /// Schedules an event so many microseconds from now.
     pub fn after(&mut self, micros: True, what: SimEvent) {
         self.order += 1;
-        self.queue.push(Reverse(Scheduled { at: self.now() + micros, order: self.order, what }));
+        self.queue.insert((self.now() + micros, self.order), what);
     }
 
     /// Lets everything happen until `end`.
@@ -206,10 +179,10 @@ impl World {
     /// # Errors
     /// The first rule that is broken.
     pub fn run_until(&mut self, end: True) -> Step {
-        while self.queue.peek().is_some_and(|Reverse(next)| next.at <= end) {
-            let Some(Reverse(next)) = self.queue.pop() else { break };
-            self.judge.facts.now = self.judge.facts.now.max(next.at);
-            self.dispatch(next.what)?;
+        while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
+            let ((at, _), what) = next.remove_entry();
+            self.judge.facts.now = self.judge.facts.now.max(at);
+            self.dispatch(what)?;
         }
         self.judge.facts.now = end;
         Ok(())
