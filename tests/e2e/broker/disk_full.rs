@@ -1,10 +1,10 @@
 //! A full disk: produce gets a storage error, reads go on, and writing resumes when space returns.
 
 use loggos_harness::{DEADLINE, Server, eventually, is_root, loggos_ok};
-use rdkafka::config::ClientConfig;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
 use crate::support::disk_image::Image;
+use crate::support::librdkafka;
 use crate::support::produce_load::read_numbers;
 
 /// Enough for a small journal ring and a few segments.
@@ -19,12 +19,7 @@ fn a_full_disk_rejects_produce_and_loses_nothing() {
     let server = Server::start_in(&image.path().join("data"), &["--set", "loggos.journal.bytes=33554432"]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "full", "--bootstrap", &bootstrap]);
-    let producer: FutureProducer = ClientConfig::new()
-        .set("bootstrap.servers", &bootstrap)
-        .set("retries", "0")
-        .set("message.timeout.ms", "20000")
-        .create()
-        .expect("a producer");
+    let producer: FutureProducer = librdkafka::client(&bootstrap, "retries=0 message.timeout.ms=20000");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut sent = Vec::new();
     let mut number = 0_u64;

@@ -4,27 +4,18 @@
 use std::time::Duration;
 
 use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::Consumer;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 
+use crate::support::librdkafka;
+
 fn end_of(bootstrap: &str, topic: &str) -> i64 {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "x")
-        .create()
-        .expect("a consumer");
+    let consumer = librdkafka::consumer(bootstrap, "x", "");
     consumer.fetch_watermarks(topic, 0, DEADLINE).expect("watermarks").1
 }
 
 fn producer(bootstrap: &str, acks: &str) -> ThreadedProducer<DefaultProducerContext> {
-    ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("acks", acks)
-        .set("linger.ms", "0")
-        .set("message.timeout.ms", "60000")
-        .create()
-        .expect("a producer")
+    librdkafka::client(bootstrap, &format!("acks={acks} linger.ms=0 message.timeout.ms=60000"))
 }
 
 fn send(producer: &ThreadedProducer<DefaultProducerContext>, topic: &str, count: usize) {

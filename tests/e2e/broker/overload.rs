@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_harness::brokers::produce_request;
 use loggos_harness::wire::{Client, batch, name};
 use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, RecordView};
@@ -18,7 +19,7 @@ use loggos_protocol::kafka::messages::{BrokerId, FetchRequest, ProduceRequest, f
 use tempfile::TempDir;
 
 use crate::support::faulty_disk::{Fault, FaultyDisk};
-use crate::support::requests::{code, end, write, written};
+use crate::support::requests::{code, end, written};
 use crate::support::tree_client::{OPEN, connect, runtime};
 
 const SMALL_BUDGET: &str = "queued.max.request.bytes=1000000";
@@ -46,12 +47,6 @@ fn records(compression: Compression, count: u8, bytes: usize) -> Bytes {
         builder.push(&RecordView { timestamp, key: Some(&[key]), value: Some(&value), headers: &[] });
     }
     builder.build().to_bytes()
-}
-
-fn produce(acks: i16, records: Bytes) -> ProduceRequest {
-    let mut request = write("t", acks);
-    request.topic_data[0].partition_data[0].records = Some(records);
-    request
 }
 
 /// Sends the request on so many connections at once, and runs `meanwhile`.
@@ -103,7 +98,7 @@ fn producers_wait_outside_for_a_hung_disk_while_other_requests_get_through() {
     let mut client = with_topic(&server, &[1], &[]);
     disk.inject(Fault::Hung, "/broker/");
     within_memory(&server, 100, || {
-        crowd(&server, 160, &produce(-1, records(Compression::None, 1, 1_000_000)), || {
+        crowd(&server, 160, &produce_request("t", 0, records(Compression::None, 1, 1_000_000)), || {
             eventually("producers wait", || metric(&server, WAITS) >= 100.0);
             assert_eq!(ErrorCode::new(client.heartbeat("g").error_code), ErrorCode::UNKNOWN_MEMBER_ID);
             assert_ne!(client.heartbeat(&"g".repeat(20_000)).error_code, 0);
@@ -124,7 +119,7 @@ fn records_that_wait_for_a_follower_hold_neither_memory_nor_the_budget() {
     with_topic(&leader, &[1, 2], &[]);
     follower.pause();
     within_memory(&leader, 100, || {
-        crowd(&leader, 140, &produce(-1, records(Compression::None, 1, 1_000_000)), || {
+        crowd(&leader, 140, &produce_request("t", 0, records(Compression::None, 1, 1_000_000)), || {
             eventually("all are written", || first_segment(&leader).len() > 140_000_000);
             follower.resume();
         });
@@ -166,7 +161,7 @@ fn clients_that_stall_after_a_prefix_or_are_throttled_hold_up_nobody() {
     drop(stalled);
 
     loggos_ok(&["quota", "set", "*", "--produce", "1KB/s", "--bootstrap", &server.bootstrap()]);
-    let request = produce(-1, records(Compression::None, 1, 50_000));
+    let request = produce_request("t", 0, records(Compression::None, 1, 50_000));
     eventually("it is throttled", || client.call(9, &request).throttle_time_ms > 0);
     let before = end(&server, "t");
     client.send(9, &request).expect("sent");
@@ -180,7 +175,7 @@ fn well_compressed_batches_are_checked_and_compacted_in_little_memory() {
     let configs = [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
     let mut client = with_topic(&server, &[1], &configs);
     within_memory(&server, 70, || {
-        crowd(&server, 2, &produce(-1, records(Compression::Zstd, 200, 500_000)), || {});
+        crowd(&server, 2, &produce_request("t", 0, records(Compression::Zstd, 200, 500_000)), || {});
         let passes = metric(&server, "loggos_compaction_passes_total");
         eventually("they are compacted", || {
             assert_eq!(client.produce("t", records(Compression::Zstd, 1, 1)), ErrorCode::NONE);
@@ -196,7 +191,7 @@ fn short_lived_producers_evict_the_longest_idle_but_not_one_that_keeps_writing()
     let send = |server: &Server, id, sequence| {
         let mut batch = batch();
         batch.restamp_producer(ProducerId::new(id), ProducerEpoch::new(0), Sequence::new(sequence));
-        let response = Client::connect(server).call(9, &produce(-1, batch.to_bytes()));
+        let response = Client::connect(server).call(9, &produce_request("t", 0, batch.to_bytes()));
         assert_eq!(code(&response), ErrorCode::NONE);
         response.responses[0].partition_responses[0].base_offset
     };

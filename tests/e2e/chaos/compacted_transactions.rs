@@ -12,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaResult;
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
-use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, ClientContext, Message, Offset};
 
 use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use crate::support::client_log::ClientLog;
+use crate::support::librdkafka;
 use crate::support::random::seeded;
 
 pub const TOPIC: &str = "ledger";
@@ -71,11 +72,11 @@ struct View {
 
 impl Ledger {
     fn config(&self) -> ClientConfig {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &self.bootstrap).set("socket.timeout.ms", "5000");
-        config.set("socket.connection.setup.timeout.ms", "2000").set("reconnect.backoff.max.ms", "500");
-        config.set("topic.metadata.refresh.interval.ms", "2000");
-        config
+        librdkafka::config(
+            &self.bootstrap,
+            "socket.timeout.ms=5000 socket.connection.setup.timeout.ms=2000 reconnect.backoff.max.ms=500 \
+             topic.metadata.refresh.interval.ms=2000",
+        )
     }
 
     fn outcomes(&self) -> Vec<Outcome> {
@@ -125,10 +126,7 @@ impl Ledger {
         config.set("group.id", TOPIC).set("enable.auto.commit", "false").set("check.crcs", "true");
         let consumer: BaseConsumer =
             config.set("isolation.level", "read_committed").create().expect("a consumer");
-        let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_range(TOPIC, 0, PARTITIONS - 1);
-        partitions.set_all_offsets(Offset::Beginning).expect("offsets");
-        consumer.assign(&partitions).expect("an assignment");
+        librdkafka::assign(&consumer, TOPIC, 0..PARTITIONS, Offset::Beginning);
         let mut views: Vec<View> = (0..PARTITIONS).map(|_| View::default()).collect();
         let mut deadline = Instant::now() + TIMEOUT;
         while views.iter().any(|view| view.own.last() < Some(&last)) {

@@ -20,7 +20,7 @@ const TOPICS: [&str; 2] = ["jobs", "dlq.jobs"];
 #[test]
 #[ignore = "minutes of kills: make chaos"]
 fn no_letter_is_lost_in_many_kills() {
-    let kills = std::env::var("LOGGOS_LETTER_KILLS").map_or(100, |text| text.parse().expect("a number"));
+    let kills = loggos_seeds::number("LOGGOS_LETTER_KILLS").unwrap_or(100);
     let dir = TempDir::with_prefix("loggos-letters-").expect("a temporary directory");
     let options = ["--session-timeout-ms", "4000", "--set", "leader.imbalance.check.interval.seconds=1"];
     let mut servers = combined::cluster(&dir, &[&EAGER[..], &options].concat());

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use loggos_harness::{Server, http_get, loggos_ok};
-use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use crate::support::disk_image::Image;
+use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad, check, read_numbers};
 
 /// Above the largest size from which any disk bypasses the journal.
@@ -30,11 +30,7 @@ impl MixedLoad {
             &[&["topic", "create", "cut", "--partitions", "1", "--bootstrap", &bootstrap], &configs[..]]
                 .concat(),
         );
-        let large = ClientConfig::new()
-            .set("bootstrap.servers", &bootstrap)
-            .set("message.max.bytes", "5000000")
-            .create()
-            .expect("a producer");
+        let large = librdkafka::client(&bootstrap, "message.max.bytes=5000000");
         let plan =
             Plan { bootstrap, topic: "cut".to_owned(), partitions: 1, idempotent: false, record_bytes: 30 };
         Self { small: ProduceLoad::start(plan.clone()), plan, large }
@@ -76,7 +72,7 @@ fn large_records(server: &Server) -> usize {
 /// Odd rounds have a reader, so that they sync the page cache instead of writing directly.
 #[test]
 fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
-    let kills = std::env::var("LOGGOS_KILLS").ok().and_then(|kills| kills.parse::<u64>().ok());
+    let kills = loggos_seeds::number("LOGGOS_KILLS");
     for round in 0..kills.map_or(2, |kills| kills / 10) {
         let Some(image) = Image::new(IMAGE_MIB) else { return };
         let mut server = Server::start_in(&image.path().join("data"), &[]);

@@ -4,14 +4,14 @@ use loggos_harness::{Server, loggos_ok};
 
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
-const KILLS: usize = 20;
+const KILLS: u64 = 20;
 const PARTITIONS: i32 = 4;
 /// Acknowledgements between two kills.
 const RECORDS_BETWEEN: usize = 300;
 
 #[test]
 fn nothing_acknowledged_is_lost_duplicated_or_reordered_over_twenty_kills() {
-    let kills = std::env::var("LOGGOS_KILLS").ok().and_then(|kills| kills.parse().ok());
+    let kills = loggos_seeds::number("LOGGOS_KILLS");
     storm_over_kills(&[], kills.unwrap_or(KILLS));
 }
 
@@ -20,7 +20,7 @@ fn without_the_journal_each_segment_is_synced_and_nothing_is_lost_either() {
     storm_over_kills(&["--set", "loggos.journal=none"], 3);
 }
 
-fn storm_over_kills(settings: &[&str], kills: usize) {
+fn storm_over_kills(settings: &[&str], kills: u64) {
     let mut server = Server::start(settings);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "storm", "--partitions", "4", "--bootstrap", &bootstrap]);

@@ -183,9 +183,8 @@ pub(super) fn planned_faults_with_store(servers: usize) -> (u64, Vec<Event>) {
 
 /// The same, with these kinds of faults.
 pub(super) fn planned_faults_of(servers: usize, kinds: &[Fault]) -> (u64, Vec<Event>) {
-    let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = variable("LOGGOS_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed);
-    let seconds = variable("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
+    let seed = loggos_seeds::number("LOGGOS_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed);
+    let seconds = loggos_seeds::number("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
     eprintln!("chaos of {servers}: LOGGOS_CHAOS_SEED={seed} LOGGOS_CHAOS_SECONDS={seconds}");
     (seed, schedule(seed, Duration::from_secs(seconds), servers, kinds))
 }

@@ -14,12 +14,12 @@ use loggos_harness::brokers::Brokers;
 use loggos_harness::share::{ACCEPT, Ack, Acks, Consumer, Fetched, GAP, Limits, REJECT, RELEASE, progress};
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
-use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use rdkafka::{Message, Offset};
 
 use super::random_faults::{PARTITIONS, TIMEOUT};
 use crate::queues::fixture::letter_header;
+use crate::support::librdkafka;
 use crate::support::random::seeded;
 
 /// The config of a topic for dead letters.
@@ -142,15 +142,12 @@ impl Group {
 
     /// The hash of the value at each offset that `read_committed` shows.
     fn committed(&self) -> HashMap<(i32, i64), u64> {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &self.bootstrap).set("group.id", "verdict");
-        config.set("enable.auto.commit", "false").set("enable.partition.eof", "true");
-        let consumer: BaseConsumer =
-            config.set("isolation.level", "read_committed").create().expect("a consumer");
-        let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_range(self.topic, 0, PARTITIONS - 1);
-        partitions.set_all_offsets(Offset::Beginning).expect("offsets");
-        consumer.assign(&partitions).expect("an assignment");
+        let consumer = librdkafka::consumer(
+            &self.bootstrap,
+            "verdict",
+            "enable.auto.commit=false enable.partition.eof=true isolation.level=read_committed",
+        );
+        librdkafka::assign(&consumer, self.topic, 0..PARTITIONS, Offset::Beginning);
         let (mut found, mut ended) = (HashMap::new(), BTreeSet::new());
         while ended.len() < PARTITIONS as usize {
             match consumer.poll(TIMEOUT).expect("the topic is readable") {

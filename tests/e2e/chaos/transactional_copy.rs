@@ -26,6 +26,7 @@ use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 use super::assignment::Assignment;
 use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
+use crate::support::librdkafka;
 use crate::support::random::seeded;
 use crate::transactions::java;
 
@@ -78,15 +79,11 @@ impl Workload {
 
     /// Requests time out sooner than most faults end, so that abandoned ones arrive late.
     fn config(&self) -> ClientConfig {
-        let mut config = ClientConfig::new();
-        config
-            .set("bootstrap.servers", &self.bootstrap)
-            .set("socket.timeout.ms", "2000")
-            .set("reconnect.backoff.max.ms", "500");
-        config
-            .set("topic.metadata.refresh.interval.ms", "2000")
-            .set("socket.connection.setup.timeout.ms", "2000");
-        config
+        librdkafka::config(
+            &self.bootstrap,
+            "socket.timeout.ms=2000 reconnect.backoff.max.ms=500 topic.metadata.refresh.interval.ms=2000 \
+             socket.connection.setup.timeout.ms=2000",
+        )
     }
 
     fn consumer(&self, group: &str) -> BaseConsumer<Rebalanced> {

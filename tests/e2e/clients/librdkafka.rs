@@ -7,19 +7,19 @@ use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
 };
 use rdkafka::client::DefaultClientContext;
-use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{Offset, TopicPartitionList};
 
+use crate::support::librdkafka;
+
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 const ACKS: [&str; 3] = ["0", "1", "all"];
 
 fn producer(bootstrap: &str, settings: &[(&str, &str)]) -> FutureProducer {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", bootstrap).set("message.timeout.ms", "60000").set("linger.ms", "5");
+    let mut config = librdkafka::config(bootstrap, "message.timeout.ms=60000 linger.ms=5");
     for (key, value) in settings {
         config.set(*key, *value);
     }
@@ -27,20 +27,11 @@ fn producer(bootstrap: &str, settings: &[(&str, &str)]) -> FutureProducer {
 }
 
 fn consumer(bootstrap: &str) -> BaseConsumer {
-    ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "by-hand")
-        .set("enable.auto.commit", "false")
-        .set("check.crcs", "true")
-        .set("auto.offset.reset", "error")
-        .create()
-        .expect("a consumer")
-}
-
-fn assign(consumer: &BaseConsumer, topic: &str, partition: i32, offset: Offset) {
-    let mut list = TopicPartitionList::new();
-    list.add_partition_offset(topic, partition, offset).expect("an offset");
-    consumer.assign(&list).expect("an assignment");
+    librdkafka::consumer(
+        bootstrap,
+        "by-hand",
+        "enable.auto.commit=false check.crcs=true auto.offset.reset=error",
+    )
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -81,7 +72,7 @@ fn every_codec_and_acknowledgement_comes_back_byte_identical() {
                 }
             });
             let consumer = consumer(&bootstrap);
-            assign(&consumer, &topic, 0, Offset::Beginning);
+            librdkafka::assign(&consumer, &topic, [0], Offset::Beginning);
             for (n, payload) in payloads.iter().enumerate() {
                 let message = consumer.poll(DEADLINE).expect("a record in time").expect("a record");
                 assert_eq!(message.offset(), n as i64);
@@ -117,7 +108,7 @@ fn a_consumer_starts_at_an_offset_or_at_a_time_and_rewinds() {
     requested.add_partition_offset("times", 0, Offset::Offset(10_405)).expect("a time");
     let found = consumer.offsets_for_times(requested, DEADLINE).expect("offsets for times");
     assert_eq!(found.elements()[0].offset(), Offset::Offset(41), "the first record at or after the time");
-    assign(&consumer, "times", 0, Offset::Offset(41));
+    librdkafka::assign(&consumer, "times", [0], Offset::Offset(41));
     let first = consumer.poll(DEADLINE).expect("in time").expect("a record");
     assert_eq!((first.offset(), first.payload()), (41, Some(&b"record 41"[..])));
     consumer.seek("times", 0, Offset::Offset(7), DEADLINE).expect("a rewind");
@@ -134,8 +125,7 @@ fn a_consumer_starts_at_an_offset_or_at_a_time_and_rewinds() {
 fn topics_are_administered_as_on_kafka() {
     let server = Server::start(&["--set", "auto.create.topics.enable=false"]);
     let bootstrap = server.bootstrap();
-    let admin: AdminClient<DefaultClientContext> =
-        ClientConfig::new().set("bootstrap.servers", &bootstrap).create().expect("an admin client");
+    let admin: AdminClient<DefaultClientContext> = librdkafka::client(&bootstrap, "");
     let options = AdminOptions::new().operation_timeout(Some(DEADLINE)).request_timeout(Some(DEADLINE));
     runtime().block_on(async {
         let topic = NewTopic::new("managed", 3, TopicReplication::Fixed(1)).set("retention.ms", "60000");
@@ -233,14 +223,9 @@ fn a_consumer_that_lags_behind_retention_resumes_at_the_log_start() {
     eventually("old segments go", || {
         check.fetch_watermarks("short", 0, DEADLINE).is_ok_and(|(low, _)| low > 100)
     });
-    let lagging: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &bootstrap)
-        .set("group.id", "by-hand")
-        .set("enable.auto.commit", "false")
-        .set("auto.offset.reset", "earliest")
-        .create()
-        .expect("a consumer");
-    assign(&lagging, "short", 0, Offset::Offset(3));
+    let lagging =
+        librdkafka::consumer(&bootstrap, "by-hand", "enable.auto.commit=false auto.offset.reset=earliest");
+    librdkafka::assign(&lagging, "short", [0], Offset::Offset(3));
     let message = lagging.poll(DEADLINE).expect("in time").expect("a record");
     let (low, _) = check.fetch_watermarks("short", 0, DEADLINE).expect("watermarks");
     assert!(
@@ -248,7 +233,7 @@ fn a_consumer_that_lags_behind_retention_resumes_at_the_log_start() {
         "at the log start, not at 3"
     );
     let strict = consumer(&bootstrap);
-    assign(&strict, "short", 0, Offset::Offset(3));
+    librdkafka::assign(&strict, "short", [0], Offset::Offset(3));
     let rejected = strict.poll(Duration::from_secs(30)).expect("in time");
     assert!(rejected.is_err(), "out of range is an error where no reset is requested: {rejected:?}");
 }

@@ -10,18 +10,18 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use loggos_harness::{DEADLINE, Java, Server, binary, have, kafka, loggos_ok};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::Offset;
 use rdkafka::message::Message;
-use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
 
-const MIB_DEFAULT: usize = 200;
+use crate::support::librdkafka;
+
+const MIB_DEFAULT: u64 = 200;
 /// Longer lines are left out: a record has its limit.
 const LINE_LIMIT: usize = 200_000;
 
 fn mib() -> usize {
-    std::env::var("LOGGOS_INTEROP_MIB").ok().and_then(|mib| mib.parse().ok()).unwrap_or(MIB_DEFAULT)
+    loggos_seeds::number("LOGGOS_INTEROP_MIB").unwrap_or(MIB_DEFAULT) as usize
 }
 
 fn sources(under: &Path, found: &mut Vec<PathBuf>) {
@@ -92,17 +92,8 @@ fn pipe(what: &str, command: &mut Command, input: Option<&Path>, output: &Path, 
 }
 
 fn by_librdkafka(bootstrap: &str, topic: &str, partitions: i32, lines: usize, output: &Path, bytes: usize) {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "sources")
-        .set("enable.auto.commit", "false")
-        .create()
-        .expect("a consumer");
-    let mut list = TopicPartitionList::new();
-    for partition in 0..partitions {
-        list.add_partition_offset(topic, partition, Offset::Beginning).expect("a position");
-    }
-    consumer.assign(&list).expect("assigned");
+    let consumer = librdkafka::consumer(bootstrap, "sources", "enable.auto.commit=false");
+    librdkafka::assign(&consumer, topic, 0..partitions, Offset::Beginning);
     let mut out = BufWriter::new(fs::File::create(output).expect("a file"));
     let began = Instant::now();
     for _ in 0..lines {

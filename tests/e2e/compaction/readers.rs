@@ -7,11 +7,11 @@ use loggos_harness::cluster::segments;
 use loggos_harness::{DEADLINE, Server, loggos_ok, peer_path, root};
 use loggos_protocol::batch::{BatchOptions, BatchProducer, Compression};
 use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicPartition};
-use rdkafka::ClientConfig;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
 
 use super::jvm::{Program, java};
 use super::topic::*;
+use crate::support::librdkafka;
 use crate::support::load::visible;
 use crate::support::scratch::{Scratch, records};
 
@@ -100,10 +100,7 @@ fn a_mirror_crosses_gaps_of_billions_of_offsets() {
 
 /// Commits two transactions and aborts two; one record of them survives.
 fn write_transactions(server: &Server) {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", server.bootstrap()).set("transactional.id", "writer");
-    let producer: BaseProducer = config.create().expect("a producer");
-    producer.init_transactions(DEADLINE).expect("initialised");
+    let producer = librdkafka::transactional(&server.bootstrap(), "writer");
     for (key, commits) in [("hot", true), ("aborted", false), ("committed", true), ("committed", false)] {
         producer.begin_transaction().expect("begun");
         producer

@@ -7,10 +7,11 @@ use std::time::Duration;
 use loggos_harness::DEADLINE;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Message};
 use serde_json::json;
 
 use super::fixture::Api;
+use crate::support::librdkafka;
 
 impl Api {
     /// Creates a topic, with the values `0..records` in partition 0.
@@ -20,8 +21,7 @@ impl Api {
     }
 
     pub fn config(&self, settings: &[(&str, &str)]) -> ClientConfig {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &self.bootstrap);
+        let mut config = librdkafka::config(&self.bootstrap, "");
         config.extend(settings.iter().map(|(key, value)| (key.to_string(), value.to_string())));
         config
     }
@@ -32,10 +32,7 @@ impl Api {
 
     /// Commits an offset of partition 0 without joining the group.
     pub fn commit(&self, group: &str, topic: &str, offset: i64) {
-        let consumer: BaseConsumer = self.config(&[("group.id", group)]).create().expect("a consumer");
-        let mut offsets = TopicPartitionList::new();
-        offsets.add_partition_offset(topic, 0, Offset::Offset(offset)).expect("an offset");
-        consumer.commit(&offsets, CommitMode::Sync).expect("a commit");
+        librdkafka::commit(&self.bootstrap, group, topic, 0, offset);
     }
 
     /// Starts a member of the group `name`, which reads the topic of the same name.

@@ -10,7 +10,7 @@ use zookeeper_client::Error;
 use crate::support::tree_client::{OPEN, connect};
 
 fn rounds() -> usize {
-    std::env::var("LOGGOS_FAIL_OVERS").ok().and_then(|text| text.parse().ok()).unwrap_or(2)
+    loggos_seeds::number("LOGGOS_FAIL_OVERS").unwrap_or(2) as usize
 }
 
 /// How a leader is lost, and how it comes back.

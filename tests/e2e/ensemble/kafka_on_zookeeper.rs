@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{Ensemble, Java, Process, free_port};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::Offset;
 use rdkafka::message::Message;
 use rdkafka::producer::{FutureProducer, FutureRecord};
-use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
+
+use crate::support::librdkafka;
 
 const BROKERS: usize = 3;
 const PARTITIONS: i32 = 6;
@@ -109,13 +109,8 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 async fn produce(bootstrap: &str, numbers: std::ops::Range<u32>) {
-    let producer: FutureProducer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("acks", "all")
-        .set("enable.idempotence", "true")
-        .set("message.timeout.ms", "180000")
-        .create()
-        .expect("a producer");
+    let producer: FutureProducer =
+        librdkafka::client(bootstrap, "acks=all enable.idempotence=true message.timeout.ms=180000");
     let sends = numbers.map(|number| {
         let (producer, text) = (producer.clone(), number.to_string());
         async move {
@@ -128,17 +123,8 @@ async fn produce(bootstrap: &str, numbers: std::ops::Range<u32>) {
 
 /// Every number below `end`, each once.
 fn consume(bootstrap: &str, end: u32) {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", format!("check-{end}"))
-        .set("check.crcs", "true")
-        .create()
-        .expect("a consumer");
-    let mut list = TopicPartitionList::new();
-    for partition in 0..PARTITIONS {
-        list.add_partition_offset("orders", partition, Offset::Beginning).expect("an offset");
-    }
-    consumer.assign(&list).expect("an assignment");
+    let consumer = librdkafka::consumer(bootstrap, &format!("check-{end}"), "check.crcs=true");
+    librdkafka::assign(&consumer, "orders", 0..PARTITIONS, Offset::Beginning);
     let mut found = Vec::new();
     let deadline = Instant::now() + TIMEOUT;
     while found.len() < end as usize {

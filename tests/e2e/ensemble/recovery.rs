@@ -6,6 +6,8 @@ use loggos_harness::combined::{cluster, in_sync};
 use loggos_harness::{Server, eventually, http_get, loggos, loggos_ok};
 use tempfile::TempDir;
 
+use crate::support::scratch::Scratch;
+
 fn recover(server: &Server, extra: &[&str]) -> (Option<i32>, String) {
     let dir = server.data_dir().to_str().expect("a path");
     let Output { status, stdout, stderr } =
@@ -15,12 +17,6 @@ fn recover(server: &Server, extra: &[&str]) -> (Option<i32>, String) {
 
 fn voters(server: &Server) -> usize {
     http_get(server.addresses().http, "/commands/status").1.matches(r#""role":"voter""#).count()
-}
-
-fn produce(dir: &TempDir, server: &Server, lines: &str) {
-    let file = dir.path().join("lines");
-    std::fs::write(&file, lines).expect("a file");
-    loggos_ok(&["produce", "storm", file.to_str().expect("a path"), "--bootstrap", &server.bootstrap()]);
 }
 
 fn records(server: &Server) -> Vec<String> {
@@ -50,7 +46,7 @@ fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
     let lost_id = number(&servers[2]);
     loggos_ok(&["topic", "create", "storm", "--partitions", "6", "--bootstrap", &servers[0].bootstrap()]);
     eventually("all replicas are in sync", || in_sync(&servers[0].bootstrap(), 3));
-    produce(&dir, &servers[0], "a\nb\nc\n");
+    Scratch::new().produce(&format!("storm -b {}", servers[0].bootstrap()), "a\nb\nc\n");
     let (code, output) = recover(&servers[1], &["--yes"]);
     assert!(code == Some(2) && output.contains("in use by another process"), "{output}");
     servers[1].kill();
@@ -88,7 +84,7 @@ fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
         .restart_with(&own.iter().map(String::as_str).chain(["--broker-id", &lost_id]).collect::<Vec<_>>());
     eventually("three vote again", || voters(&servers[1]) == 3);
     eventually("all replicas are in sync again", || in_sync(&servers[1].bootstrap(), 3));
-    produce(&dir, &servers[0], "d\n");
+    Scratch::new().produce(&format!("storm -b {}", servers[0].bootstrap()), "d\n");
     assert_eq!(servers[1].stop(), Some(0));
     eventually("the replacements have every record", || records(&servers[2]) == ["a", "b", "c", "d"]);
 }

@@ -10,10 +10,11 @@ use loggos_harness::{DEADLINE, Server, eventually, have, loggos, loggos_ok};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::group::RunBy;
 use loggos_registry::Registry;
-use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
+
+use crate::support::librdkafka;
 
 fn consumer(bootstrap: &str, group: &str) -> BaseConsumer {
     consumer_with_session(bootstrap, group, 6)
@@ -21,26 +22,16 @@ fn consumer(bootstrap: &str, group: &str) -> BaseConsumer {
 
 /// A consumer with this session timeout in seconds.
 fn consumer_with_session(bootstrap: &str, group: &str, seconds: u32) -> BaseConsumer {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", group)
-        .set("enable.auto.commit", "false")
-        .set("auto.offset.reset", "earliest")
-        .set("session.timeout.ms", (seconds * 1000).to_string())
-        .set("reconnect.backoff.max.ms", "200")
-        .create()
-        .expect("a consumer");
+    let usual = "enable.auto.commit=false auto.offset.reset=earliest reconnect.backoff.max.ms=200";
+    let consumer =
+        librdkafka::consumer(bootstrap, group, &format!("{usual} session.timeout.ms={}", seconds * 1000));
     consumer.subscribe(&["shared"]).expect("subscribed");
     consumer
 }
 
 /// Sends the numbers, spread over the topic's partitions.
 fn produce(bootstrap: &str, partitions: i32, numbers: std::ops::Range<u32>) {
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("acks", "all")
-        .create()
-        .expect("a producer");
+    let producer = librdkafka::producer(bootstrap, "acks=all");
     for number in numbers {
         let text = number.to_string();
         let partition = i32::try_from(number).expect("small") % partitions;

@@ -17,11 +17,11 @@ use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{DEADLINE, Process, Server, binary, eventually, loggos, loggos_ok};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_registry::Registry;
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::Consumer;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad};
 
 const TOPIC: &str = "shared";
@@ -290,11 +290,7 @@ fn a_group_is_run_in_one_way_and_the_other_kind_is_rejected() {
 fn kinds_keep_apart(cluster: &Cluster) {
     let runtime = runtime();
     cluster.create_topic(PARTITIONS);
-    let broker_run: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &cluster.bootstrap)
-        .set("group.id", "theirs")
-        .create()
-        .expect("a consumer");
+    let broker_run = librdkafka::consumer(&cluster.bootstrap, "theirs", "");
     broker_run.subscribe(&[TOPIC]).expect("subscribed");
     eventually("librdkafka's consumer has joined", || {
         broker_run.poll(Duration::from_millis(50));
@@ -315,11 +311,7 @@ fn kinds_keep_apart(cluster: &Cluster) {
     assert!(output.contains("run by the brokers"), "{output}");
     let _member = Member::start(cluster, "ours");
     cluster.owned_by(&runtime, "ours", 1);
-    let rejected: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &cluster.bootstrap)
-        .set("group.id", "ours")
-        .create()
-        .expect("a consumer");
+    let rejected = librdkafka::consumer(&cluster.bootstrap, "ours", "");
     rejected.subscribe(&[TOPIC]).expect("subscribed");
     eventually("librdkafka's consumer is rejected", || {
         matches!(rejected.poll(Duration::from_millis(50)), Some(Err(_)))

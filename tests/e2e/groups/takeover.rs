@@ -219,7 +219,7 @@ fn a_lost_server_s_groups_are_served_elsewhere_without_a_rejoin() {
 #[test]
 #[ignore = "figures, on a quiet machine"]
 fn how_soon_groups_of_a_lost_broker_are_served() {
-    let rounds = std::env::var("LOGGOS_TAKE_OVERS").ok().and_then(|text| text.parse().ok()).unwrap_or(9);
+    let rounds = loggos_seeds::number("LOGGOS_TAKE_OVERS").unwrap_or(9) as usize;
     let mut took = lose_each(rounds);
     took.sort_unstable();
     let at = |part: f64| took[((took.len() - 1) as f64 * part) as usize].as_millis();

@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{DEADLINE, Java, Process, Server, fetched, have, loggos_ok, peer_path, root};
-use rdkafka::config::ClientConfig;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
+
+use crate::support::librdkafka;
 
 const PARTITIONS: i32 = 6;
 const TOPIC: &str = "shared";
@@ -82,11 +83,7 @@ impl Traffic {
     fn start(bootstrap: &str) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let ended = Arc::clone(&over);
-        let producer: BaseProducer = ClientConfig::new()
-            .set("bootstrap.servers", bootstrap)
-            .set("enable.idempotence", "true")
-            .create()
-            .expect("a producer");
+        let producer = librdkafka::producer(bootstrap, "enable.idempotence=true");
         let thread = std::thread::spawn(move || {
             let mut next = 0u32;
             while !ended.load(Ordering::Relaxed) {

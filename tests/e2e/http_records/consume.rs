@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use loggos_harness::brokers::Brokers;
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_address, until};
-use rdkafka::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::consumer::Consumer;
+use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Http, Site, column};
+use crate::support::librdkafka;
 
 const QUICK_GROUPS: [&str; 2] = ["--set", "group.initial.rebalance.delay.ms=0"];
 
@@ -104,9 +104,7 @@ fn a_group_continues_at_its_committed_cursor(site: &Site) {
     assert_eq!((column(&page["records"], "value"), commit().0), (json!(["a"]), 204));
     assert_eq!(column(&http.get("/topics/jobs/records?group=workers")["records"], "value"), json!(["b"]));
 
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", site.server.bootstrap()).set("group.id", "workers");
-    let member: BaseConsumer = config.create().expect("a consumer");
+    let member = librdkafka::consumer(&site.server.bootstrap(), "workers", "");
     member.subscribe(&["jobs"]).expect("a subscription");
     let record = until("the member has a record", || member.poll(DEADLINE)).expect("no error");
     assert_eq!(rdkafka::Message::offset(&record), 1);
@@ -115,10 +113,7 @@ fn a_group_continues_at_its_committed_cursor(site: &Site) {
 
 fn only_committed_records_are_read(site: &Site) {
     site.run("topic create ledger --partitions 1");
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", site.server.bootstrap()).set("transactional.id", "ledger");
-    let producer: BaseProducer = config.create().expect("a producer");
-    producer.init_transactions(DEADLINE).expect("an epoch");
+    let producer = librdkafka::transactional(&site.server.bootstrap(), "ledger");
     let write = |value: &str| {
         producer.begin_transaction().expect("a transaction");
         producer.send(BaseRecord::<(), _>::to("ledger").payload(value)).expect("queued");

@@ -11,9 +11,10 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
+
+use crate::support::librdkafka;
 
 const BROKER: i8 = 4;
 
@@ -21,15 +22,12 @@ const BROKER: i8 = 4;
 fn a_flush_count_without_a_time_keeps_nobody_waiting() {
     let cluster = Cluster::combined(&["--set", "log.flush.interval.messages=9223372036854775807"]);
     cluster.create("t", 1);
-    let client = |name: &str, value: &str| {
-        ClientConfig::new().set("bootstrap.servers", cluster.bootstrap()).set(name, value).clone()
-    };
-    let consumer: BaseConsumer = client("isolation.level", "read_committed").create().expect("a consumer");
+    let consumer: BaseConsumer = librdkafka::client(&cluster.bootstrap(), "isolation.level=read_committed");
     // The commit's marker takes an offset too.
     for (name, value, end) in
         [("acks", "all", 1), ("acks", "1", 2), ("acks", "0", 3), ("transactional.id", "x", 5)]
     {
-        let producer: BaseProducer = client(name, value).create().expect("a producer");
+        let producer = librdkafka::producer(&cluster.bootstrap(), &format!("{name}={value}"));
         let is_transactional = name != "acks";
         if is_transactional {
             producer.init_transactions(DEADLINE).and_then(|()| producer.begin_transaction()).expect("begun");

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use loggos_harness::kafka::Kafka;
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, loggos, root};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::Offset;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use rdkafka::{Offset, TopicPartitionList};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::compaction::jvm::{Program, eventually_slow, java};
+use crate::support::librdkafka;
 use crate::support::scratch::{Running, Scratch};
 
 /// The addresses of two clusters.
@@ -74,30 +73,17 @@ fn records(cluster: &str, topic: &str) -> Vec<String> {
     lines
 }
 
-fn client(cluster: &str, key: &str, value: &str) -> ClientConfig {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", cluster).set(key, value);
-    config
-}
-
 fn commit(cluster: &str, topic: &str, offset: i64) {
-    let consumer: BaseConsumer = client(cluster, "group.id", "readers").create().expect("a consumer");
-    let mut offsets = TopicPartitionList::new();
-    offsets.add_partition_offset(topic, 0, Offset::Offset(offset)).expect("an offset");
-    eventually("it is committed", || consumer.commit(&offsets, CommitMode::Sync).is_ok());
+    librdkafka::commit(cluster, "readers", topic, 0, offset);
 }
 
 fn committed(cluster: &str, topic: &str) -> Offset {
-    let consumer: BaseConsumer = client(cluster, "group.id", "readers").create().expect("a consumer");
-    let mut partitions = TopicPartitionList::new();
-    partitions.add_partition(topic, 0);
-    consumer.committed_offsets(partitions, DEADLINE).expect("offsets").elements()[0].offset()
+    librdkafka::committed(cluster, "readers", topic, 0).expect("offsets")
 }
 
 /// Writes one record in a transaction that stays open.
 fn open_transaction(cluster: &str, topic: &str) -> BaseProducer {
-    let producer: BaseProducer = client(cluster, "transactional.id", "writer").create().expect("a producer");
-    producer.init_transactions(DEADLINE).expect("a producer id");
+    let producer = librdkafka::transactional(cluster, "writer");
     producer.begin_transaction().expect("a transaction");
     producer.send(BaseRecord::to(topic).key("k").payload("v").partition(0)).expect("queued");
     producer.flush(DEADLINE).expect("acknowledged");
@@ -286,7 +272,7 @@ fn counts(cluster: &str) -> Vec<(usize, usize)> {
 /// Runs the application from an empty state directory under traffic, and stops it before its producer.
 /// `meanwhile` runs once it has worked. Returns the next number.
 fn work_on(it: &Move, cluster: &str, first: usize, meanwhile: impl FnOnce()) -> usize {
-    let producer: BaseProducer = client(cluster, "enable.idempotence", "true").create().expect("a producer");
+    let producer = librdkafka::producer(cluster, "enable.idempotence=true");
     let (stop, stopped) = mpsc::channel::<()>();
     let traffic = std::thread::spawn(move || {
         let mut next = first;

@@ -11,10 +11,10 @@ use loggos_harness::{DEADLINE, Release, STEADY, Server, eventually, free_port, h
 use loggos_protocol::batch::{Compression, Record};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition};
 use loggos_registry::clock;
-use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use tokio::runtime::Runtime;
 
+use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
 const OPEN: &str = "loggos.append.offsets=assigned";
@@ -93,8 +93,7 @@ impl Side {
     }
 
     fn producer(&self, configs: &str) -> BaseProducer {
-        let mut config = ClientConfig::from_iter(pairs(configs));
-        config.set("bootstrap.servers", &self.address).create().expect("a producer")
+        librdkafka::producer(&self.address, configs)
     }
 
     fn transactional(&self, id: &str) -> BaseProducer {

@@ -17,8 +17,9 @@ use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{
     DeleteGroupsRequest, DeleteRecordsRequest, FetchRequest, GroupId, ListOffsetsRequest, MetadataRequest,
 };
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::Consumer;
+
+use crate::support::librdkafka;
 
 const TOPIC: &str = "__consumer_offsets";
 
@@ -153,13 +154,11 @@ fn the_members_of_both_group_protocols_are_shown_with_their_partitions() {
     run(&server, "topic create shared");
     let mut monitor = Monitor::default();
     for protocol in ["classic", "consumer"] {
-        let consumer: BaseConsumer = ClientConfig::new()
-            .set("bootstrap.servers", server.bootstrap())
-            .set("group.protocol", protocol)
-            .set("group.id", protocol)
-            .set("client.id", "the-owner")
-            .create()
-            .expect("a consumer");
+        let consumer = librdkafka::consumer(
+            &server.bootstrap(),
+            protocol,
+            &format!("group.protocol={protocol} client.id=the-owner"),
+        );
         consumer.subscribe(&["shared"]).expect("subscribed");
         let key = [&[0, 2, 0, protocol.len() as u8], protocol.as_bytes()].concat();
         let has = |value: &[u8], part: &[u8]| value.windows(part.len()).any(|window| window == part);
@@ -176,12 +175,7 @@ fn the_members_of_both_group_protocols_are_shown_with_their_partitions() {
 #[test]
 fn a_pattern_that_the_broker_resolves_finds_it() {
     let server = Server::start(&[]);
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", server.bootstrap())
-        .set("group.protocol", "consumer")
-        .set("group.id", "monitor")
-        .create()
-        .expect("a consumer");
+    let consumer = librdkafka::consumer(&server.bootstrap(), "monitor", "group.protocol=consumer");
     consumer.subscribe(&["^__consumer.*"]).expect("subscribed");
     eventually("it is assigned", || {
         let _ = consumer.poll(std::time::Duration::from_millis(20));

@@ -256,16 +256,10 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
 #[test]
 #[ignore = "starts Kafka: make interop"]
 fn apache_kafka_responds_to_seeded_histories_as_loggos_does() {
-    let variable = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let seeds = match variable("LOGGOS_SHARE_HISTORY_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..variable("LOGGOS_SHARE_HISTORY_SEEDS").unwrap_or(100),
-    };
+    let seeds = loggos_seeds::Seeds::from_env("LOGGOS_SHARE_HISTORY_SEED", "LOGGOS_SHARE_HISTORY_SEEDS", 100);
     with_kafka(|kafka| {
         let server = shared_server();
         let loggos = server.bootstrap();
-        let failed: Vec<u64> =
-            seeds.filter(|seed| catch_unwind(|| replay(*seed, kafka, &loggos)).is_err()).collect();
-        assert_eq!(failed, [0; 0], "the seeds that differ");
+        seeds.run(seeds.all(), |seed| replay(seed, kafka, &loggos));
     });
 }

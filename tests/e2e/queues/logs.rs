@@ -6,20 +6,19 @@ use loggos_harness::brokers::now;
 use loggos_harness::share::{ACCEPT, GAP, Member, REJECT, RELEASE, ack};
 use loggos_harness::{DEADLINE, eventually};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 
 use super::fixture::{Queue, attempt, values};
 use crate::compaction::topic::COMPACT;
+use crate::support::librdkafka;
 use crate::tiering::fixture::{Tiered, value};
 
 struct Transactions(ThreadedProducer<DefaultProducerContext>, String);
 
 impl Transactions {
     fn new(queue: &Queue, id: &str) -> Self {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", &queue.bootstrap).set("transactional.id", id);
-        let producer: ThreadedProducer<_> = config.create().expect("a producer");
+        let producer: ThreadedProducer<_> =
+            librdkafka::client(&queue.bootstrap, &format!("transactional.id={id}"));
         producer.init_transactions(DEADLINE).expect("a producer id");
         producer.client().fetch_metadata(Some(&queue.name), DEADLINE).expect("metadata");
         Self(producer, queue.name.clone())

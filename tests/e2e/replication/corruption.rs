@@ -8,11 +8,10 @@ use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos, log
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::Offset;
 use rdkafka::message::Message;
-use rdkafka::{Offset, TopicPartitionList};
 
+use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad};
 use crate::support::scratch::{Scratch, records};
 
@@ -76,16 +75,8 @@ fn contents(server: &Server, dir: &str) -> Vec<u8> {
 
 /// The first `count` numbers of a partition, read without `check.crcs`.
 fn read_unchecked(bootstrap: &str, topic: &str, partition: i32, count: usize) -> Vec<u64> {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "trusting")
-        .set("enable.auto.commit", "false")
-        .set("check.crcs", "false")
-        .create()
-        .expect("a consumer");
-    let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(topic, partition, Offset::Beginning).expect("an offset");
-    consumer.assign(&assignment).expect("an assignment");
+    let consumer = librdkafka::consumer(bootstrap, "trusting", "enable.auto.commit=false check.crcs=false");
+    librdkafka::assign(&consumer, topic, [partition], Offset::Beginning);
     let mut numbers = Vec::new();
     let deadline = std::time::Instant::now() + DEADLINE;
     while numbers.len() < count {

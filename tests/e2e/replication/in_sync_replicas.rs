@@ -2,6 +2,7 @@
 //! catches up and rejoins the ISR.
 
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
+use loggos_harness::cluster::create_replicated;
 use loggos_harness::{DEADLINE, Server, eventually, loggos, loggos_ok};
 use loggos_protocol::ids::{PartitionId, TopicName};
 
@@ -41,19 +42,7 @@ fn all_in_sync(bootstrap: &str, topic: &str, count: usize) -> bool {
 fn nothing_acknowledged_is_lost_when_leaders_are_killed() {
     let (first, mut others) = cluster(&["--set", "default.replication.factor=3"]);
     let all = bootstrap(&first, &others);
-    loggos_ok(&[
-        "topic",
-        "create",
-        "storm",
-        "--partitions",
-        "6",
-        "--replication-factor",
-        "3",
-        "--config",
-        "min.insync.replicas=2",
-        "--bootstrap",
-        &first.bootstrap(),
-    ]);
+    create_replicated(&first.bootstrap(), "storm", 6);
     eventually("all replicas are in sync", || all_in_sync(&first.bootstrap(), "storm", 3));
     let leaders: std::collections::BTreeSet<String> =
         partitions(&first.bootstrap(), "storm").into_iter().map(|row| row[1].clone()).collect();
@@ -82,19 +71,7 @@ fn nothing_acknowledged_is_lost_when_leaders_are_killed() {
 fn with_too_few_replicas_in_sync_writes_are_rejected_and_reads_go_on() {
     let (first, mut others) = cluster(&[]);
     let here = first.bootstrap();
-    loggos_ok(&[
-        "topic",
-        "create",
-        "careful",
-        "--partitions",
-        "6",
-        "--replication-factor",
-        "3",
-        "--config",
-        "min.insync.replicas=2",
-        "--bootstrap",
-        &here,
-    ]);
+    create_replicated(&here, "careful", 6);
     eventually("all replicas are in sync", || all_in_sync(&here, "careful", 3));
     let plan = Plan {
         bootstrap: bootstrap(&first, &others),

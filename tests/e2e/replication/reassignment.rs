@@ -3,10 +3,9 @@
 
 use loggos_harness::cluster::Cluster;
 use loggos_harness::{DEADLINE, Server, binary, eventually, http_get, loggos_ok};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::{Offset, TopicPartitionList};
+use rdkafka::Offset;
 
+use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const PARTITIONS: i32 = 4;
@@ -162,12 +161,7 @@ fn batches_larger_than_what_one_fetch_may_take_are_copied_beside_busy_partitions
     // Several topics, so that some have ids after the busy one's.
     for topic in BULKY {
         create(topic, 1, 1, &here);
-        let producer: rdkafka::producer::BaseProducer = ClientConfig::new()
-            .set("bootstrap.servers", &here)
-            .set("batch.size", "900000")
-            .set("linger.ms", "200")
-            .create()
-            .expect("a producer");
+        let producer = librdkafka::producer(&here, "batch.size=900000 linger.ms=200");
         for _ in 0..30 {
             let record = rdkafka::producer::BaseRecord::<(), _>::to(topic).payload(&[7; 50_000]);
             producer.send(record).expect("capacity in the queue");
@@ -190,8 +184,7 @@ fn broker_ids(here: &str) -> Vec<String> {
 /// Sets a broker's config with librdkafka's admin client.
 fn kafka_configs(here: &str, broker: &str, pair: &str) {
     use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
-    let admin: AdminClient<_> =
-        ClientConfig::new().set("bootstrap.servers", here).create().expect("an administrator");
+    let admin: AdminClient<_> = librdkafka::client(here, "");
     let (name, value) = pair.split_once('=').expect("a pair");
     let resource = ResourceSpecifier::Broker(broker.parse().expect("a number"));
     let change = AlterConfig::new(resource).set(name, value);
@@ -234,16 +227,9 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
     let leader = cluster.rows("near")[0][1].clone();
     let racks = if leader == "21" { ("b", "a") } else { ("a", "b") };
     for rack in [racks.0, racks.1] {
-        let consumer: BaseConsumer = ClientConfig::new()
-            .set("bootstrap.servers", &here)
-            .set("group.id", "near")
-            .set("client.rack", rack)
-            .set("enable.auto.commit", "false")
-            .create()
-            .expect("a consumer");
-        let mut assignment = TopicPartitionList::new();
-        assignment.add_partition_offset("near", 0, Offset::Beginning).expect("an offset");
-        consumer.assign(&assignment).expect("an assignment");
+        let consumer =
+            librdkafka::consumer(&here, "near", &format!("client.rack={rack} enable.auto.commit=false"));
+        librdkafka::assign(&consumer, "near", [0], Offset::Beginning);
         let deadline = std::time::Instant::now() + DEADLINE;
         let (mut read, expected) = (0, acknowledged.values().map(Vec::len).sum::<usize>());
         while read < expected {

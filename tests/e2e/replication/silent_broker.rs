@@ -6,11 +6,11 @@ use loggos_harness::cluster::Cluster;
 use loggos_harness::wire::{Client, name, text};
 use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::messages::*;
-use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
+use crate::support::librdkafka;
 use crate::support::requests::{create_on, end, write, written};
 
 /// The topics that the surviving broker and the paused one lead.
@@ -38,9 +38,8 @@ fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
     create_on(survivor, "stays", &[12], "1");
     create_on(survivor, "moves", &[11, 12], "1");
     eventually("both are in sync", || cluster.in_sync("moves") == Some(2));
-    let mut config = ClientConfig::new();
     // No timeout or periodic refresh of the client's own may end the wait.
-    config.set("bootstrap.servers", cluster.bootstrap()).set("socket.timeout.ms", "300000");
+    let mut config = librdkafka::config(&cluster.bootstrap(), "socket.timeout.ms=300000");
     let producer: BaseProducer = config.create().expect("a producer");
     let consumer: BaseConsumer = config.set("group.id", "unused").create().expect("a consumer");
     let mut assignment = TopicPartitionList::new();

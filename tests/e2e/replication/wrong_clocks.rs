@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::support::doctor::failed_checks;
+use crate::support::faketime;
 use crate::support::tree_client::{OPEN, connect, runtime};
 
 const DAY: i64 = 86_400;
@@ -32,15 +33,7 @@ impl Machine {
     /// Its server is not started yet.
     fn new(extra: &[&str]) -> Self {
         let dir = TempDir::new().expect("a directory");
-        let wrapper = [
-            "env",
-            "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1",
-            "FAKETIME_DONT_FAKE_MONOTONIC=1",
-            "NO_FAKE_STAT=1",
-            "FAKETIME_CACHE_DURATION=1",
-            &format!("FAKETIME_TIMESTAMP_FILE={}/clock", dir.path().display()),
-        ]
-        .map(str::to_owned);
+        let wrapper = faketime::wrapper(dir.path());
         let arguments = [&STEADY[..], &OFTEN, extra].concat();
         let server = Server::at(&dir.path().join("data"), Addresses::free(), wrapper.into(), &arguments);
         let machine = Self { server, dir };

@@ -30,8 +30,7 @@ fn racing_registrations_survive_a_kill_also_under_secure() {
 #[test]
 #[ignore = "takes minutes: make chaos"]
 fn chaos_of_racing_registrations() {
-    let count =
-        std::env::var("LOGGOS_REGISTRATIONS").map_or(10_000, |count| count.parse().expect("a number"));
+    let count = loggos_seeds::number("LOGGOS_REGISTRATIONS").unwrap_or(10_000) as usize;
     let faults = [
         None,
         Some(Fault::Failed),

@@ -12,11 +12,11 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
 use loggos_schema::{Format, Guid, SchemaId, VALUE_HEADER};
-use rdkafka::ClientConfig;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use crate::http_records::fixture::{Http, Site, column, ok};
+use crate::support::librdkafka;
 
 const VALUES: (&str, &str) = ("confluent.value.schema.validation", "true");
 const PAYLOAD: (&str, &str) = ("loggos.schema.validation", "payload");
@@ -162,10 +162,7 @@ fn a_compressed_batch_is_bounded(site: &Site) {
 fn transactions_are_validated(Site { server, http }: &Site) {
     Client::connect(server).create("ledger", &[broker(server)], &[VALUES, PAYLOAD]);
     let good = framed(&http.register("ledger-value", "AVRO", STRING), A);
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", server.bootstrap()).set("transactional.id", "ledger");
-    let producer: BaseProducer = config.create().expect("a producer");
-    producer.init_transactions(DEADLINE).expect("an epoch");
+    let producer = librdkafka::transactional(&server.bootstrap(), "ledger");
     let commits = |bytes: &[u8]| {
         producer.begin_transaction().expect("a transaction");
         producer.send(BaseRecord::<(), _>::to("ledger").payload(bytes)).expect("queued");

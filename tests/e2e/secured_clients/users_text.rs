@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use loggos_harness::{DEADLINE, STEADY, Server, binary, eventually};
 use loggos_protocol::printable::is_control;
-use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, run_in};
+use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
 const ODD: &str = "x\nROW\r\x1b[35m\u{9b}\u{202e}x";
@@ -38,8 +38,8 @@ fn control_characters_reach_neither_the_tools_output_nor_the_log() {
     let kafka = format!("--bootstrap {}", server.bootstrap());
     let registry = format!("--coordinator {}", server.addresses().coordinator.unwrap());
     dir.produce(&format!("orders {kafka}"), "\x1b[35m\n");
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", server.bootstrap()).set("client.id", ODD);
+    let mut config = librdkafka::config(&server.bootstrap(), "");
+    config.set("client.id", ODD);
     let producer: BaseProducer = config.clone().set("transactional.id", ODD).create().unwrap();
     producer.init_transactions(DEADLINE).unwrap();
     config.set("group.id", ODD).set("auto.offset.reset", "earliest");

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::{DEADLINE, Server, binary, eventually, have, loggos_ok};
 use rand::RngExt;
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::Offset;
 use rdkafka::message::{Headers, Message};
-use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
+use crate::support::librdkafka;
 use crate::support::random::seeded;
 
 #[path = "../../../benches/src/text.rs"]
@@ -218,7 +217,7 @@ fn write_along(from: &Path, to: &Path) {
 /// order of each file.
 #[test]
 fn real_lines_arrive_once_and_in_order() {
-    let lines = std::env::var("LOGGOS_AGENT_LINES").map_or(LINES, |lines| lines.parse().expect("a number"));
+    let lines = loggos_seeds::number("LOGGOS_AGENT_LINES").unwrap_or(LINES);
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
     let (source, log) = (dir.path().join("source"), dir.path().join("log"));
     [&source, &log].into_iter().for_each(|dir| fs::create_dir(dir).expect("writable"));
@@ -246,16 +245,8 @@ fn real_lines_arrive_once_and_in_order() {
     }
     eprintln!("{lines} lines, {} MiB, in {:?}", bytes >> 20, began.elapsed());
     agent.stop();
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &bootstrap)
-        .set("group.id", "lines")
-        .create()
-        .expect("a consumer");
-    let mut assignment = TopicPartitionList::new();
-    for partition in 0..3 {
-        assignment.add_partition_offset("logs", partition, Offset::Beginning).expect("an offset");
-    }
-    consumer.assign(&assignment).expect("assigned");
+    let consumer = librdkafka::consumer(&bootstrap, "lines", "");
+    librdkafka::assign(&consumer, "logs", 0..3, Offset::Beginning);
     let mut files: BTreeMap<String, BufReader<File>> = BTreeMap::new();
     for number in 0..lines {
         // A poll may end with an event that is no record.

@@ -20,7 +20,9 @@ use rand::rngs::SmallRng;
 use tempfile::TempDir;
 
 use crate::support::agent::Agent;
+use crate::support::faketime;
 use crate::support::random::seeded;
+use crate::support::scratch::consume_as_json;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Rotated files that are kept of each log: far more than can be made while the agent is down.
@@ -161,17 +163,7 @@ fn check(bootstrap: &str, logs: &[Log], was_killed: &[bool]) -> u64 {
         value: String,
         headers: Vec<(String, String)>,
     }
-    let options = [
-        "consume",
-        "logs",
-        "--from",
-        "beginning",
-        "--stop-at-end",
-        "--format",
-        "json",
-        "--bootstrap",
-        bootstrap,
-    ];
+    let options = consume_as_json(bootstrap, "logs");
     let mut consumer =
         Command::new(binary()).args(options).stdout(Stdio::piped()).spawn().expect("it starts");
     // For each line of each log, the run that has sent it last.
@@ -213,7 +205,7 @@ fn check(bootstrap: &str, logs: &[Log], was_killed: &[bool]) -> u64 {
 #[ignore = "a soak test, run by `make chaos`"]
 fn every_line_survives_rotations_kills_and_clock_jumps() {
     assert!(have("logrotate") && have("faketime"), "`make setup` installs logrotate and faketime");
-    let seconds = std::env::var("LOGGOS_AGENT_SOAK_SECONDS").map_or(60, |text| text.parse().unwrap());
+    let seconds = loggos_seeds::number("LOGGOS_AGENT_SOAK_SECONDS").unwrap_or(60);
     let (dir, server) = (TempDir::with_prefix("loggos-soak-").unwrap(), Server::start(&STEADY));
     let (root, bootstrap) = (dir.path().display(), server.bootstrap());
     loggos_ok(&["topic", "create", "logs", "--partitions", "1", "--bootstrap", &bootstrap]);
@@ -229,15 +221,9 @@ fn every_line_survives_rotations_kills_and_clock_jumps() {
             "[spool]\nafter-ms = 600000\n[[files]]\npaths = ['{root}/olddir/app.log']\nrotated-to = ['{root}/olddir/old']\n\
              [[files]]\npaths = ['{root}/*/app.log', '{root}/wide-*/app.log*']"
         );
-        let wrapper = [
-            "env",
-            "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1",
-            "FAKETIME_DONT_FAKE_MONOTONIC=1",
-            "NO_FAKE_STAT=1",
-            "FAKETIME_CACHE_DURATION=1",
-            &format!("FAKETIME_TIMESTAMP_FILE={root}/clock"),
-        ];
-        let agent = Agent::configure(dir.path(), &bootstrap, &config, &wrapper);
+        let wrapper = faketime::wrapper(dir.path());
+        let agent =
+            Agent::configure(dir.path(), &bootstrap, &config, &wrapper.each_ref().map(String::as_str));
         // The `host` header tells the checker which run has read a record.
         let file = dir.path().join("agent.toml");
         fs::write(&file, fs::read_to_string(&file).unwrap().replace("'here'", &format!("'{run}'"))).unwrap();

@@ -11,12 +11,12 @@ use loggos_harness::{
     DEADLINE, Process, Server, binary, child_log, eventually, free_port, loggos, loggos_ok,
 };
 use rand::RngExt;
-use rdkafka::config::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::support::librdkafka;
 use crate::support::load::{has_module, python, visible};
 use crate::support::random::seeded;
 
@@ -55,12 +55,8 @@ fn record(number: i64) -> Produced {
 /// Appends records, and returns them by position. They are numbered from `first`, which is a multiple of the
 /// partitions.
 fn fill(bootstrap: &str, topic: &str, numbers: std::ops::Range<i64>) -> BTreeMap<At, Produced> {
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("enable.idempotence", "true")
-        .set("queue.buffering.max.messages", "1000000")
-        .create()
-        .expect("a producer");
+    let producer =
+        librdkafka::producer(bootstrap, "enable.idempotence=true queue.buffering.max.messages=1000000");
     let mut produced = BTreeMap::new();
     for number in numbers {
         let one = record(number);
@@ -461,8 +457,7 @@ fn interop_a_large_object_is_put_in_pieces() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "large", "--partitions", "1", "--bootstrap", &bootstrap]);
-    let producer: BaseProducer =
-        ClientConfig::new().set("bootstrap.servers", &bootstrap).create().expect("a producer");
+    let producer = librdkafka::producer(&bootstrap, "");
     let value = |n: u8| vec![b'a' + n; 900_000];
     for n in 0..20 {
         let record: BaseRecord<'_, [u8], [u8]> = BaseRecord::to("large").partition(0);

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use loggos_harness::brokers::Brokers;
 use loggos_harness::kafka::Kafka;
 use loggos_harness::{DEADLINE, Process, Server, binary, eventually, free_port, http_get, loggos, loggos_ok};
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use rdkafka::{Offset, TopicPartitionList};
+use rdkafka::producer::{BaseRecord, Producer};
+
+use crate::support::librdkafka;
+use crate::support::scratch::consume_as_json;
 
 /// A running mirror, ended with its test.
 struct Mirror {
@@ -39,11 +39,7 @@ fn spawn(arguments: &[String]) -> Process {
 }
 
 fn produce(bootstrap: &str, topic: &str, partitions: i32, numbers: std::ops::Range<u32>) {
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("acks", "all")
-        .create()
-        .expect("a producer");
+    let producer = librdkafka::producer(bootstrap, "acks=all");
     for number in numbers {
         let (key, text) =
             (format!("key {}", number % 97), format!("{number} {}", "x".repeat(number as usize % 300)));
@@ -61,18 +57,7 @@ fn produce(bootstrap: &str, topic: &str, partitions: i32, numbers: std::ops::Ran
 
 /// All records as JSON with their partitions and offsets, in a fixed order.
 fn dump(bootstrap: &str, topic: &str) -> Vec<String> {
-    let arguments = [
-        "consume",
-        topic,
-        "--from",
-        "beginning",
-        "--stop-at-end",
-        "--format",
-        "json",
-        "--bootstrap",
-        bootstrap,
-    ];
-    let output = loggos(&arguments);
+    let output = loggos(&consume_as_json(bootstrap, topic));
     if !output.status.success() {
         eprintln!("{topic} can't be read now: {}", String::from_utf8_lossy(&output.stderr));
         return Vec::new();
@@ -104,27 +89,8 @@ fn wait_for_copy(bootstrap: &str, topic: &str, offset: u32) {
     eventually("copying is under way", || brokers.list_offset(topic, 0, -1) > i64::from(offset));
 }
 
-fn commit(bootstrap: &str, group: &str, topic: &str, partition: i32, offset: i64) {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", group)
-        .create()
-        .expect("a consumer");
-    let mut offsets = TopicPartitionList::new();
-    offsets.add_partition_offset(topic, partition, Offset::Offset(offset)).expect("an offset");
-    eventually("it is committed", || consumer.commit(&offsets, CommitMode::Sync).is_ok());
-}
-
 fn committed(bootstrap: &str, group: &str, topic: &str, partition: i32) -> Option<i64> {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", group)
-        .create()
-        .expect("a consumer");
-    let mut requested = TopicPartitionList::new();
-    requested.add_partition(topic, partition);
-    let offsets = consumer.committed_offsets(requested, DEADLINE).ok()?;
-    offsets.elements().first().and_then(|one| one.offset().to_raw()).filter(|offset| *offset >= 0)
+    librdkafka::committed(bootstrap, group, topic, partition).ok()?.to_raw().filter(|offset| *offset >= 0)
 }
 
 #[test]
@@ -204,7 +170,7 @@ fn groups_move_with_their_offsets_and_nothing_goes_in_circles() {
     loggos_ok(&["topic", "create", "bills", "--partitions", "1", "--bootstrap", &b]);
     produce(&a, "orders", 2, 0..400);
     produce(&b, "bills", 1, 0..50);
-    commit(&a, "readers", "orders", 1, 120);
+    librdkafka::commit(&a, "readers", "orders", 1, 120);
     let forth = ["--once", "--from", &a, "--to", &b, "--groups", "read.*", "--prefix", "a."];
     let back = ["--once", "--from", &b, "--to", &a, "--prefix", "b."];
     for _ in 0..2 {
@@ -217,7 +183,7 @@ fn groups_move_with_their_offsets_and_nothing_goes_in_circles() {
     let topics = |bootstrap: &str| loggos_ok(&["topic", "list", "--bootstrap", bootstrap]);
     assert!(!topics(&a).contains("b.a.") && !topics(&b).contains("a.b."), "{} {}", topics(&a), topics(&b));
     // The group goes on in the target cluster, and the mirror doesn't rewind it.
-    commit(&b, "readers", "a.orders", 1, 150);
+    librdkafka::commit(&b, "readers", "a.orders", 1, 150);
     loggos_ok(&[&["mirror"][..], &forth].concat());
     assert_eq!(committed(&b, "readers", "a.orders", 1), Some(150));
 }
@@ -250,7 +216,7 @@ fn apache_kafka_is_mirrored_to_loggos_and_back() {
     loggos_ok(&["topic", "create", "bills", "--partitions", "2", kept, "--bootstrap", &ours]);
     produce(&theirs, "orders", 3, 0..60_000);
     produce(&ours, "bills", 2, 0..60_000);
-    commit(&theirs, "readers", "orders", 2, 1_234);
+    librdkafka::commit(&theirs, "readers", "orders", 2, 1_234);
     let forth = ["--from", &theirs, "--to", &ours, "--groups", "readers"];
     let mut mirror = Mirror::start(&forth);
     wait_for_copy(&ours, "orders", 0);

@@ -14,13 +14,14 @@ use loggos_harness::eventually;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
+use super::librdkafka;
 use crate::support::client_log::ClientLog;
 use crate::support::produce_load::watermarks;
 
@@ -181,21 +182,18 @@ fn librdkafka(
     tally: &Arc<Tally>,
     log: Option<ClientLog>,
 ) {
-    let producer: BaseProducer<Count> = ClientConfig::new()
-        .set("bootstrap.servers", &target.bootstrap)
-        .set("enable.idempotence", "true")
-        .set("acks", "all")
-        .set("linger.ms", linger)
-        .set("message.timeout.ms", DELIVERY.as_millis().to_string())
-        .set("socket.timeout.ms", "5000")
-        .set("socket.connection.setup.timeout.ms", "2000")
-        .set("reconnect.backoff.ms", "10")
-        .set("reconnect.backoff.max.ms", "200")
-        .set("retry.backoff.ms", "20")
-        .set("debug", "msg,eos,broker,topic")
-        .set_log_level(RDKafkaLogLevel::Debug)
-        .create_with_context(Count { tally: Arc::clone(tally), log: log.map(Mutex::new) })
-        .expect("a producer");
+    let producer: BaseProducer<Count> = librdkafka::config(
+        &target.bootstrap,
+        "enable.idempotence=true acks=all socket.timeout.ms=5000 \
+         socket.connection.setup.timeout.ms=2000 reconnect.backoff.ms=10 reconnect.backoff.max.ms=200 \
+         retry.backoff.ms=20",
+    )
+    .set("linger.ms", linger)
+    .set("message.timeout.ms", DELIVERY.as_millis().to_string())
+    .set("debug", "msg,eos,broker,topic")
+    .set_log_level(RDKafkaLogLevel::Debug)
+    .create_with_context(Count { tally: Arc::clone(tally), log: log.map(Mutex::new) })
+    .expect("a producer");
     let mut number = 0;
     while !over.load(Ordering::Acquire) {
         producer.poll(PACE);
@@ -252,17 +250,10 @@ fn own(id: usize, target: &Target, over: &AtomicBool, tally: &Arc<Tally>) {
 /// Reads a partition, which must hold each producer's acknowledged records once and in order. Returns its
 /// length and all that is wrong.
 fn read_back(target: &Target, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec<String>) {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &target.bootstrap)
-        .set("group.id", "crowd-check")
-        .set("enable.auto.commit", "false")
-        .set("check.crcs", "true")
-        .create()
-        .expect("a consumer");
+    let consumer =
+        librdkafka::consumer(&target.bootstrap, "crowd-check", "enable.auto.commit=false check.crcs=true");
     let (low, high) = watermarks(&consumer, &target.topic, partition);
-    let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(&target.topic, partition, Offset::Offset(low)).expect("an offset");
-    consumer.assign(&assignment).expect("an assignment");
+    librdkafka::assign(&consumer, &target.topic, [partition], Offset::Offset(low));
     let mut problems = Vec::new();
     let mut numbers: Vec<Vec<(u64, i64)>> = vec![Vec::new(); tallies.len()];
     let (mut next, deadline) = (0, Instant::now() + TIMEOUT);
@@ -396,9 +387,7 @@ impl Group {
 
 /// A consumer that queries a group's offsets without joining it.
 pub fn offset_client(target: &Target, name: &str) -> BaseConsumer {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", &target.bootstrap).set("group.id", name).set("socket.timeout.ms", "5000");
-    config.create().expect("a consumer")
+    librdkafka::consumer(&target.bootstrap, name, "socket.timeout.ms=5000")
 }
 
 /// A group's offsets, if its coordinator is reachable.
@@ -425,18 +414,13 @@ fn run_member(
     over: &AtomicBool,
     progress: &Progress,
 ) {
-    let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &target.bootstrap)
-        .set("group.id", name)
-        .set("group.protocol", protocol)
-        .set("enable.auto.commit", "false")
-        .set("enable.auto.offset.store", "false")
-        .set("auto.offset.reset", "error")
-        .set("socket.timeout.ms", "5000")
-        .set("socket.connection.setup.timeout.ms", "2000")
-        .set("reconnect.backoff.ms", "10")
-        .set("reconnect.backoff.max.ms", "200");
+    let mut config = librdkafka::config(
+        &target.bootstrap,
+        "enable.auto.commit=false enable.auto.offset.store=false auto.offset.reset=error \
+         socket.timeout.ms=5000 socket.connection.setup.timeout.ms=2000 reconnect.backoff.ms=10 \
+         reconnect.backoff.max.ms=200",
+    );
+    config.set("group.id", name).set("group.protocol", protocol);
     if protocol == "classic" {
         config.set("session.timeout.ms", "6000").set("partition.assignment.strategy", "cooperative-sticky");
     }

@@ -9,7 +9,10 @@ pub mod client_log;
 pub mod disk_image;
 pub mod doctor;
 pub mod epoch_check;
+pub mod faketime;
 pub mod faulty_disk;
+#[cfg(feature = "librdkafka-tests")]
+pub mod librdkafka;
 pub mod load;
 pub mod metadata_check;
 pub mod network;

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::DEADLINE;
 use loggos_harness::cluster::Cluster;
-use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
-use rdkafka::{ClientContext, Offset, TopicPartitionList};
+use rdkafka::{ClientContext, Offset};
+
+use super::librdkafka;
 
 /// Records in flight at once: enough to keep the broker busy, few enough to end soon.
 const OUTSTANDING_LIMIT: usize = 2_000;
@@ -118,20 +119,17 @@ impl ProduceLoad {
 }
 
 fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
-    let producer: BaseProducer<Remember> = ClientConfig::new()
-        .set("bootstrap.servers", &plan.bootstrap)
-        .set("enable.idempotence", if plan.idempotent { "true" } else { "false" })
-        .set("acks", "all")
-        .set("linger.ms", "2")
-        .set("message.timeout.ms", "120000")
-        // Requests to a paused broker must time out before the test does.
-        .set("socket.timeout.ms", "5000")
-        .set("reconnect.backoff.ms", "10")
-        .set("reconnect.backoff.max.ms", "100")
-        .set("retry.backoff.ms", "20")
-        .set("queue.buffering.max.messages", "100000")
-        .create_with_context(Remember { acknowledged })
-        .expect("a producer");
+    let producer: BaseProducer<Remember> =
+        librdkafka::config(&plan.bootstrap, "acks=all linger.ms=2 message.timeout.ms=120000")
+            .set("enable.idempotence", if plan.idempotent { "true" } else { "false" })
+            // Requests to a paused broker must time out before the test does.
+            .set("socket.timeout.ms", "5000")
+            .set("reconnect.backoff.ms", "10")
+            .set("reconnect.backoff.max.ms", "100")
+            .set("retry.backoff.ms", "20")
+            .set("queue.buffering.max.messages", "100000")
+            .create_with_context(Remember { acknowledged })
+            .expect("a producer");
     let mut number = 0_u64;
     while !stop.load(Ordering::Acquire) {
         if producer.in_flight_count() as usize >= OUTSTANDING_LIMIT {
@@ -156,18 +154,13 @@ fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
 
 /// The numbers of all records of a partition.
 pub fn read_numbers(bootstrap: &str, topic: &str, partition: i32) -> Vec<u64> {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "storm-check")
-        .set("enable.auto.commit", "false")
-        .set("check.crcs", "true")
-        .set("enable.partition.eof", "false")
-        .create()
-        .expect("a consumer");
+    let consumer = librdkafka::consumer(
+        bootstrap,
+        "storm-check",
+        "enable.auto.commit=false check.crcs=true enable.partition.eof=false",
+    );
     let (low, high) = watermarks(&consumer, topic, partition);
-    let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(topic, partition, Offset::Offset(low)).expect("an offset");
-    consumer.assign(&assignment).expect("an assignment");
+    librdkafka::assign(&consumer, topic, [partition], Offset::Offset(low));
     let mut numbers = Vec::new();
     let mut next = low;
     let deadline = Instant::now() + DEADLINE;

@@ -1,5 +1,6 @@
 //! Single requests that create a topic, produce, and read an end offset.
 
+use loggos_harness::brokers::produce_request;
 use loggos_harness::wire::{Client, batch, name};
 use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
@@ -25,14 +26,7 @@ pub fn create_on(server: &Server, topic: &str, brokers: &[i32], min_in_sync: &st
 
 /// A request to write one record.
 pub fn write(topic: &str, acks: i16) -> ProduceRequest {
-    let data = produce_request::PartitionProduceData::default().with_records(Some(batch().to_bytes()));
-    let topic =
-        produce_request::TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
-    ProduceRequest::default()
-        .with_transactional_id(None)
-        .with_acks(acks)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic])
+    produce_request(topic, 0, batch().to_bytes()).with_acks(acks)
 }
 
 /// The error code of the response.
@@ -52,12 +46,17 @@ pub fn written(client: &mut Client, topic: &str, acks: i16) {
 
 /// The high watermark, as ListOffsets reports it.
 pub fn end(server: &Server, topic: &str) -> i64 {
-    let requested = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
+    list_offset(server, topic, -1).unwrap_or(-1)
+}
+
+/// A server's response to ListOffsets, unless that is an error.
+pub fn list_offset(server: &Server, topic: &str, timestamp: i64) -> Option<i64> {
+    let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic = list_offsets_request::ListOffsetsTopic::default()
         .with_name(name(topic))
-        .with_partitions(vec![requested]);
+        .with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-    let response = Client::connect(server).call(7, &request);
+    let response = Client::connect(server).call(9, &request);
     let partition = &response.topics[0].partitions[0];
-    if partition.error_code == 0 { partition.offset } else { -1 }
+    (partition.error_code == 0).then_some(partition.offset)
 }

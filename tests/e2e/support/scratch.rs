@@ -113,13 +113,16 @@ impl Drop for Running {
     }
 }
 
+/// The arguments that print a whole topic.
+pub const fn consume_as_json<'a>(bootstrap: &'a str, topic: &'a str) -> [&'a str; 9] {
+    ["consume", topic, "--from", "beginning", "--stop-at-end", "--format", "json", "--bootstrap", bootstrap]
+}
+
 /// Waits until a topic has `count` records, and returns all that it has.
 pub fn records(bootstrap: &str, topic: &str, count: usize) -> Vec<Value> {
-    let line =
-        format!("consume {topic} --from beginning --stop-at-end --format json --bootstrap {bootstrap}");
     let mut found = Vec::new();
     eventually(&format!("{topic} has {count} records"), || {
-        let output = loggos(&line.split(' ').collect::<Vec<_>>());
+        let output = loggos(&consume_as_json(bootstrap, topic));
         found =
             serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();
         found.len() >= count

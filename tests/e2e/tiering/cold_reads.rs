@@ -21,14 +21,15 @@ use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest,
 };
 use loggos_registry::clock;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::Message;
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::message::BorrowedMessage;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use rdkafka::{ClientConfig, Message, TopicPartitionList};
+use rdkafka::producer::{BaseRecord, Producer};
 use tempfile::TempDir;
 
 use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, Tiered, files, value};
 use crate::support::faulty_disk::{Fault, FaultyDisk};
+use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
 const MAX_TIMESTAMP: i64 = -3;
@@ -121,22 +122,15 @@ pub fn librdkafka(
     partitions: Range<i32>,
     more: &[(&str, &str)],
 ) -> BaseConsumer {
-    let mut config = ClientConfig::new();
-    let usual = [
-        ("group.id", "cold"),
-        ("enable.auto.commit", "false"),
-        ("auto.offset.reset", "error"),
-        ("check.crcs", "true"),
-    ];
-    for (key, value) in usual.iter().chain(more) {
+    let mut config = librdkafka::config(
+        bootstrap,
+        "group.id=cold enable.auto.commit=false auto.offset.reset=error check.crcs=true",
+    );
+    for (key, value) in more {
         config.set(*key, *value);
     }
-    let consumer: BaseConsumer = config.set("bootstrap.servers", bootstrap).create().expect("a consumer");
-    let mut assignment = TopicPartitionList::new();
-    for partition in partitions {
-        assignment.add_partition_offset(topic, partition, rdkafka::Offset::Beginning).expect("an offset");
-    }
-    consumer.assign(&assignment).expect("an assignment");
+    let consumer = config.create().expect("a consumer");
+    librdkafka::assign(&consumer, topic, partitions, rdkafka::Offset::Beginning);
     consumer
 }
 
@@ -276,10 +270,7 @@ fn lookups_by_time_are_exact_with_an_empty_local_log_and_never_below_the_log_sta
 fn aborted_records_stay_hidden_across_parts_and_at_the_seam_after_a_restart() {
     let mut tiered = Tiered::lone(&[]);
     tiered.create("t", "local.retention.ms=1h segment.bytes=1048576");
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", tiered.bootstrap()).set("transactional.id", "seam");
-    let producer: BaseProducer = config.create().expect("a producer");
-    producer.init_transactions(TIMEOUT).expect("initialized");
+    let producer = librdkafka::transactional(&tiered.bootstrap(), "seam");
     let aborted = "x".repeat(100_000);
     // The first part ends within the aborted transaction, and so does the evicted range.
     for (payload, count) in [("first", 1), (aborted.as_str(), 120), ("last", 1)] {

@@ -7,12 +7,11 @@ use std::path::PathBuf;
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, combined, eventually, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::kafka::messages::{
-    BrokerId, ListOffsetsRequest, MetadataRequest, list_offsets_request, metadata_request,
-};
+use loggos_protocol::kafka::messages::{MetadataRequest, metadata_request};
 use loggos_registry::clock;
 use tempfile::TempDir;
 
+use crate::support::requests::list_offset;
 use crate::support::scratch::records;
 
 /// Options of a broker that checks retention often, and whose session survives a busy machine.
@@ -178,18 +177,6 @@ pub fn value(offset: i64) -> String {
 /// `--config` before each word.
 pub fn flags(configs: &str) -> String {
     configs.split_whitespace().map(|config| format!(" --config {config}")).collect()
-}
-
-/// A server's response to ListOffsets, unless that is an error.
-pub fn list_offset(server: &Server, topic: &str, timestamp: i64) -> Option<i64> {
-    let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
-    let topic = list_offsets_request::ListOffsetsTopic::default()
-        .with_name(name(topic))
-        .with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-    let response = Client::connect(server).call(9, &request);
-    let partition = &response.topics[0].partitions[0];
-    (partition.error_code == 0).then_some(partition.offset)
 }
 
 /// The bytes of a topic's segments on a server.

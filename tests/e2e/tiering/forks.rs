@@ -10,10 +10,10 @@ use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::CreateTopicsRequest;
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::fixture::{EARLIEST, LATEST, Tiered, files, value};
+use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
 /// Snapshots only on request, of which the last alone is kept.
@@ -37,14 +37,10 @@ fn values(offsets: std::ops::Range<i64>) -> Vec<String> {
 }
 
 fn producer(tiered: &Tiered, transactional_id: Option<&str>) -> BaseProducer {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", tiered.bootstrap()).set("enable.idempotence", "true");
-    transactional_id.map(|id| config.set("transactional.id", id));
-    let producer: BaseProducer = config.create().expect("a producer");
-    if transactional_id.is_some() {
-        producer.init_transactions(DEADLINE).expect("an id");
+    match transactional_id {
+        Some(id) => librdkafka::transactional(&tiered.bootstrap(), id),
+        None => librdkafka::producer(&tiered.bootstrap(), "enable.idempotence=true"),
     }
-    producer
 }
 
 /// Each value is its own key, up to a `=`.
@@ -224,9 +220,7 @@ fn a_compacted_fork_is_downloaded_and_cleaned_on_its_own() {
 #[test]
 fn a_producer_s_first_batch_to_a_fork_is_no_retry_of_its_batch_to_the_source() {
     let tiered = Tiered::lone(&[]);
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", tiered.bootstrap()).set("enable.idempotence", "true");
-    let producer: BaseProducer = config.create().expect("a producer");
+    let producer = librdkafka::producer(&tiered.bootstrap(), "enable.idempotence=true");
     for policy in ["compact", "delete"] {
         let fork = format!("{policy}-fork");
         tiered.create(policy, &format!("cleanup.policy={policy}"));

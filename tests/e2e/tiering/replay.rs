@@ -7,12 +7,13 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use loggos_harness::{DEADLINE, Java, Minio, eventually};
+use rdkafka::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-use rdkafka::{ClientConfig, Message};
 use serde_json::Value;
 
 use super::cold_reads::{librdkafka, metric, next_message};
 use super::fixture::{EVICTING, Tiered, VALUE_BYTES, local_bytes, value};
+use crate::support::librdkafka;
 
 const PARTITIONS: i32 = 4;
 const TOPIC: &str = "history";
@@ -55,12 +56,8 @@ fn interop_java_and_librdkafka_replay_gigabytes_from_minio() {
 }
 
 fn produce(tiered: &Tiered, count: i64) {
-    let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", tiered.bootstrap())
-        .set("enable.idempotence", "true")
-        .set("linger.ms", "20");
-    let producer: ThreadedProducer<DefaultProducerContext> = config.create().expect("a producer");
+    let producer: ThreadedProducer<DefaultProducerContext> =
+        librdkafka::client(&tiered.bootstrap(), "enable.idempotence=true linger.ms=20");
     for offset in 0..count {
         let payload = value(offset);
         for partition in 0..PARTITIONS {

@@ -108,7 +108,7 @@ fn transfers_balance_after_three_servers_are_restored_into_one_and_that_into_thr
 }
 
 fn many_restores() -> impl Iterator<Item = usize> {
-    let count = std::env::var("LOGGOS_RESTORES").map_or(10, |count| count.parse().expect("a number"));
+    let count = loggos_seeds::number("LOGGOS_RESTORES").unwrap_or(10) as usize;
     std::iter::repeat_n(3, count)
 }
 

@@ -9,9 +9,8 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
 };
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
-use rdkafka::ClientConfig;
-use rdkafka::producer::BaseProducer;
 
+use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
 const CLIENT_METRICS: i8 = 16;
@@ -85,12 +84,8 @@ fn librdkafka_pushes_what_a_subscription_requests() {
         "a/b"
     );
 
-    let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", server.bootstrap())
-        .set("client.id", "sh\"op")
-        .set("enable.sparse.connections", "false");
-    let producer: BaseProducer = config.create().expect("a producer");
+    let producer =
+        librdkafka::producer(&server.bootstrap(), "client.id=sh\"op enable.sparse.connections=false");
     let series = format!(r#"loggos_client_metric{{client_id="sh\"op",metric="{metric}"}}"#);
     eventually("the pushed metric is exported", || scrape(&server).contains(&series));
     drop(producer);

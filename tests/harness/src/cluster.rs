@@ -34,10 +34,7 @@ impl Cluster {
 
     /// Creates a topic with three replicas, and waits until all are in sync.
     pub fn create(&self, topic: &str, partitions: i32) {
-        let (partitions, here) = (partitions.to_string(), self.bootstrap());
-        let common = ["topic", "create", topic, "--partitions", &partitions, "--replication-factor", "3"];
-        let min = ["--config", "min.insync.replicas=2", "--bootstrap", &here];
-        loggos_ok(&[common.as_slice(), min.as_slice()].concat());
+        create_replicated(&self.bootstrap(), topic, partitions);
         eventually("all replicas are in sync", || self.in_sync(topic) == Some(3));
     }
 
@@ -76,6 +73,13 @@ impl Cluster {
     pub fn leaders(&self, topic: &str) -> BTreeSet<String> {
         self.rows(topic).into_iter().map(|row| row[1].clone()).collect()
     }
+}
+
+/// Creates a topic with three replicas, of which two must be in sync.
+pub fn create_replicated(bootstrap: &str, topic: &str, partitions: i32) {
+    let common =
+        ["topic", "create", topic, "--partitions", &partitions.to_string(), "--bootstrap", bootstrap];
+    loggos_ok(&[&common[..], &["--replication-factor", "3", "--config", "min.insync.replicas=2"]].concat());
 }
 
 /// Starts brokers with ids from 11 on.

@@ -139,15 +139,7 @@ impl Client {
 
     /// Produces to partition 0 with `acks=all`.
     pub fn produce(&mut self, topic: &str, records: Bytes) -> ErrorCode {
-        let data = messages::produce_request::PartitionProduceData::default().with_records(Some(records));
-        let topic = messages::produce_request::TopicProduceData::default()
-            .with_name(name(topic))
-            .with_partition_data(vec![data]);
-        let request = messages::ProduceRequest::default()
-            .with_transactional_id(None)
-            .with_acks(-1)
-            .with_timeout_ms(30_000)
-            .with_topic_data(vec![topic]);
+        let request = crate::brokers::produce_request(topic, 0, records);
         ErrorCode::new(self.call(9, &request).responses[0].partition_responses[0].error_code)
     }
 

@@ -16,12 +16,13 @@ use loggos_client::{
 };
 use loggos_harness::{DEADLINE, Process, child_log, eventually};
 use rdkafka::ClientContext;
-use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::message::Message;
 
 use super::verdict::Report;
 use super::{PARTITIONS, TOPIC};
+use crate::support::librdkafka;
 
 /// Passes the member's kind, group, brokers and coordinator to its process.
 const VARIABLE: &str = "LOGGOS_GROUP_CHAOS_MEMBER";
@@ -234,15 +235,14 @@ impl ConsumerContext for Changes {
 }
 
 fn librdkafka(kind: Kind, bootstrap: &str, over: &AtomicBool) {
-    let mut config = ClientConfig::new();
+    let mut config = librdkafka::config(
+        bootstrap,
+        "auto.offset.reset=earliest enable.auto.offset.store=false reconnect.backoff.ms=20 \
+         reconnect.backoff.max.ms=200",
+    );
     config
-        .set("bootstrap.servers", bootstrap)
         .set("group.id", kind.name())
-        .set("auto.offset.reset", "earliest")
-        .set("enable.auto.offset.store", "false")
         .set("auto.commit.interval.ms", COMMIT_EVERY.as_millis().to_string())
-        .set("reconnect.backoff.ms", "20")
-        .set("reconnect.backoff.max.ms", "200")
         // A paused broker never responds.
         .set("socket.timeout.ms", "4000");
     match kind {

@@ -182,15 +182,11 @@ impl Chaos {
     }
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok())
-}
-
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn groups_of_every_kind_lose_nothing_while_servers_and_members_are_lost_in_turn() {
-    let seed = number("LOGGOS_GROUP_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed);
-    let seconds = number("LOGGOS_GROUP_CHAOS_SECONDS").unwrap_or(SECONDS);
+    let seed = loggos_seeds::number("LOGGOS_GROUP_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed);
+    let seconds = loggos_seeds::number("LOGGOS_GROUP_CHAOS_SECONDS").unwrap_or(SECONDS);
     eprintln!("group chaos: LOGGOS_GROUP_CHAOS_SEED={seed} LOGGOS_GROUP_CHAOS_SECONDS={seconds}");
     let dir = TempDir::with_prefix("loggos-groups-").expect("a temporary directory");
     let session = format!("group.consumer.session.timeout.ms={}", SESSION.as_millis());

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::agent::Agent;
+use crate::support::scratch::consume_as_json;
 
 /// A directory of logs, which is the agent's working directory, and a topic.
 struct Site {
@@ -91,16 +92,7 @@ impl Site {
     }
 
     fn records(&self, topic: &str) -> Vec<Value> {
-        let options = [
-            "--from",
-            "beginning",
-            "--stop-at-end",
-            "--format",
-            "json",
-            "--bootstrap",
-            &self.server.bootstrap(),
-        ];
-        let text = loggos_ok(&[&["consume", topic], &options[..]].concat());
+        let text = loggos_ok(&consume_as_json(&self.server.bootstrap(), topic));
         text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
