@@ -11,6 +11,7 @@ use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_protocol::address::host_and_port;
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::data_dir;
 use loggos_runtime::http::{self, Names, Port};
@@ -217,7 +218,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
 }
 
 fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
-    ensemble.server_addresses().into_iter().filter_map(|server| host_and_port(&server)).map(|(host, _)| host)
+    ensemble.server_addresses().into_iter().filter_map(|server| Some(host_and_port(&server)?.0.to_owned()))
 }
 
 /// The listeners and hosts that the options name.
@@ -337,7 +338,7 @@ async fn with_local_ensemble(options: BrokerOptions, handle: &CoordinatorHandle)
         .chain(others.map(|member| member.client.clone()))
         .collect::<Vec<_>>();
     let me = status.members.iter().find(|member| member.server == status.server);
-    let named = me.and_then(|member| host_and_port(&member.peer)).map(|(host, _)| host);
+    let named = me.and_then(|member| host_and_port(&member.peer)).map(|(host, _)| host.to_owned());
     // The name by which the other servers know this machine; a standalone server has none.
     let host = named
         .filter(|host| status.members.len() > 1 && !is_loopback(host))
@@ -516,11 +517,6 @@ fn free_port_near(default: SocketAddr) -> SocketAddr {
     let ports = default.port() + 1..=default.port() + FALLBACK_PORTS;
     let mut free = ports.map(|port| SocketAddr::new(default.ip(), port));
     free.find(|at| std::net::TcpListener::bind(at).is_ok()).unwrap_or(SocketAddr::new(default.ip(), 0))
-}
-
-fn host_and_port(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    (!host.is_empty()).then_some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
 }
 
 /// Raises the descriptor limit to the maximum, for the segments of many partitions and for connections.

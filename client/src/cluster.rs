@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use loggos_boxed::boxed;
 use loggos_limits::Backoff;
+use loggos_protocol::address;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
@@ -80,8 +81,8 @@ struct Redirect(Box<dyn Fn(BrokerId) -> Option<String> + Send + Sync>);
 impl Redirect {
     fn apply(&self, node: &mut Node) -> Option<()> {
         let address = (self.0)(node.id)?;
-        let (host, port) = address.rsplit_once(':')?;
-        (node.port, node.host) = (port.parse().ok()?, host.trim_matches(['[', ']']).to_owned());
+        let (host, port) = address::split(&address)?;
+        (node.port, node.host) = (port.into(), address::without_brackets(host).to_owned());
         Some(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_protocol::address;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::MetadataResponse;
@@ -25,11 +26,7 @@ pub struct Node {
 impl Node {
     /// `host:port`, with brackets around an IPv6 address.
     pub fn address(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        address::join(&self.host, self.port)
     }
 }
 

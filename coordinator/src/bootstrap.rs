@@ -10,10 +10,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use loggos_protocol::address::{self, host_and_port};
 use loggos_storage::disk::FsDisk;
 use loggos_trust::{Mode, Trust};
 
-use crate::config::{CoordinatorOptions, host_and_port};
+use crate::config::CoordinatorOptions;
 use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, remove_seed, seed_path, write_seed};
 use crate::paxos::ballot::{EnsembleId, ServerId};
@@ -43,7 +44,7 @@ pub(crate) struct Listening {
 impl Listening {
     /// This server as a member; `peer` is where the others reach it.
     pub fn member(&self, peer: String, token: u64) -> Member {
-        let host = peer.rsplit_once(':').map_or(peer.as_str(), |(host, _)| host);
+        let host = address::host(&peer);
         let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
         let role = if self.is_witness() { Role::Witness } else { Role::Voter };
         let (id, bulk_port, zone) = (ServerId::NONE, self.bulk.port(), self.zone.clone());

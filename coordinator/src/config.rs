@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use loggos_protocol::address::host_and_port;
 use loggos_protocol::zookeeper::{USUAL_SESSION_MIN_MS, is_meant_session_ms};
 
 use crate::error::CoordinatorError;
@@ -229,13 +230,6 @@ impl CoordinatorOptions {
 pub fn descriptor_limit() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
-}
-
-/// Splits `HOST:PORT`, and strips the brackets of an IPv6 address.
-pub(crate) fn host_and_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    (!host.is_empty()).then_some((host, port.parse().ok()?))
 }
 
 #[cfg(test)]

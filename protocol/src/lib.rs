@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`ids`] | newtypes for everything that is counted, named or fenced |
+//! | `address` | splits and joins `HOST:PORT` |
 //! | [`frame`] | the 4-byte length prefix that Kafka, ZooKeeper and the ensemble's own servers share |
 //! | [`batch`] | Kafka's v2 record batch: view, scan and validate, build, read |
 //! | [`kafka`] | Kafka's messages, the table of API keys and versions, error codes |
@@ -18,6 +19,8 @@
 #![warn(missing_docs)]
 
 pub mod acl;
+#[doc(hidden)]
+pub mod address;
 pub mod batch;
 pub mod error;
 pub mod facts;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
+use loggos_protocol::address::without_brackets;
 use loggos_protocol::ids::Zxid;
 
 use super::{Registry, RegistryError, RegistrySecurity};
@@ -95,7 +96,7 @@ fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleServer> {
         let (peers, role) = peer.rsplit_once(':')?;
         let peer_host = peers.split('|').next()?.rsplitn(3, ':').last()?;
         let (host, port) = client.rsplit_once(':').unwrap_or(("", client));
-        let [host, peer_host] = [host, peer_host].map(|host| host.trim_matches(['[', ']']));
+        let [host, peer_host] = [host, peer_host].map(without_brackets);
         let is_any = host.is_empty() || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
         let host = if is_any { peer_host } else { host };
         let address = port.parse().ok().or(default_port).map(|port| (host.to_owned(), port));

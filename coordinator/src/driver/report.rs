@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use loggos_protocol::address;
 use loggos_storage::disk::{Disk as _, FsDisk};
 
 use super::{Driver, Replica, clocks, config_text};
@@ -129,13 +130,13 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
     if let Some(own) = own.filter(|_| replica.config().members.len() > 1) {
         // The lease is how long followers wait for a leader, and a leader for them.
         let limit = options.lease.as_millis().div_ceil(tick.as_millis()).to_string();
-        let port = own.peer.rsplit_once(':').map_or("", |(_, port)| port);
+        let port = address::split(&own.peer).map(|(_, port)| port.to_string());
         settings.extend([
             ("initLimit", limit.clone()),
             ("syncLimit", limit),
             ("electionAlg", "3".to_owned()),
             ("electionPort", own.bulk_port.to_string()),
-            ("quorumPort", port.to_owned()),
+            ("quorumPort", port.unwrap_or_default()),
             ("peerType", u8::from(own.role == Role::Learner).to_string()),
         ]);
     }

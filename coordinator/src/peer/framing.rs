@@ -82,9 +82,3 @@ pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(tcp, KEEPALIVE)?;
     Ok(sockopt::set_socket_keepalive(tcp, true)?)
 }
-
-/// The same host with another port.
-pub(super) fn address_on(peer: &str, port: u16) -> String {
-    let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
-    format!("{host}:{port}")
-}

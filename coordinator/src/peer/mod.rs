@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use loggos_protocol::address;
 use loggos_trust::stream::Stream;
 use loggos_trust::{Credentials, PeerTls, Trust};
 use tokio::sync::mpsc;
@@ -38,7 +39,7 @@ use crate::paxos::event::Identity;
 use crate::paxos::membership::Config;
 use crate::paxos::message::Envelope;
 use crate::tls;
-use framing::{FramedSocket, address_on};
+use framing::FramedSocket;
 use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
 use send_queue::SendQueue;
 
@@ -230,7 +231,7 @@ impl Dialler {
 
     fn address(&self) -> String {
         match self.hello.channel {
-            Channel::Bulk => address_on(&self.peer, self.bulk_port.load(Ordering::Relaxed)),
+            Channel::Bulk => address::with_port(&self.peer, self.bulk_port.load(Ordering::Relaxed)),
             _ => self.peer.clone(),
         }
     }

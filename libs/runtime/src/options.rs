@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use loggos_boxed::boxed;
 use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
 use loggos_protocol::acl::{Acl, AclFilter, PatternFilter};
+use loggos_protocol::address::host_and_port;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 
@@ -45,10 +46,8 @@ fn address(text: &str) -> Result<String, String> {
     if text.contains('/') || text.contains(char::is_whitespace) {
         return Err("it must be HOST:PORT, without a protocol or a path".to_owned());
     }
-    let port =
-        text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-    match port {
-        Some(Ok(1..)) => Ok(text.to_owned()),
+    match host_and_port(text) {
+        Some((_, 1..)) => Ok(text.to_owned()),
         _ => Err("it must be HOST:PORT".to_owned()),
     }
 }

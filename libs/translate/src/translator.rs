@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use loggos_protocol::address;
 use loggos_trust::client::properties::Entry;
 
 use crate::finding::{Finding, Origin, Outcome, Translation};
@@ -217,7 +218,7 @@ impl<'a> Translator<'a> {
 
     /// The address to listen on; an empty host means all. A host without an address is reported.
     pub fn listen_address(&mut self, origin: &Origin, host: &str, port: u16) -> Option<SocketAddr> {
-        let ip = match host.trim_matches(['[', ']']) {
+        let ip = match address::without_brackets(host) {
             "" | "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
             "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
             host => host.parse().ok().or_else(|| self.input.machine.resolve(host)),
@@ -254,8 +255,7 @@ impl<'a> Translator<'a> {
 
 /// Splits `HOST:PORT`; the host may be empty.
 pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.trim().rsplit_once(':')?;
-    Some((host, port.parse().ok()?))
+    address::split(address.trim())
 }
 
 /// The `-Dname=value` among a JVM's options.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::address;
+
 /// One listener as it is advertised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
@@ -19,19 +21,18 @@ impl Endpoint {
     /// Reads `NAME://HOST:PORT`.
     pub(super) fn parse(text: &str, protocols: &BTreeMap<String, String>) -> Option<Self> {
         let (name, address) = text.split_once("://")?;
-        let (host, port) = address.rsplit_once(':')?;
+        let (host, port) = address::split(address)?;
         Some(Self {
             name: name.to_owned(),
             protocol: protocols.get(name).map_or(name, String::as_str).to_owned(),
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: port.parse().ok()?,
+            host: address::without_brackets(host).to_owned(),
+            port,
         })
     }
 
     /// `HOST:PORT`, with brackets where they are needed.
     pub fn address(&self) -> String {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        address::join(&self.host, self.port)
     }
 }
 

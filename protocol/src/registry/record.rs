@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::endpoints::{Endpoint, Endpoints, REPLICATION};
+use crate::address;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A node's value that can't be decoded.
@@ -87,12 +88,11 @@ const fn no_port() -> i32 {
 impl BrokerRecord {
     /// A broker without encryption at one address.
     pub fn plaintext(host: &str, port: u16, rack: Option<String>, now_ms: i64) -> Self {
-        let shown = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         Self {
             version: 5,
             host: host.to_owned(),
             port,
-            endpoints: vec![format!("PLAINTEXT://{shown}:{port}")],
+            endpoints: vec![format!("PLAINTEXT://{}", address::join(host, port))],
             listener_security_protocol_map: [("PLAINTEXT".to_owned(), "PLAINTEXT".to_owned())].into(),
             jmx_port: -1,
             timestamp: now_ms.to_string(),
@@ -126,8 +126,7 @@ impl BrokerRecord {
 
     /// The same broker, reached by other brokers at an address of its own.
     pub fn with_replication(mut self, host: &str, port: u16) -> Self {
-        let shown = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        self.endpoints.push(format!("{REPLICATION}://{shown}:{port}"));
+        self.endpoints.push(format!("{REPLICATION}://{}", address::join(host, port)));
         self.listener_security_protocol_map.insert(REPLICATION.to_owned(), "PLAINTEXT".to_owned());
         self
     }

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
 use loggos_coordinator::{EnsembleStatus, Operator, OperatorError};
+use loggos_protocol::address;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -161,7 +162,7 @@ fn leader(status: &EnsembleStatus) -> Value {
     json!({
         "is_leader": status.leader == status.server,
         "leader_id": status.leader,
-        "leader_ip": peer.rsplit_once(':').map_or("", |(host, _)| host),
+        "leader_ip": address::host(peer),
         "leader_client": status.leader_client,
         "ballot": status.ballot,
         "lease_left_ms": status.lease_left_ms,
@@ -181,10 +182,9 @@ async fn configuration(operator: &Operator, status: &EnsembleStatus) -> Value {
 fn voting_view(status: &EnsembleStatus) -> Value {
     let votes = |role: &str| role == "voter" || role == "witness";
     let voters = status.members.iter().filter(|member| votes(member.role)).map(|member| {
-        let host = member.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let about = json!({
             "server_addresses": [member.peer],
-            "election_addresses": [format!("{host}:{}", member.bulk_port)],
+            "election_addresses": [address::with_port(&member.peer, member.bulk_port)],
             "learner_type": "participant",
             "peer_address": member.peer,
             "bulk_port": member.bulk_port,

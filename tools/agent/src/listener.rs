@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::PathBuf;
 
+use loggos_protocol::address::host_and_port;
 use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
 
 /// The receive buffer that a UDP socket requests, to outlast bursts. The kernel grants up to
@@ -54,8 +55,7 @@ pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), ListenEr
     let (scheme, address) = listen.split_once(':').unwrap_or_default();
     // The path `//run/x` is `/run/x`, so only a host loses its slashes.
     let host = address.trim_start_matches("//");
-    let has_port =
-        host.rsplit_once(':').is_some_and(|(name, port)| !name.is_empty() && port.parse::<u16>().is_ok());
+    let has_port = host_and_port(host).is_some();
     match (scheme.to_ascii_lowercase().as_str(), format) {
         ("tcp", _) if has_port => Ok((Transport::Tcp, host)),
         ("udp", Format::Syslog) if has_port => Ok((Transport::Udp, host)),

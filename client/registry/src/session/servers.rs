@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_protocol::address::{host_and_port, without_brackets};
 
 use super::security::RegistrySecurity;
 
@@ -98,14 +99,11 @@ impl Servers {
 
 /// Host and port of `HOST[:PORT]`.
 fn split(server: &str) -> Option<(&str, u16)> {
-    let (host, port) = match server.rsplit_once(':') {
-        // The colons of an IPv6 address without a port.
-        Some((_, rest)) if rest.ends_with(']') => (server, DEFAULT_PORT),
-        Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)?),
-        None => (server, DEFAULT_PORT),
-    };
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    (!host.is_empty()).then_some((host, port))
+    // The colons inside an IPv6 address do not start a port.
+    if server.contains(':') && !server.ends_with(']') {
+        return host_and_port(server).filter(|(_, port)| *port > 0);
+    }
+    Some((without_brackets(server), DEFAULT_PORT)).filter(|(host, _)| !host.is_empty())
 }
 
 /// The addresses of a server's name, if it has several.

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use loggos_protocol::address;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::ErrorCode;
 
@@ -224,7 +225,7 @@ impl Line {
                 same(host, *at, &member.client)
             }
             // The client port on any address.
-            Some((_, at)) => member.client.rsplit(':').next().is_some_and(|own| own.parse() == Ok(*at)),
+            Some((_, at)) => address::split(&member.client).is_some_and(|(_, own)| own == *at),
         };
         client && self.bulk_port == member.bulk_port && same(&self.host, self.peer_port, &member.peer)
     }

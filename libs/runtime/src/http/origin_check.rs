@@ -9,6 +9,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use loggos_protocol::address;
 use serde_json::json;
 
 /// The names that this server has, besides its addresses and `localhost`.
@@ -69,7 +70,7 @@ fn name(host: &str) -> &str {
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address;
     }
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    let name = address::host(host);
     name.strip_suffix('.').unwrap_or(name)
 }
 

@@ -7,6 +7,7 @@ use clap::Args;
 use loggos_client::cluster::Node;
 use loggos_client::{Admin, Cluster, ClusterConfig, Security};
 use loggos_protocol::acl::Acl;
+use loggos_protocol::address;
 use loggos_runtime::credentials::Access;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
@@ -83,7 +84,8 @@ impl LoginOptions {
             user: user.to_owned(),
             login: self.login(user, access).map_err(Failure::usage)?,
             brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
-            http_port: http.rsplit_once(':').map_or(DEFAULT_HTTP_PORT, |(_, port)| port).to_owned(),
+            http_port: address::split(&http)
+                .map_or(DEFAULT_HTTP_PORT.to_owned(), |(_, port)| port.to_string()),
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
             authority: authority(self.ca.as_deref(), access)?,
             is_connect_worker: connect_group.is_some(),

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
+use loggos_protocol::address::with_port;
 use loggos_trust::client::properties::escape;
 use loggos_trust::jaas::quote;
 use loggos_trust::password::Password;
@@ -208,8 +209,7 @@ impl Profile {
 
     /// JSON, which is YAML too.
     fn prometheus(&self, path: &Path) -> String {
-        let hosts = self.brokers.iter().filter_map(|broker| broker.rsplit_once(':'));
-        let targets: Vec<String> = hosts.map(|(host, _)| format!("{host}:{}", self.http_port)).collect();
+        let targets = Vec::from_iter(self.brokers.iter().map(|broker| with_port(broker, &self.http_port)));
         let scheme = if self.is_tls { "https" } else { "http" };
         let mut job =
             json!({ "job_name": "loggos", "scheme": scheme, "static_configs": [{ "targets": targets }] });

@@ -1,0 +1,56 @@
+//! Addresses of the form `HOST:PORT`, where an IPv6 host stands in brackets.
+
+use std::fmt::Display;
+
+/// The host as it is written, which may be empty or have brackets, and the port.
+pub fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+/// The host and the port to connect to. The host has no brackets and is not empty.
+pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = split(address)?;
+    Some((without_brackets(host), port)).filter(|(host, _)| !host.is_empty())
+}
+
+/// The host as it is written; the whole address if that has no colon.
+pub fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// A host in the form that resolvers and certificates use.
+pub fn without_brackets(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+/// The same host with another port.
+pub fn with_port(address: &str, port: impl Display) -> String {
+    format!("{}:{port}", host(address))
+}
+
+/// The address of a host that has no brackets.
+pub fn join(host: &str, port: impl Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joined_address_splits_into_its_parts() {
+        for host in ["broker", "127.0.0.1", "::1"] {
+            assert_eq!(host_and_port(&join(host, 9092)), Some((host, 9092)));
+            assert_eq!(with_port(&join(host, 9092), 1), join(host, 1));
+        }
+    }
+
+    #[test]
+    fn a_connection_needs_both_parts() {
+        for address in ["", "broker", "broker:", "broker:65536", "[::1]", ":1", "[]:1"] {
+            assert_eq!(host_and_port(address), None, "{address}");
+        }
+        assert_eq!(split(":1"), Some(("", 1)));
+    }
+}
