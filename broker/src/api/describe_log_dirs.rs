@@ -13,6 +13,7 @@ use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use loggos_storage::space::disk_space;
 
 use super::guard::{Check, Verdict};
 use super::{Context, RequestContext, names};
@@ -84,9 +85,6 @@ fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
 
 /// The file system's total and usable bytes; -1 if unknown.
 fn space(path: &std::path::Path) -> (i64, i64) {
-    let bytes = |blocks: u64, size: u64| i64::try_from(blocks.saturating_mul(size)).unwrap_or(i64::MAX);
-    match rustix::fs::statvfs(path) {
-        Ok(about) => (bytes(about.f_blocks, about.f_frsize), bytes(about.f_bavail, about.f_frsize)),
-        Err(_) => (-1, -1),
-    }
+    let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+    disk_space(path).map_or((-1, -1), |disk| (signed(disk.total), signed(disk.available)))
 }

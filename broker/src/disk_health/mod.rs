@@ -18,6 +18,7 @@ mod watchdog;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
+use loggos_storage::space::disk_space;
 
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::controller::TopicPartition;
@@ -33,11 +34,10 @@ pub(crate) const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 
 /// The used share of a disk, and its bytes.
 pub(crate) fn usage(directory: &std::path::Path) -> (f64, u64) {
-    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else {
+    let Some(disk) = disk_space(directory).ok().filter(|disk| disk.total > 0) else {
         return UNKNOWN_DISK;
     };
-    let used = disk.f_blocks.saturating_sub(disk.f_bfree) as f64;
-    (used / (used + disk.f_bavail as f64).max(1.0), disk.f_blocks.saturating_mul(disk.f_frsize))
+    (disk.used as f64 / disk.used.saturating_add(disk.available).max(1) as f64, disk.total)
 }
 
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of

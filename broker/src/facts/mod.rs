@@ -28,6 +28,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
 use loggos_registry::{Registry, clock};
+use loggos_storage::space::disk_space;
 use parking_lot::Mutex;
 
 use self::clients::Clients;
@@ -151,11 +152,8 @@ impl Collector {
         self.next_records.age();
         let mut sample = self.sample_traffic();
         sample.extend(self.sample_lags(at, lags));
-        if let Ok(disk) = rustix::fs::statvfs(self.table.dir().path()) {
-            sample.insert(
-                Series::DiskUsed,
-                disk.f_blocks.saturating_sub(disk.f_bavail) as f64 * disk.f_frsize as f64,
-            );
+        if let Ok(disk) = disk_space(self.table.dir().path()) {
+            sample.insert(Series::DiskUsed, disk.total.saturating_sub(disk.available) as f64);
         }
         if let Some(dir) = self.history_dir.get()
             && let Err(error) = self.history.lock().append(dir, at, sample)

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use loggos_storage::space::disk_space;
 use tokio::task::JoinSet;
 
 use super::Tier;
@@ -37,6 +38,5 @@ pub(super) async fn run(tier: Arc<Tier>) {
 
 /// A tenth of the disk, and less on one that is nearly full, since the logs come first.
 fn share_of_disk(directory: &Path) -> u64 {
-    let Ok(disk) = rustix::fs::statvfs(directory) else { return u64::MAX };
-    (disk.f_blocks / 10).min(disk.f_bavail / 2).saturating_mul(disk.f_frsize)
+    disk_space(directory).map_or(u64::MAX, |disk| (disk.total / 10).min(disk.available / 2))
 }

@@ -9,6 +9,7 @@
 //! | [`staging`] | aligned memory for those writes |
 //! | [`buffer`] | reused memory for large requests and journal writes |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
+//! | [`space`] | the size and the free space of a file system |
 //! | `writeback` | starts the page cache's writeback early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
 //!
@@ -19,6 +20,7 @@ pub mod disk;
 pub mod disk_sim;
 pub mod journal;
 pub mod probe;
+pub mod space;
 pub mod staging;
 pub mod write_behind;
 mod writeback;

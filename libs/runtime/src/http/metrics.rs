@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use loggos_metrics::{Descriptor, Kind, Unit};
+use loggos_storage::space::disk_space;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 loggos_metrics::declare! {
@@ -102,12 +103,10 @@ fn record_process() {
 
 /// The file system of the data directory.
 fn record_disk(dir: &Path) {
-    let Ok(disk) = rustix::fs::statvfs(dir) else { return };
+    let Ok(disk) = disk_space(dir) else { return };
     let dir = dir.display().to_string();
-    for (kind, blocks) in [("total", disk.f_blocks), ("free", disk.f_bavail)] {
-        DISK_BYTES
-            .with([("dir", dir.clone()), ("kind", kind.to_owned())])
-            .set((blocks * disk.f_frsize) as f64);
+    for (kind, bytes) in [("total", disk.total), ("free", disk.available)] {
+        DISK_BYTES.with([("dir", dir.clone()), ("kind", kind.to_owned())]).set(bytes as f64);
     }
 }
 

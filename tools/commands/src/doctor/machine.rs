@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
+use loggos_storage::space::disk_space;
 
 use super::check::Check;
 
@@ -45,15 +46,15 @@ impl Machine {
     /// Measures the file system of `directory`, and the limits of the server that runs on it, or else our
     /// own.
     pub fn measure(directory: &Path) -> io::Result<Self> {
-        let disk = rustix::fs::statvfs(directory)?;
+        let disk = disk_space(directory)?;
         let process = server_process(directory).unwrap_or_else(|| "/proc/self".into());
         Ok(Self {
             directory: directory.to_owned(),
             descriptors: descriptor_limit(&process),
             memory_limit: loggos_budget::memory_limit(&process),
             file_system: rustix::fs::statfs(directory)?.f_type as u32,
-            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
-            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            total_bytes: disk.total,
+            free_bytes: disk.available,
             write_time: time_writes(directory),
         })
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_runtime::signals;
+use loggos_storage::space::disk_space;
 
 use super::hardware;
 use super::report::Report;
@@ -51,8 +52,8 @@ impl Drop for ScratchDir {
 pub async fn run(options: Machine) -> Result<(), Failure> {
     let invalid =
         |why: &dyn std::fmt::Display| Failure::Usage(format!("--dir {}: {why}", options.dir.display()));
-    let space = rustix::fs::statvfs(&options.dir).map_err(|error| invalid(&error))?;
-    let free_mib = (space.f_bavail * space.f_frsize) >> 20;
+    let space = disk_space(&options.dir).map_err(|error| invalid(&error))?;
+    let free_mib = space.available >> 20;
     if free_mib < 2 * JOURNALS_MIB {
         return Err(invalid(&format!(
             "{free_mib} MiB are free, and the measurement needs {}",

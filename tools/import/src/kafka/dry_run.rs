@@ -10,7 +10,8 @@ use loggos_protocol::ids::BrokerId;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 use loggos_storage::disk::FsDisk;
-use rustix::fs::{Access, AtFlags, CWD, StatxFlags, access, statvfs, statx};
+use loggos_storage::space::disk_space;
+use rustix::fs::{Access, AtFlags, CWD, StatxFlags, access, statx};
 
 use super::error::Error;
 use super::plan::{Plan, Problem, is_internal};
@@ -92,15 +93,14 @@ impl DryRun {
             *(if hindrance.is_some() { &mut copied } else { &mut linked }) += linkable;
             copied += rest;
         }
-        let failed = |error: rustix::io::Errno| Error::Io(dir.to_owned(), error.into());
-        let free = statvfs(dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)).map_err(failed)?;
+        let free = disk_space(dir).map_err(Error::io(dir))?.available;
         if copied > free {
             self.obstacles.push(format!("{} has too little free space", dir.display()));
         }
         let [linked, copied, free] = [linked, copied, free].map(|bytes| bytes.div_ceil(1 << 20));
         self.notes
             .insert(format!("Space needed: {copied} MiB of {free} MiB free; {linked} MiB are hard-linked"));
-        access(dir, Access::WRITE_OK).map_err(failed)
+        access(dir, Access::WRITE_OK).map_err(|error| Error::Io(dir.to_owned(), error.into()))
     }
 }
 

@@ -1,0 +1,20 @@
+//! The size and the free space of a file system.
+
+use std::io;
+use std::path::Path;
+
+/// In bytes. Blocks that are reserved for root are neither used nor available.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub total: u64,
+    pub used: u64,
+    pub available: u64,
+}
+
+/// Measures the file system that holds `path`. It may block on a hung disk.
+pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
+    let disk = rustix::fs::statvfs(path)?;
+    let [total, free, available] =
+        [disk.f_blocks, disk.f_bfree, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    Ok(DiskSpace { total, used: total.saturating_sub(free), available })
+}
