@@ -9,8 +9,7 @@ use loggos_registry::clock::now;
 
 #[cfg(not(feature = "registry"))]
 fn now() -> Timestamp {
-    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    Timestamp::new(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+    Timestamp::from_system(std::time::SystemTime::now())
 }
 
 /// A record to be produced.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Defines a newtype over an integer with the operations that its meaning allows.
 macro_rules! integer_id {
@@ -127,6 +128,13 @@ impl Sequence {
 }
 
 impl Timestamp {
+    /// A reading of the system's clock; 0 if it is before 1970.
+    #[doc(hidden)]
+    pub fn from_system(time: SystemTime) -> Self {
+        let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self::new(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
+    }
+
     /// Kafka's "no timestamp".
     pub const NONE: Self = Self(-1);
 }

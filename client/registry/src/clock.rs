@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use loggos_clock::{Reading, Reference};
 use loggos_protocol::ids::Timestamp;
@@ -35,7 +35,10 @@ pub fn confirmed() -> Option<Timestamp> {
 
 /// This machine's wall clock, even if it is wrong.
 pub fn local() -> Timestamp {
-    VIRTUAL_MS.get().map_or_else(system_time, |ms| Timestamp::new(ms + VIRTUAL_WALL.get().0))
+    match VIRTUAL_MS.get() {
+        Some(ms) => Timestamp::new(ms + VIRTUAL_WALL.get().0),
+        None => Timestamp::from_system(SystemTime::now()),
+    }
 }
 
 #[doc(hidden)]
@@ -60,11 +63,6 @@ pub fn set_reference(reference: Reference) {
 /// The monotonic time, suspension included.
 pub fn moment() -> Moment {
     VIRTUAL_MS.get().map_or_else(boot_time, Moment::new)
-}
-
-fn system_time() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// `Instant` stands still while Linux is suspended.

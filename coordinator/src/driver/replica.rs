@@ -1,7 +1,7 @@
 //! This server's copy of the replicated state, and its view of the leader. Only the driver's loop changes it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
 use loggos_trust::Trust;
@@ -113,9 +113,8 @@ pub(super) fn clocks() -> Now {
     let boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let seconds = u64::try_from(boot.tv_sec).unwrap_or_default();
     let micros = u64::try_from(boot.tv_nsec / 1000).unwrap_or_default();
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now {
         at: Moment::from_micros(seconds * 1_000_000 + micros),
-        wall: Timestamp::new(i64::try_from(wall.as_millis()).unwrap_or(i64::MAX)),
+        wall: Timestamp::from_system(SystemTime::now()),
     }
 }

@@ -1,6 +1,6 @@
 //! Options that several commands share, and their translation into client configs.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use loggos_boxed::boxed;
@@ -9,6 +9,7 @@ use loggos_protocol::acl::{Acl, AclFilter, PatternFilter};
 use loggos_protocol::address::host_and_port;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
+pub use loggos_registry::clock::local as now;
 
 use crate::client_config::Target;
 use crate::credentials::{Access, Credentials};
@@ -166,11 +167,6 @@ pub fn partition(text: &str) -> Result<PartitionId, &'static str> {
         .filter(|raw| *raw >= 0)
         .map(PartitionId::new)
         .ok_or("it must be a number from 0 up")
-}
-
-pub fn now() -> Timestamp {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::new(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// [`instant::position`] by this machine's clock.

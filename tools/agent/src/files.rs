@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use loggos_runtime::options;
 use tokio::sync::mpsc;
 
 use crate::checkpoints::{Checkpoint, Restored, State, last_written};
@@ -16,7 +17,7 @@ use crate::discovery::Discovery;
 use crate::error::AgentError;
 use crate::file_system::FileSystem;
 use crate::input::{self, Input};
-use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::item::{Item, ItemBatch, Origin, Stamp};
 use crate::status::{Status, add, set};
 use crate::tail::{Output, Tail};
 use crate::text::{Record, Records};
@@ -256,7 +257,7 @@ impl Follower {
                 "a line is longer than max-record-bytes; lines_too_long counts such lines"
             );
         }
-        let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), wall_clock());
+        let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), options::now());
         self.batch_bytes += bytes;
         self.batch.reserve(records.list.len() + 1);
         self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {

@@ -92,8 +92,3 @@ pub fn weight(message: &Message) -> usize {
 
 /// A record's memory overhead.
 const ITEM_OVERHEAD: usize = 256;
-
-pub fn wall_clock() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-}

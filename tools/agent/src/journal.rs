@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_runtime::options;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdout, Command};
@@ -15,7 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::config::{Journal, Key};
 use crate::framing;
-use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::item::{Item, ItemBatch, Origin, Stamp};
 use crate::status::{Status, add};
 
 /// The pause before `journalctl` is restarted.
@@ -180,7 +181,7 @@ impl Follower {
         *cursor = Some(entry_cursor.to_owned());
         let unit = text("_SYSTEMD_UNIT").or_else(|| text("SYSLOG_IDENTIFIER")).unwrap_or("journal");
         let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
-        let time = micros.map_or_else(wall_clock, |micros| Timestamp::new(micros / 1_000));
+        let time = micros.map_or_else(options::now, |micros| Timestamp::new(micros / 1_000));
         let path = if self.options.key == Key::Path { unit } else { "journal" };
         let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key);
         let mut entry_headers = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];

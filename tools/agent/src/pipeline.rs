@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_client::{Producer, Security};
+use loggos_runtime::options;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::config::{Config, Key};
 use crate::error::AgentError;
-use crate::item::{ItemBatch, Origin, Stamp, wall_clock};
+use crate::item::{ItemBatch, Origin, Stamp};
 use crate::listener::{self, Format};
 use crate::position::Positions;
 use crate::sender::{Inputs, Sender};
@@ -167,7 +168,8 @@ async fn ship_metrics(outlet: Outlet, interval: Duration, once: bool) {
     loop {
         ticks.tick().await;
         status::add(&outlet.status.records_read, 1);
-        let item = outlet.stamp.item(host_metrics::sample().into(), number, wall_clock(), None, Origin::None);
+        let item =
+            outlet.stamp.item(host_metrics::sample().into(), number, options::now(), None, Origin::None);
         number += 1;
         if outlet.batches.send(vec![item]).await.is_err() || once {
             return;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use loggos_client::{Message, Producer};
 use loggos_limits::TokenBucket;
 use loggos_protocol::ids::Timestamp;
+use loggos_runtime::options;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -21,7 +22,7 @@ use crate::brokers::Brokers;
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::in_flight::{InFlight, is_invalid_record};
-use crate::item::{Item, ItemBatch, wall_clock, weight};
+use crate::item::{Item, ItemBatch, weight};
 use crate::position::Positions;
 use crate::spool::Spool;
 use crate::spooler::{Spooler, is_exhaustion};
@@ -181,7 +182,7 @@ impl Sender {
         if Instant::now() < self.not_before {
             return Ok(false);
         }
-        let now = wall_clock();
+        let now = options::now();
         if self.in_flight.is_recovering() {
             self.retry(now).await;
             return Ok(false);
@@ -337,7 +338,7 @@ impl Sender {
             while !self.in_flight.is_recovering()
                 && let Some(item) = self.spooler.next_of_batch()
             {
-                if let Some(item) = self.send(item, wall_clock()).await {
+                if let Some(item) = self.send(item, options::now()).await {
                     self.spooler.put_back(item);
                     break;
                 }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_runtime::options;
 use rustix::net::RecvFlags;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncReadExt, Interest};
@@ -17,7 +18,7 @@ use tokio::net::UnixDatagram;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::framing::{self, Frame, Framer};
-use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::item::{Item, ItemBatch, Origin, Stamp};
 use crate::lines::Lines;
 use crate::listener::{Format, Socket};
 use crate::status::{Status, add};
@@ -57,7 +58,7 @@ impl Outlet {
         headers.extend(frame.piece_header());
         add(&self.status.records_read, 1);
         add(&self.status.bytes_read, frame.text.len() as u64);
-        self.stamp.item(frame.text, offset, wall_clock(), headers, Origin::None)
+        self.stamp.item(frame.text, offset, options::now(), headers, Origin::None)
     }
 
     /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still
@@ -75,7 +76,7 @@ impl Outlet {
     }
 
     fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> ItemBatch {
-        let (records, time) = (lines.push(bytes), wall_clock());
+        let (records, time) = (lines.push(bytes), options::now());
         add(&self.status.records_read, records.len() as u64);
         add(&self.status.bytes_read, bytes.len() as u64);
         let items = records.into_iter().map(|record| {

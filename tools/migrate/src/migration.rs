@@ -1,7 +1,7 @@
 //! The two clusters and the selection, and what several steps do with them.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
@@ -10,6 +10,7 @@ use loggos_mirror::{Report, RouteOptions, Selection, Spec, TopicState, whole};
 use loggos_protocol::acl::{Acl, PatternType, Permission, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::client_config::{self, Target};
+use loggos_runtime::options::now;
 use loggos_runtime::signals;
 use regex::Regex;
 use tokio::sync::watch;
@@ -207,8 +208,7 @@ impl<'a> Migration<'a> {
         target: &Snapshot,
     ) -> (usize, Vec<Finding>) {
         let (from, to) = self.sides(direction);
-        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
+        let now_ms = now().raw();
         let mut comparisons = Vec::new();
         for (name, topic) in &source.topics {
             let Some(copied) = target.topics.get(name) else { continue };

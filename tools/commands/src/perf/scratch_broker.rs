@@ -4,16 +4,17 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_client::admin::{Admin, NewTopic};
 use loggos_client::{Cluster, ClusterConfig, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
-use loggos_protocol::ids::{PartitionId, Timestamp, TopicPartition};
+use loggos_protocol::ids::{PartitionId, TopicPartition};
 use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::{decode_response, encode_request, produce};
 use loggos_runtime::data_dir;
+use loggos_runtime::options::now;
 use loggos_storage::probe::incompressible;
 
 use super::hardware::cpu_time;
@@ -132,9 +133,7 @@ fn stream(socket: &mut TcpStream, requests: &[Bytes], budget: Budget) -> io::Res
 
 /// A Produce with `acks=all` and so many bytes of records.
 fn request(partition: usize, bytes: usize) -> io::Result<Bytes> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (mut batch, timestamp) =
-        (BatchBuilder::new(BatchOptions::default()), Timestamp::new(now.as_millis() as i64));
+    let (mut batch, timestamp) = (BatchBuilder::new(BatchOptions::default()), now());
     for value in incompressible(bytes).chunks(RECORD_BYTES) {
         batch.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
     }

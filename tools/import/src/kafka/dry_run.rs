@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use loggos_log::import::{self, KafkaPartition};
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::options::now;
 use loggos_runtime::terminal;
 use loggos_storage::disk::FsDisk;
 use loggos_storage::space::disk_space;
@@ -85,7 +86,7 @@ impl DryRun {
         let dir = whole.ancestors().find(|dir| dir.exists()).unwrap_or(&whole);
         let (mut linked, mut copied) = (0, 0);
         for partition in partitions {
-            let estimate = retrying(|| import::estimate(&FsDisk, partition, target::now()));
+            let estimate = retrying(|| import::estimate(&FsDisk, partition, now()));
             let (linkable, rest) = self.unless_failed(estimate).unwrap_or_default();
             let hindrance =
                 options.copy.then_some("--copy is given").or_else(|| link_hindrance(&partition.dir, dir));

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use loggos_config::keys::topic::retention_ms;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, TopicConfig};
 use loggos_log::import::{self, Batches, Import, Imported, KafkaPartition};
-use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
+use loggos_protocol::ids::{BrokerId, TopicId};
 use loggos_protocol::registry::path;
+use loggos_runtime::options::now;
 use loggos_runtime::progress;
 use loggos_storage::disk::FsDisk;
 
@@ -33,10 +33,6 @@ pub struct Written {
     pub logs: Vec<Imported>,
     pub registry: Registry,
     pub findings: Findings,
-}
-
-pub fn now() -> Timestamp {
-    Timestamp::new(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
 }
 
 pub fn registry(plan: &Plan) -> Result<Registry, Error> {
