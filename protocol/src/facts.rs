@@ -11,14 +11,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+use crate::kafka::PrivateTag;
 
-/// The tagged field. Kafka numbers its own from 0, and the decoder rejects tags above 16,384.
-pub const TAG: i32 = 9644;
+/// The tagged field.
+pub const TAG: i32 = PrivateTag::Facts as i32;
 /// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an
 /// open cluster.
-pub const UNSECURED_TAG: i32 = 9645;
+pub const UNSECURED_TAG: i32 = PrivateTag::Unsecured as i32;
 /// A tagged field that carries a [`Query`] in a request, and its [`ExtraFacts`] in the response.
-pub const EXTRA_TAG: i32 = 9650;
+pub const EXTRA_TAG: i32 = PrivateTag::ExtraFacts as i32;
 /// The most probes, and the most groups, of one query. Further ones are ignored.
 pub const ITEMS_MAX: usize = 20_000;
 

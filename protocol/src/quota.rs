@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::kafka::PrivateTag;
+
 /// The entity type of users.
 pub const USER: &str = "user";
 /// The entity type of client ids.
@@ -170,7 +172,7 @@ pub struct Throttled {
 
 impl Throttled {
     /// Our own tagged field in DescribeClientQuotas, which requests and returns a list of these.
-    pub const TAG: i32 = 10_048;
+    pub const TAG: i32 = PrivateTag::Throttled as i32;
 
     /// The field's bytes: JSON.
     pub fn encode(list: &[Self]) -> Vec<u8> {

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, Compression};
 use crate::ids::{Offset, PartitionId, Timestamp, TopicName};
+use crate::kafka::PrivateTag;
 
 /// The tagged field of a query and its facts, and of a [`ForkReport`] in a created topic's result.
-pub const TAG: i32 = 9660;
+pub const TAG: i32 = PrivateTag::Tiering as i32;
 /// A config of a new topic, which is not stored: the tiered topic whose records it begins with.
 pub const FORK_OF: &str = "loggos.fork.of";
 /// Likewise: the fork takes the last snapshot up to this time, in milliseconds since 1970.

@@ -7,12 +7,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
 use loggos_registry::lease::Moment;
 
 /// In a request: its [`Header`]. In a partition: that a [`Cursor`] starts at its fetch offset.
-const PIPELINING_TAG: i32 = 10_040;
+const PIPELINING_TAG: i32 = PrivateTag::Pipelining as i32;
 /// The most requests that a follower has in flight, which is below a connection's limit on both sides.
 pub(super) const IN_FLIGHT_MAX: usize = 48;
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::PrivateTag;
 use crate::ids::TopicId;
 
-const TAG: i32 = 10_060;
+const TAG: i32 = PrivateTag::CommitTopicId as i32;
 
 /// The tagged fields for a topic of the request.
 pub fn fields(topic: TopicId) -> BTreeMap<i32, Bytes> {

@@ -3,10 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::PrivateTag;
 use crate::ids::{Offset, Timestamp};
 
-/// The tag, in the request and in each partition of the response. Kafka numbers its own from 0.
-pub const STATUS_TAG: i32 = 10_020;
+/// The tag, in the request and in each partition of the response.
+pub const STATUS_TAG: i32 = PrivateTag::CompactionStatus as i32;
 
 /// How far one replica is compacted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

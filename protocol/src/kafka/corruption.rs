@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::PrivateTag;
 use crate::ids::{Offset, PartitionId, TopicName};
 
 /// In a Fetch with replica id -2: a broker repairs its log, and reads all flushed batches of any replica.
-pub const REPAIR_TAG: i32 = 10_030;
+pub const REPAIR_TAG: i32 = PrivateTag::Repair as i32;
 /// In a DescribeLogDirs request, and in each directory of its response: the [`MissingOffsets`] as JSON.
-pub const MISSING_TAG: i32 = 10_031;
+pub const MISSING_TAG: i32 = PrivateTag::MissingOffsets as i32;
 
 /// Offsets whose records are corrupt or missing in one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

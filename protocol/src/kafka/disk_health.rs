@@ -4,11 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::ErrorCode;
+use super::PrivateTag;
 use super::messages::DescribeLogDirsRequest;
 use super::messages::describe_log_dirs_response::DescribeLogDirsResult;
 
 /// The tag, in the request and in each result of the response.
-pub const HEALTH_TAG: i32 = 10_029;
+pub const HEALTH_TAG: i32 = PrivateTag::DiskHealth as i32;
 
 /// The state of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

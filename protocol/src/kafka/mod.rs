@@ -5,6 +5,7 @@
 //! | `api` | the table API key → versions, and which of them are flexible |
 //! | `codec` | frames to requests and back: headers and bodies |
 //! | [`consumer_protocol`] | subscriptions and assignments inside JoinGroup and SyncGroup |
+//! | `private_tag` | the table of our own tagged fields |
 //! | [`commit_topic_id`] | a topic's id inside OffsetCommit and TxnOffsetCommit |
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
@@ -32,6 +33,7 @@ pub mod fetch_response;
 pub mod given_offsets;
 mod guard;
 pub mod messages;
+mod private_tag;
 pub mod produce;
 pub mod redrive;
 mod schema;
@@ -44,6 +46,8 @@ pub use codec::{
     encode_body, encode_request, encode_response,
 };
 pub use error_code::ErrorCode;
+#[doc(hidden)]
+pub use private_tag::PrivateTag;
 
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
 pub use unsupported_version::refuse;

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use loggos_boxed::boxed;
 use loggos_client::{Admin, ClientError, Cluster};
+use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_runtime::http::client::Response;
 
@@ -14,7 +15,7 @@ use crate::error::Error;
 use crate::rights::Rights;
 use crate::store::Store;
 
-pub const TAG: i32 = 10_065;
+pub const TAG: i32 = PrivateTag::Schemas as i32;
 
 #[boxed]
 pub async fn respond(store: &Store, path: &[u8], rights: &dyn Rights) -> Bytes {

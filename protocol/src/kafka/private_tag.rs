@@ -1,0 +1,36 @@
+//! The tagged fields that Loggos adds to Kafka's messages. Apache Kafka ignores them.
+
+/// Each tag, with the messages that carry it. As an enum, the table cannot give a number twice.
+///
+/// Kafka numbers its own tags from 0, and the decoder rejects tags above 16,384.
+#[derive(Clone, Copy, Debug)]
+pub enum PrivateTag {
+    /// DescribeCluster: traffic, fetch positions and history.
+    Facts = 9644,
+    /// DescribeCluster: whether a broker with `--secure` is in an open cluster.
+    Unsecured = 9645,
+    /// DescribeCluster: further facts, such as those of share groups.
+    ExtraFacts = 9650,
+    /// DescribeCluster: the state of tiered storage. CreateTopics: the report of a fork.
+    Tiering = 9660,
+    /// DescribeLogDirs: how far a replica is compacted.
+    CompactionStatus = 10_020,
+    /// DescribeLogDirs: the health of the disk.
+    DiskHealth = 10_029,
+    /// Fetch: a broker repairs its log.
+    Repair = 10_030,
+    /// DescribeLogDirs: the offsets that corruption has cost a replica.
+    MissingOffsets = 10_031,
+    /// ApiVersions: whether a mirror may append its source's batches unchanged.
+    Verbatim = 10_034,
+    /// Fetch: a follower has several requests in flight.
+    Pipelining = 10_040,
+    /// DescribeClientQuotas: the throttled clients.
+    Throttled = 10_048,
+    /// ShareAcknowledge: reopens finished records.
+    Redrive = 10_052,
+    /// OffsetCommit and TxnOffsetCommit: the topic's id.
+    CommitTopicId = 10_060,
+    /// DescribeCluster: a request to the schema registry.
+    Schemas = 10_065,
+}
