@@ -7,6 +7,7 @@
 //! | [`frame`] | the 4-byte length prefix that Kafka, ZooKeeper and the ensemble's own servers share |
 //! | [`batch`] | Kafka's v2 record batch: view, scan and validate, build, read |
 //! | [`kafka`] | Kafka's messages, the table of API keys and versions, error codes |
+//! | `internal` | the names of internal topics and groups |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
 //! | [`facts`] | what brokers report to the console beyond Kafka's messages |
 //! | [`tiering`] | the same of tiered storage; forks |
@@ -26,6 +27,8 @@ pub mod error;
 pub mod facts;
 pub mod frame;
 pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 pub mod kafka;
 pub mod printable;
 pub mod quota;

@@ -4,6 +4,7 @@
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::Zxid;
+use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
@@ -14,7 +15,6 @@ use loggos_registry::{Ensemble, EnsembleServer};
 
 use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
-use crate::controller::METADATA_TOPIC;
 
 /// The first version with node addresses.
 const NODES: i16 = 2;

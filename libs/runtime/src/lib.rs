@@ -22,6 +22,3 @@ pub mod terminal;
 
 mod json_log;
 mod log_targets;
-
-/// The group whose offsets record where a cluster's mirrored topics have come from.
-pub const ORIGINS_GROUP: &str = "__loggos_mirror";

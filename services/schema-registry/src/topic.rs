@@ -10,6 +10,7 @@ use loggos_client::{
     Offset, PartitionId, SimpleConsumer, TopicId, TopicName, TopicPartition,
 };
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+pub use loggos_protocol::internal::SCHEMAS_TOPIC as TOPIC;
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
@@ -17,7 +18,6 @@ use loggos_runtime::options::now;
 
 use crate::record::Entry;
 
-pub const TOPIC: &str = "_schemas";
 /// The topic config without which schemas are read-only. Brokers add the configs that go with it.
 pub const WRITABLE: &str = "loggos.schemas.writable";
 const FETCH_BYTES: usize = 1 << 20;

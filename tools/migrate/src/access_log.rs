@@ -4,10 +4,10 @@ use futures::future::try_join_all;
 use loggos_client::admin::NewTopic;
 use loggos_client::{ClientError, Isolation, Message, OffsetSpec, Producer, ProducerConfig};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
+use loggos_protocol::internal::MIGRATION_TOPIC as TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 
 use crate::access::Records;
-use crate::model::ACCESS_LOG as TOPIC;
 use crate::side::Side;
 
 const FETCH_BYTES: usize = 1 << 20;

@@ -4,6 +4,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::ClientError;
 use loggos_client::group_admin::{GroupListing, is_other_kind};
 use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::internal;
 use loggos_protocol::kafka::messages::OffsetFetchRequest;
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
@@ -13,8 +14,6 @@ use crate::error::MigrateError;
 use crate::model::{Group, Groups, Names};
 use crate::side::{IN_FLIGHT, Side};
 
-/// The prefix of the groups in which the mirror and the migration keep their state.
-const INTERNAL: &str = "__loggos_";
 /// Share groups (KIP-932) have no committed offsets.
 pub const SHARE: &str = "share";
 /// The first version of OffsetFetch with a list of groups.
@@ -22,7 +21,7 @@ const BATCHED_VERSION: i16 = 8;
 
 pub async fn list(side: &Side) -> Result<Vec<GroupListing>, MigrateError> {
     let mut groups = side.retrying(|| side.admin.list_groups()).await?;
-    groups.retain(|group| !group.id.as_str().starts_with(INTERNAL));
+    groups.retain(|group| !group.id.as_str().starts_with(internal::GROUP_PREFIX));
     Ok(groups)
 }
 

@@ -10,9 +10,6 @@ use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 pub use loggos_schema_registry::{TOPIC as SCHEMAS, WRITABLE as SCHEMAS_WRITABLE};
 use serde::{Deserialize, Serialize};
 
-/// The topic that records the copied ACLs and quotas. It never moves.
-pub const ACCESS_LOG: &str = "__loggos_migrate";
-
 pub type Names = BTreeSet<TopicName>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

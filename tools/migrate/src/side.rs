@@ -11,13 +11,14 @@ use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, Offs
 use loggos_mirror::{Groups, list_offsets};
 use loggos_protocol::acl::{Acl, AclFilter};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
+use loggos_protocol::internal::MIGRATION_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::client_config::Target;
 use loggos_runtime::options::acl_filter;
 
 use crate::access::{Access, Quotas};
 use crate::error::MigrateError;
-use crate::model::{ACCESS_LOG, Names, Offsets, Snapshot, Topic};
+use crate::model::{Names, Offsets, Snapshot, Topic};
 use crate::samples::{Sample, digest};
 
 /// The most requests that wait for their responses.
@@ -86,7 +87,7 @@ impl Side {
         let chosen: Vec<_> = metadata
             .topics
             .iter()
-            .filter(|(name, topic)| !topic.internal && name.as_str() != ACCESS_LOG && is_chosen(name))
+            .filter(|(name, topic)| !topic.internal && name.as_str() != MIGRATION_TOPIC && is_chosen(name))
             .collect();
         let names: Names = chosen.iter().map(|(name, _)| (*name).clone()).collect();
         let partitions_of = |name: &TopicName| -> Vec<TopicPartition> {

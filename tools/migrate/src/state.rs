@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_mirror::Origin;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
-use loggos_runtime::ORIGINS_GROUP;
+use loggos_protocol::internal::{CUTOVERS_GROUP, LEASE_GROUP, ORIGINS_GROUP};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -15,8 +15,6 @@ use crate::error::MigrateError;
 use crate::model::{Cutover, Names, Snapshot, Stage};
 use crate::side::Side;
 
-const CUTOVERS_GROUP: &str = "__loggos_migrate";
-const LEASE_GROUP: &str = "__loggos_migrate_lease";
 const RENEWAL: Duration = Duration::from_secs(1);
 /// A lease that isn't renewed for so long belongs to a killed process.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -5,8 +5,6 @@ use loggos_protocol::ids::Offset;
 
 use crate::reconcile::{Changed, Copied, reconcile};
 
-/// With a group's id, the group of the target that records what was copied for it.
-pub const COPIED_PREFIX: &str = "__loggos_mirror.";
 /// The metadata of a record before the first copy.
 const ABSENT: &str = "none";
 

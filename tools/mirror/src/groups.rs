@@ -9,8 +9,9 @@ use loggos_boxed::boxed;
 use loggos_client::admin::BrokerAdmin;
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{Admin, ClientError, Cluster, ErrorCode, GroupId, Offset, TopicPartition};
+use loggos_protocol::internal::COPIED_PREFIX;
 
-use crate::group_plan::{COPIED_PREFIX, GroupPlan};
+use crate::group_plan::GroupPlan;
 
 /// The errors with which a group that has members rejects a commit from outside.
 const HAS_MEMBERS: [ErrorCode; 3] =

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use loggos_client::{Admin, ClientError, Cluster};
 use loggos_protocol::acl::AclFilter;
+use loggos_protocol::internal::ORIGINS_GROUP;
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::ORIGINS_GROUP;
 use tokio::time::timeout;
 
 use crate::groups::Groups;

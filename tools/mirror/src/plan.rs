@@ -1,17 +1,9 @@
 //! Which topics are mirrored, and under which name. Pure.
 
 use loggos_protocol::ids::TopicName;
+use loggos_protocol::internal;
 use loggos_runtime::terminal::regex_error;
 use regex::Regex;
-
-/// The topics in which brokers keep their own state.
-const INTERNAL: [&str; 5] = [
-    loggos_protocol::kafka::OFFSETS_TOPIC,
-    "__transaction_state",
-    "__share_group_state",
-    "__cluster_metadata",
-    "__remote_log_metadata",
-];
 
 #[derive(Debug, thiserror::Error)]
 pub enum SelectionError {
@@ -51,7 +43,7 @@ impl Selection {
         let name = topic.as_str();
         self.topics.is_match(name)
             && !self.exclude.as_ref().is_some_and(|exclude| exclude.is_match(name))
-            && !INTERNAL.contains(&name)
+            && !internal::KAFKA_TOPICS.contains(&name)
     }
 
     /// Whether a topic is left out because it starts with `__` and the pattern doesn't say so.

@@ -12,10 +12,10 @@ use loggos_client::admin::{EARLIEST, LATEST, Results};
 use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, Isolation};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::internal::ORIGINS_GROUP;
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ApiKey, StrBytes};
-use loggos_runtime::ORIGINS_GROUP;
 
 use crate::error::Trouble;
 use crate::groups::Groups;

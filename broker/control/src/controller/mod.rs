@@ -35,6 +35,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::{
     BrokerId, GroupId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
 };
+use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
@@ -51,8 +52,6 @@ pub use active::Controller;
 pub use moves::{Target, TopicPartition};
 pub use upgrade::FeatureError;
 
-/// The name by which Kafka's tools describe the quorum.
-pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
 /// The attempts at a write that conflicts with concurrent ones.

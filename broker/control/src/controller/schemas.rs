@@ -4,9 +4,9 @@
 use loggos_config::Configs;
 use loggos_config::keys::topic::loggos_schemas_writable as WRITABLE;
 use loggos_protocol::ids::TopicName;
+use loggos_protocol::internal::SCHEMAS_TOPIC as TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 
-const TOPIC: &str = "_schemas";
 /// They are stored with the topic, so that brokers of older releases obey them too, whatever their defaults.
 const PINNED: [(&str, &str); 5] = [
     ("cleanup.policy", "compact"),

@@ -10,6 +10,7 @@ use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::{Inspector, Severity, wire_text};
 use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
 use loggos_protocol::kafka::messages::{
@@ -285,7 +286,7 @@ async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {
 
 async fn voters(inspector: &Inspector) -> Option<usize> {
     let log = TopicData::default()
-        .with_topic_name(wire_text("__cluster_metadata"))
+        .with_topic_name(wire_text(METADATA_TOPIC))
         .with_partitions(vec![PartitionData::default()]);
     let response = inspector
         .send(inspector.any_broker(), &DescribeQuorumRequest::default().with_topics(vec![log]))

@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use loggos_protocol::acl::{
     Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
-use loggos_runtime::ORIGINS_GROUP;
+use loggos_protocol::internal::ORIGINS_GROUP;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::topic_name;
 

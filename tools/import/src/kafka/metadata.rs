@@ -8,8 +8,6 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicNam
 pub use loggos_protocol::kafka::OFFSETS_TOPIC;
 use serde::{Deserialize, Serialize};
 
-pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
     /// Orders copies by age: KRaft's epoch and end offset, or 0 and ZooKeeper's zxid.

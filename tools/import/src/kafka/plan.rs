@@ -8,15 +8,16 @@ use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{ChangeError, Configs, is_sensitive};
 use loggos_protocol::acl::Permission;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use loggos_protocol::internal::{REMOTE_LOG_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use loggos_translate::{Verdict, is_restriction, successors};
 
-use super::metadata::{Metadata, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use super::metadata::{Metadata, OFFSETS_TOPIC};
 use super::offsets::Groups;
 use super::summary::{Replica, Summary};
 use super::transactions::Transactions;
 
 /// Internal topics whose state Loggos keeps elsewhere.
-const UNUSED_TOPICS: [&str; 2] = ["__share_group_state", "__remote_log_metadata"];
+const UNUSED_TOPICS: [&str; 2] = [SHARE_STATE_TOPIC, REMOTE_LOG_TOPIC];
 /// The most names in one message.
 const LISTED_MAX: usize = 10;
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use loggos_log::import::Imported;
 use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::internal::SCHEMAS_TOPIC;
 use loggos_runtime::terminal;
 
 use super::plan::{Plan, listed};
@@ -68,7 +69,7 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     if findings.users > 0 {
         writeln!(out, "The passwords are required only on SASL listeners or with --secure.")?;
     }
-    if plan.metadata.topics.contains_key(&TopicName::from("_schemas")) {
+    if plan.metadata.topics.contains_key(&TopicName::from(SCHEMAS_TOPIC)) {
         writeln!(
             out,
             "The schemas in _schemas are served read-only, with their ids. To replace the old schema registry, \

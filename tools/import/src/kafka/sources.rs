@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use loggos_log::import::{self, Batches, KafkaPartition};
 use loggos_protocol::ids::{BrokerId, Offset};
+use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_storage::disk::FsDisk;
 use loggos_trust::client::properties::Properties;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
@@ -21,7 +22,6 @@ use crate::zookeeper;
 
 const META_PROPERTIES: &str = "meta.properties";
 const REPLAY_THREADS: usize = 8;
-const METADATA_TOPIC: &str = "__cluster_metadata";
 
 #[derive(Default)]
 pub struct Sources {

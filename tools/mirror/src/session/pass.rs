@@ -8,9 +8,9 @@ use std::time::Duration;
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{ClientError, Membership};
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
+use loggos_protocol::internal::ORIGINS_GROUP;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use loggos_runtime::ORIGINS_GROUP;
 use tokio::time::{Instant, sleep};
 
 use super::{REFRESH, Session};

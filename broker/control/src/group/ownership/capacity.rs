@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::internal::{self, COPIED_PREFIX};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
@@ -19,10 +20,6 @@ loggos_metrics::declare! {
 
 /// How long a request evicts while its group's heartbeats wait. Its retry goes on from there.
 const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
-/// The groups in which the mirror and a migration keep their state.
-const INTERNAL_PREFIX: &str = "__loggos_";
-/// A mirror's record of the offsets that it has copied. It works without one, so these take only spare room.
-const COPIED_PREFIX: &str = "__loggos_mirror.";
 
 fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
     if id.as_str().starts_with(COPIED_PREFIX) { Timestamp::new(0) } else { last_used }
@@ -38,7 +35,7 @@ impl Group {
             has_pending |= !record.pending().is_empty();
         });
         let last_used = rank(id, last_used.unwrap_or(since));
-        let is_needed = self.in_use_until > Instant::now() || id.as_str().starts_with(INTERNAL_PREFIX);
+        let is_needed = self.in_use_until > Instant::now() || id.as_str().starts_with(internal::GROUP_PREFIX);
         let must_stay = has_pending || is_needed && !id.as_str().starts_with(COPIED_PREFIX);
         // A share group has no committed offsets, so it is never evicted.
         Some(Usage { last_used, evictable: if must_stay { 0 } else { self.committed.len() } })

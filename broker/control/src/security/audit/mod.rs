@@ -13,6 +13,7 @@ use std::time::Duration;
 use loggos_boxed::boxed;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::BrokerId;
+pub use loggos_protocol::internal::AUDIT_TOPIC as TOPIC;
 use loggos_registry::clock;
 use loggos_trust::{Mode, Notice, Trust};
 use parking_lot::Mutex;
@@ -35,8 +36,6 @@ loggos_metrics::declare! {
         "Audit events that the audit topic will not get";
 }
 
-/// The topic of audit entries. It has one partition.
-pub const TOPIC: &str = "__loggos_audit";
 /// What [`protects`] enforces.
 pub const TOPIC_RULE: &str =
     "only servers write or delete the audit topic, and anything else also needs alter on the cluster";
