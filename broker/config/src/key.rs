@@ -1,6 +1,7 @@
 //! The definition of one config.
 
-use crate::value::{InvalidValue, Kind, list_items};
+use crate::Configs;
+use crate::value::{InvalidValue, Kind, list_items, trim};
 
 /// A config's name, valid values, default and description.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +69,12 @@ impl Key {
     /// This config does not take the value.
     pub fn validate(&self, value: &str) -> Result<String, InvalidValue> {
         self.kind.validate(self.name, value)
+    }
+
+    /// Whether `configs` itself sets this boolean config to true. Defaults don't count.
+    pub fn is_enabled(&self, configs: &Configs) -> bool {
+        debug_assert!(matches!(self.kind, Kind::Boolean), "{} is not a boolean", self.name);
+        configs.get(self.name).is_some_and(|value| trim(value).eq_ignore_ascii_case("true"))
     }
 
     /// The canonical form of a stored value. Other programs write to the registry too, so a list may have

@@ -213,7 +213,7 @@ impl Kind {
 }
 
 /// Java's `String.trim`.
-fn trim(text: &str) -> &str {
+pub(crate) fn trim(text: &str) -> &str {
     text.trim_matches(|character| character <= ' ')
 }
 

@@ -17,17 +17,13 @@ use crate::metadata::TopicView;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn is_set(configs: &Configs, name: &str) -> bool {
-    configs.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-}
-
 pub(crate) fn is_under_way(configs: &Configs) -> bool {
-    is_set(configs, remote_log_delete_on_disable.name) && !is_set(configs, remote_storage_enable.name)
+    remote_log_delete_on_disable.is_enabled(configs) && !remote_storage_enable.is_enabled(configs)
 }
 
 /// Refuses new configs without `remote.log.delete.on.disable` if that `must_stay`.
 pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminError> {
-    if must_stay && !is_set(&configs, remote_log_delete_on_disable.name) {
+    if must_stay && !remote_log_delete_on_disable.is_enabled(&configs) {
         let message = "The tiered records are still being deleted; keep remote.log.delete.on.disable=true until \
                        every partition has a leader.";
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
@@ -39,7 +35,7 @@ impl Tier {
     /// Whether a topic may have tiered records. It waits a while for those that are being deleted.
     pub(crate) async fn has_history(&self, topic: &TopicView) -> bool {
         if !is_under_way(&topic.configs) {
-            return is_set(&topic.configs, remote_storage_enable.name);
+            return remote_storage_enable.is_enabled(&topic.configs);
         }
         let partitions: Vec<_> = topic.partitions.keys().map(|partition| (topic.id, *partition)).collect();
         let deadline = Instant::now() + TIMEOUT;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
+use loggos_config::keys::topic::remote_storage_enable;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path::{self, DELETE_TOPICS, GROUPS, PRODUCER_IDS, TOPICS, TRANSACTIONS};
 use loggos_protocol::registry::record::{ConfigRecord, PartitionState, Record, TopicRecord};
@@ -35,9 +36,9 @@ const ATTEMPTS: usize = 5;
 type Tree = BTreeMap<String, Znode>;
 
 /// Reads what a snapshot has of the registry: topics and configs, then heads, then transactions and groups
-/// as of one time, then the partition states. `tiered_key` is the config that tiers a topic.
+/// as of one time, then the partition states.
 #[boxed]
-pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, RegistryError> {
+pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
     let connection = session.connection();
     session.sync().await?;
     let earlier = topics(session).await?;
@@ -70,7 +71,7 @@ pub async fn draft(session: &Session, tiered_key: &str) -> Result<Draft, Registr
         }
         let config = tree.get(&path::topic_config(&name)).map(|node| ConfigRecord::from_bytes(&node.data));
         let mut configs = config.transpose()?.map(|record| record.config).unwrap_or_default();
-        let is_tiered = configs.get(tiered_key).is_some_and(|on| on == "true");
+        let is_tiered = remote_storage_enable.is_enabled(&configs);
         configs.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
         let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
         for partition in record.partitions.into_keys() {

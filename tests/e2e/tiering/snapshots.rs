@@ -402,7 +402,7 @@ fn walks_are_exact_while_transactions_run(coordinator: &str) {
         };
         let walk = async {
             for _ in 0..3 {
-                let draft = walk::draft(session, "remote.storage.enable").await.unwrap();
+                let draft = walk::draft(session).await.unwrap();
                 assert_eq!(draft.snapshot.inexact, []);
                 assert_eq!(draft.nodes[&busy[0]], draft.nodes[&busy[1]]);
                 assert_eq!(draft.nodes.keys().filter(|path| path.starts_with(&parent)).count(), 1201);
@@ -418,7 +418,7 @@ fn walks_are_exact_while_transactions_run(coordinator: &str) {
         let head = heads::path(TopicId::from_bytes([1; 16]), PartitionId::new(0));
         session.create_path(&heads::topic_path(TopicId::from_bytes([1; 16]))).await.unwrap();
         session.create_if_absent(&head, &Head::default().to_bytes()).await.unwrap();
-        assert_eq!(walk::draft(session, "").await.unwrap().nodes["/config/users/5"].len(), 900_000);
+        assert_eq!(walk::draft(session).await.unwrap().nodes["/config/users/5"].len(), 900_000);
         assert_eq!(walk::all_heads(session).await.unwrap().len(), 1);
     });
 }

@@ -87,7 +87,7 @@ impl Admin {
     /// aborted.
     #[boxed]
     pub async fn grow_topics(self) {
-        let is_marked = |topic: &TopicView| topic.configs.get(GROW).is_some_and(|value| value == "true");
+        let is_marked = |topic: &TopicView| keys::topic::loggos_replicas_grow.is_enabled(&topic.configs);
         let can_grow = |view: &Arc<View>| view.controller == Some(self.me) && view.brokers.len() >= REPLICAS;
         let mut views = self.metadata.changes();
         while views.wait_for(can_grow).await.is_ok() {

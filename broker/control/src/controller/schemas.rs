@@ -39,7 +39,7 @@ impl SchemasError {
 }
 
 pub fn is_writable(configs: &Configs) -> bool {
-    configs.get(WRITABLE.name).is_some_and(|value| value == "true")
+    WRITABLE.is_enabled(configs)
 }
 
 /// Rejects a deletion or more partitions. Truncation and retention are off in every compacted topic.

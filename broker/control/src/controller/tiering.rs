@@ -69,8 +69,7 @@ impl Admin {
         before: &Configs,
         after: &Configs,
     ) -> Result<(), AdminError> {
-        let is_tiered =
-            |configs: &Configs| configs.get(remote_storage_enable.name).is_some_and(|on| on == "true");
+        let is_tiered = |configs: &Configs| remote_storage_enable.is_enabled(configs);
         if !is_tiered(before) && !is_tiered(after) {
             return Ok(());
         }
@@ -97,7 +96,7 @@ impl Admin {
 
 /// Only an explicit `false` disables tiering, since that deletes records.
 pub(super) fn keep_enabled(before: &Configs, after: &mut Configs) {
-    if before.get(remote_storage_enable.name).is_some_and(|on| on == "true") {
+    if remote_storage_enable.is_enabled(before) {
         after.entry(remote_storage_enable.name.to_owned()).or_insert_with(|| true.to_string());
     }
 }

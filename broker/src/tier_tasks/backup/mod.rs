@@ -196,5 +196,5 @@ fn set_gauges(seen: &Seen, began: Timestamp) {
 }
 
 pub fn is_tiered(topic: &TopicView) -> bool {
-    topic.configs.get(remote_storage_enable.name).is_some_and(|value| value == "true")
+    remote_storage_enable.is_enabled(&topic.configs)
 }

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::collection::{self, Collecting, Finished};
 use super::{Backup, BackupError, POLL_INTERVAL};
-use crate::config::keys::topic::remote_storage_enable;
 use crate::features;
 use crate::partition::remote_log::TieringError;
 use crate::tier_tasks::TaskError;
@@ -85,7 +84,7 @@ impl Backup {
             return Err(BackupError::Restoring);
         }
         let confirmed = loggos_registry::clock::confirmed();
-        let mut draft = walk::draft(session, remote_storage_enable.name).await?;
+        let mut draft = walk::draft(session).await?;
         // Older snapshots expire by the time of this one.
         draft.snapshot.header.time = confirmed.unwrap_or(draft.snapshot.header.time);
         // The tails of an earlier owner's snapshot may have records that the restore has truncated.

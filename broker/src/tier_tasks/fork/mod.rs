@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_client::Connection;
+use loggos_config::{Key, Kind};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
@@ -25,7 +26,6 @@ use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::disabling::is_set;
 use super::facts::{Reporter, snapshot_facts};
 use crate::config::Configs;
 use crate::config::keys::topic as keys;
@@ -49,8 +49,9 @@ const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
 /// The heads in one write, and the writes in a row that may fail their checks.
 const BATCH_MAX: usize = 256;
 const CONFLICTS_MAX: usize = 100;
-/// A config of a fork, which is not stored: it accepts that the store has lost some of the records.
-const FORK_PARTIAL: &str = "loggos.fork.partial";
+/// A config of a fork, which is not stored.
+const FORK_PARTIAL: Key =
+    Key::new("loggos.fork.partial", Kind::Boolean, "Accepts that the store has lost some of the records.");
 
 #[derive(Debug, thiserror::Error)]
 enum ForkError {
@@ -81,7 +82,7 @@ enum ForkError {
     #[error("The source or the snapshots changed meanwhile; try again.")]
     Overtaken,
     #[error(
-        "The store has lost {0} range(s) of the source, first {1}. Set {FORK_PARTIAL}=true to fork the rest."
+        "The store has lost {0} range(s) of the source, first {1}. Set loggos.fork.partial=true to fork the rest."
     )]
     Lost(usize, String),
     #[error("The records of '{0}' are deleted; forking them needs delete or alter on that topic.")]
@@ -176,8 +177,8 @@ impl Forker<'_> {
             (None, None) => return Ok(None),
             (Some(name), None) => self.live(name).await?,
             (Some(name), Some(Ok(at))) => {
-                let is_partial = is_set(&spec.configs, FORK_PARTIAL);
-                spec.configs.remove(FORK_PARTIAL);
+                let is_partial = FORK_PARTIAL.is_enabled(&spec.configs);
+                spec.configs.remove(FORK_PARTIAL.name);
                 self.in_snapshot(name, at, is_partial).await?
             }
             _ => return Err(ForkError::InvalidTime.into()),
@@ -198,7 +199,7 @@ impl Forker<'_> {
                 *partitions as usize
             }
         };
-        if requested != count || !is_set(&spec.configs, keys::remote_storage_enable.name) {
+        if requested != count || !keys::remote_storage_enable.is_enabled(&spec.configs) {
             return Err(ForkError::Unlike(count).into());
         }
         Ok(Some(source))
@@ -210,7 +211,7 @@ impl Forker<'_> {
         let topic =
             if TopicName::is_valid(name.as_str()) { self.registry().topic(&name).await? } else { None };
         let topic = topic.ok_or_else(|| ForkError::NoTopic(name.clone()))?;
-        if !is_set(&topic.configs, keys::remote_storage_enable.name) {
+        if !keys::remote_storage_enable.is_enabled(&topic.configs) {
             return Err(ForkError::Untiered(name).into());
         }
         let states = topic.partitions.values().filter_map(|one| one.state.as_ref());
@@ -287,7 +288,7 @@ impl Forker<'_> {
                         if goal.end == goal.high_watermark || !waits_for_transactions {
                             pending.remove(&id);
                         }
-                    } else if is_set(&source.configs, keys::remote_log_copy_disable.name) {
+                    } else if keys::remote_log_copy_disable.is_enabled(&source.configs) {
                         return Err(ForkError::Paused(source.name.clone()));
                     }
                 }

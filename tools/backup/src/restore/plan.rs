@@ -170,8 +170,7 @@ impl Plan {
             let configs = decode::<ConfigRecord>(nodes, &path::topic_config(&old_name))?;
             let mut configs = configs.map(|record| record.config).unwrap_or_default();
             configs.retain(|key, _| !key.ends_with(".replication.throttled.replicas"));
-            old.is_tiered &=
-                configs.get(keys::topic::remote_storage_enable.name).is_some_and(|on| on == "true");
+            old.is_tiered &= keys::topic::remote_storage_enable.is_enabled(&configs);
             let mut name = old_name.clone();
             if name.as_str() == audit::TOPIC {
                 if !old.is_tiered {

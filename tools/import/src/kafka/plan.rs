@@ -199,7 +199,7 @@ impl Plan {
                     continue;
                 }
                 match checked(ConfigResourceType::Topic, &key, &value) {
-                    Ok(valid) if valid.get(remote_storage_enable.name).is_some_and(|on| on == "true") => {
+                    Ok(valid) if remote_storage_enable.is_enabled(&valid) => {
                         problems.push(Problem::Tiered(topic.clone()));
                     }
                     Ok(valid) if !valid.is_empty() => configs.extend(valid),
