@@ -10,6 +10,7 @@ use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
 };
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, acl_filter};
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
@@ -141,14 +142,8 @@ impl Settings {
         let broker =
             brokers.first().ok_or_else(|| Failure::Failed("the cluster has no live broker".to_owned()))?;
         let configs = admin.describe_configs(&ConfigOwner::Broker(broker.id)).await?;
-        let value = |name: &str| {
-            configs
-                .iter()
-                .find(|config| config.name == name)
-                .and_then(|config| config.value.as_deref())
-                .unwrap_or_default()
-        };
-        let allow_if_no_acl = value("allow.everyone.if.no.acl.found") == "true";
+        let allow_if_no_acl = configs.is_enabled("allow.everyone.if.no.acl.found");
+        let value = |name| configs.value(name).unwrap_or_default();
         let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::failed)?;
         Ok(Self {
             is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(),

@@ -4,6 +4,7 @@ pub mod client_config;
 pub mod config_file;
 pub mod credentials;
 pub mod data_dir;
+pub mod described_configs;
 pub mod exit;
 pub mod exposition;
 pub mod http;

@@ -18,6 +18,7 @@ use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, Top
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::redrive::{GROUP_SUFFIX, LETTER_BYTES_MAX};
 use loggos_registry::clock;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::terminal;
 
 use crate::group_configure::DEAD_LETTER_TOPIC;
@@ -94,19 +95,14 @@ fn is_denied(error: &ClientError) -> bool {
     )
 }
 
-fn value<'a>(configs: &'a [ConfigValue], name: &str) -> Option<&'a str> {
-    configs.iter().find(|one| one.name == name)?.value.as_deref()
-}
-
 /// The age up to which a reopened record of a topic will last until it is delivered.
 fn reopening_age_ms(topic: &TopicName, own: &[ConfigValue], group: &[ConfigValue]) -> Option<i64> {
-    let millis = |configs, name| value(configs, name)?.parse::<i64>().ok().filter(|ms| *ms >= 0);
     // In a compacted topic, a republished record would supersede later values of its key.
-    value(own, "cleanup.policy").filter(|policy| *policy == "delete")?;
-    let held = value(group, "loggos.share.retention.hold.topics").unwrap_or_default();
+    own.value("cleanup.policy").filter(|policy| *policy == "delete")?;
+    let held = group.value("loggos.share.retention.hold.topics").unwrap_or_default();
     let is_held = held.split(',').any(|name| name.trim() == topic.as_str());
-    let hold = millis(group, "loggos.share.retention.hold.ms").filter(|_| is_held).unwrap_or(0);
-    let kept = millis(own, "retention.ms")?.saturating_add(hold);
+    let hold = group.limit("loggos.share.retention.hold.ms").filter(|_| is_held).unwrap_or(0);
+    let kept = own.limit("retention.ms")?.saturating_add(hold);
     Some(kept - (kept / 5).clamp(MARGIN_MS.0, MARGIN_MS.1))
 }
 
@@ -139,7 +135,7 @@ struct Redrive<'a> {
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
     let configs = admin.describe_group_configs(group).await?;
-    let target = value(&configs, DEAD_LETTER_TOPIC);
+    let target = configs.value(DEAD_LETTER_TOPIC);
     let Some(target) = target.filter(|name| !name.is_empty()).map(TopicName::new) else {
         let why =
             format!("group '{group}' has no dead-letter topic; see `loggos group configure --dead-letter`");

@@ -18,6 +18,7 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use loggos_protocol::tiering::TierQuery;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, pair, time, topic_name};
 use loggos_runtime::{instant, terminal};
 use serde_json::json;
@@ -299,15 +300,10 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         ends::offsets(&consumer, led, OffsetSpec::Latest)
     );
     let configs = admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
-    let policy = configs
-        .iter()
-        .find(|config| config.name == "cleanup.policy")
-        .and_then(|config| config.value.as_ref());
-    let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
+    let is_compacted = configs.compacts();
     let statuses =
         if is_compacted { admin.describe_compaction(&name).await? } else { compaction::Statuses::new() };
-    let is_tiered =
-        configs.iter().any(|one| one.name == "remote.storage.enable" && one.value.as_deref() == Some("true"));
+    let is_tiered = configs.is_enabled("remote.storage.enable");
     let query = TierQuery::partitions_of(Some(name.clone()));
     let collect = async |inspector: &Inspector| Ok(inspector.tiering(&query).await.topics.remove(&name));
     let tiered = if is_tiered { Inspector::collect(admin.cluster(), collect).await? } else { None };

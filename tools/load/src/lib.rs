@@ -51,6 +51,7 @@ use loggos_client::admin::ConfigOwner;
 use loggos_client::{Admin, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::share::Share;
 use loggos_runtime::{exit, signals, telemetry};
 use loggos_schema_registry::DecodeOptions;
@@ -241,9 +242,7 @@ async fn tombstone_ms(consumer: &SimpleConsumer, topic: &str) -> Option<i64> {
     let Ok(configs) = Admin::new(consumer.cluster().clone()).describe_configs(&owner).await else {
         return Some(DEFAULT_TOMBSTONE_MS);
     };
-    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
-    value("cleanup.policy").filter(|policy| policy.contains("compact"))?;
-    value("delete.retention.ms")?.parse().ok()
+    configs.tombstone_ms()
 }
 
 /// Loads partitions, `--parallel` at a time. With `--follow` it loads all at once, and those that are added

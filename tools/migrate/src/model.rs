@@ -7,6 +7,7 @@ use loggos_client::group_admin::CommittedOffsets;
 use loggos_mirror::Origin;
 pub use loggos_mirror::{APPEND_OFFSETS, ASSIGNED as OPEN, GIVEN as CLOSED};
 use loggos_protocol::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
+use loggos_runtime::described_configs::DescribedConfigs;
 pub use loggos_schema_registry::{TOPIC as SCHEMAS, WRITABLE as SCHEMAS_WRITABLE};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,7 @@ pub struct Topic {
 
 impl Topic {
     pub fn config(&self, name: &str) -> Option<&str> {
-        self.configs.iter().find(|config| config.name == name)?.value.as_deref()
+        self.configs.value(name)
     }
 
     pub fn is_closed(&self) -> bool {
@@ -40,11 +41,11 @@ impl Topic {
 
     /// Whether the cluster's own schema registry writes it, which gives offsets as a mirror does.
     pub fn is_adopted(&self) -> bool {
-        self.config(SCHEMAS_WRITABLE) == Some("true")
+        self.configs.is_enabled(SCHEMAS_WRITABLE)
     }
 
     pub fn is_compacted(&self) -> bool {
-        self.config("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+        self.configs.compacts()
     }
 
     pub fn ends(&self) -> BTreeMap<TopicPartition, Offset> {

@@ -6,6 +6,7 @@ use std::ops::Range;
 use loggos_mirror::GAP_HEADER;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_runtime::described_configs::DescribedConfigs;
 
 use crate::model::{Offsets, Topic};
 
@@ -66,12 +67,11 @@ pub struct Tolerance {
 
 impl Tolerance {
     pub fn of(copy: &Topic, now_ms: i64) -> Self {
-        let limit = |name| copy.config(name)?.parse::<i64>().ok().filter(|limit| *limit >= 0);
-        let by_time = limit("retention.ms").map(|ms| now_ms.saturating_sub(ms));
+        let by_time = copy.configs.limit("retention.ms").map(|ms| now_ms.saturating_sub(ms));
         Self {
             is_compacted: copy.is_compacted(),
-            has_own_times: copy.config("message.timestamp.type") == Some("LogAppendTime"),
-            expired: limit("retention.bytes").map(|_| i64::MAX).or(by_time),
+            has_own_times: copy.configs.has_append_times(),
+            expired: copy.configs.limit("retention.bytes").map(|_| i64::MAX).or(by_time),
         }
     }
 }

@@ -14,6 +14,7 @@ use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::internal::MIGRATION_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::client_config::Target;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::acl_filter;
 
 use crate::access::{Access, Quotas};
@@ -172,9 +173,7 @@ impl Side {
             Ok::<_, MigrateError>(())
         }))
         .await?;
-        let has_value = |configs: Vec<ConfigValue>| {
-            configs.iter().any(|config| config.name == name && config.value.as_deref() == Some(value))
-        };
+        let has_value = |configs: Vec<ConfigValue>| configs.value(name) == Some(value);
         self.retrying(|| async {
             for described in
                 self.admin.each_broker(|broker| topic_configs(broker, topics)).await?.into_values()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_client::admin::ConfigValue;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_translate::{Verdict, successors};
 
 use crate::reconcile::{Changed, Copied, reconcile};
@@ -66,20 +67,6 @@ pub fn config_differences(plan: &TopicPlan, target: &[ConfigValue]) -> BTreeMap<
         (config.value.as_ref() != Some(planned)).then(|| (config.name.clone(), planned.clone()))
     });
     differing.collect()
-}
-
-pub fn value<'a>(configs: &'a [ConfigValue], name: &str) -> Option<&'a str> {
-    configs.iter().find(|config| config.name == name)?.value.as_deref()
-}
-
-/// Whether `cleanup.policy` includes `compact` or `delete`.
-pub fn has_policy(configs: &[ConfigValue], policy: &str) -> bool {
-    value(configs, POLICY).is_some_and(|policies| policies.contains(policy))
-}
-
-/// How long a topic keeps tombstones, if it is compacted.
-pub fn tombstone_ms(configs: &[ConfigValue]) -> Option<i64> {
-    value(configs, TOMBSTONES)?.parse().ok().filter(|_| has_policy(configs, "compact"))
 }
 
 fn default_of(name: &str) -> Option<&'static str> {
@@ -149,11 +136,11 @@ impl TopicPlan {
     /// The configs with which `target` removes records that the source keeps, each with both values.
     pub(crate) fn shorter<'a>(&'a self, target: &'a [ConfigValue]) -> Vec<(&'a str, &'a str, &'a str)> {
         let applies = |name: &str| {
-            name == POLICY || has_policy(target, if RETENTION.contains(&name) { "delete" } else { "compact" })
+            name == POLICY || if RETENTION.contains(&name) { target.deletes() } else { target.compacts() }
         };
         let shorter = self.configs.iter().filter_map(|(name, planned)| {
             let value =
-                value(target, name).filter(|value| applies(name) && keeps_less(name, value, planned))?;
+                target.value(name).filter(|value| applies(name) && keeps_less(name, value, planned))?;
             Some((name.as_str(), value, planned.as_str()))
         });
         shorter.collect()
@@ -161,7 +148,7 @@ impl TopicPlan {
 
     /// Whether `target` has the source's retention, and so is not meant to outlast it.
     pub(crate) fn has_same_retention(&self, target: &[ConfigValue]) -> bool {
-        RETENTION.iter().all(|name| self.configs.get(*name).map(String::as_str) == value(target, name))
+        RETENTION.iter().all(|name| self.configs.get(*name).map(String::as_str) == target.value(name))
     }
 }
 

@@ -7,13 +7,14 @@ use loggos_client::cluster::TopicMetadata;
 use loggos_client::{Admin, ClientError};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::described_configs::DescribedConfigs;
 
 use crate::compare::{Comparer, Pair};
 use crate::error::{Trouble, is_lasting};
 use crate::origin::Origin;
 use crate::recreated::{OnRecreated, Recreated, TopicIds};
 use crate::report::TopicState;
-use crate::settings::{self, APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan, has_policy, value};
+use crate::settings::{self, APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan};
 use crate::shape::{Gaps, Rules};
 use crate::spec::Source;
 use crate::survey::Survey;
@@ -148,7 +149,7 @@ impl Topic {
             return Err(Trouble::NotReady(self.target.clone()));
         };
         let in_target = describe(&to.admin, &self.target).await.map_err(|error| self.failed(error))?;
-        let (mode, ids) = (value(&in_target, APPEND_OFFSETS), TopicIds::of(metadata, copy));
+        let (mode, ids) = (in_target.value(APPEND_OFFSETS), TopicIds::of(metadata, copy));
         // An original that has never been this topic's copy has no origin that counts here.
         let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
         let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
@@ -161,7 +162,7 @@ impl Topic {
         }
         // Origins expire, so `--reverse` doesn't depend on them.
         if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
-            let was_opened = value(&configs, APPEND_OFFSETS) == Some(ASSIGNED)
+            let was_opened = configs.value(APPEND_OFFSETS) == Some(ASSIGNED)
                 && returning.is_some_and(|theirs| theirs.fenced != Some(false));
             // A run that was killed has left it fenced.
             self.is_borrowed |= !source.spec.reverse && mode == Some(GIVEN) && ours.is_some();
@@ -196,9 +197,9 @@ impl Topic {
         self.copying = Some(Copying {
             origin,
             rules,
-            can_trim: has_policy(&in_target, "delete"),
+            can_trim: in_target.deletes(),
             follows_start: plan.has_same_retention(&in_target),
-            tombstone_ms: settings::tombstone_ms(&configs),
+            tombstone_ms: configs.tombstone_ms(),
         });
         Ok(TopicState::Mirroring)
     }
@@ -237,7 +238,7 @@ impl Topic {
             let target = TopicPartition::new(self.target.clone(), source.partition);
             let range = if index < copies { pass.to.range(&target)? } else { Offset::ZERO..Offset::ZERO };
             let pair = Pair { in_source: pass.from.range(&source)?, in_target: range, source, target };
-            let is_same = match pass.comparer.check(&pair, ids, has_policy(in_target, "compact")).await {
+            let is_same = match pass.comparer.check(&pair, ids, in_target.compacts()).await {
                 Err(Trouble::Diverged { .. }) => false,
                 checked => checked.map(|()| true)?,
             };
@@ -402,8 +403,8 @@ fn replicas(topic: &TopicMetadata) -> usize {
 }
 
 fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
-    let mode = value(configs, APPEND_OFFSETS);
-    let bytes = |name| value(configs, name).and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX);
+    let mode = configs.value(APPEND_OFFSETS);
+    let bytes = |name| configs.value(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX);
     let (gaps, segment_bytes) = match mode {
         Some(GIVEN) => (pass.gaps.0, usize::MAX),
         Some(_) => (Gaps::Fillers, usize::MAX),
@@ -412,7 +413,7 @@ fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
     Rules {
         given_offsets: mode == Some(GIVEN),
         gaps,
-        compacted: has_policy(configs, "compact"),
+        compacted: configs.compacts(),
         max_bytes: bytes("max.message.bytes").min(segment_bytes),
         codec: pass.source.codec,
     }

@@ -17,6 +17,7 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ClusterIdRecord, Record};
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use loggos_registry::Registry;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::registry_access;
@@ -70,10 +71,8 @@ impl Target {
             None => {
                 let broker = described.brokers.values().next().ok_or(RestoreError::NoBroker)?;
                 let configs = admin.describe_configs(&ConfigOwner::Broker(broker.id)).await?;
-                let address = configs.into_iter().find(|config| config.name == "zookeeper.connect");
-                address
-                    .and_then(|config| config.value)
-                    .ok_or_else(|| Failure::usage("name the --coordinator"))?
+                let address = configs.value("zookeeper.connect");
+                address.ok_or_else(|| Failure::usage("name the --coordinator"))?.to_owned()
             }
         };
         let registry = registry_access::connect(&address, SESSION_TIMEOUT, file, &access).await?;

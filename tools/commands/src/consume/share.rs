@@ -9,6 +9,7 @@ use loggos_client::admin::Admin;
 use loggos_client::{AcquireMode, Acquired, OffsetSpec, ShareConfig, ShareConsumer};
 use loggos_protocol::ids::{GroupId, Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::signals;
 use loggos_runtime::telemetry::complain;
@@ -117,9 +118,7 @@ impl Queue {
 
     async fn begins_at_end(&self) -> bool {
         let configs = self.admin.describe_group_configs(&self.group).await.unwrap_or_default();
-        configs
-            .iter()
-            .any(|one| one.name == "share.auto.offset.reset" && one.value.as_deref() == Some("latest"))
+        configs.value("share.auto.offset.reset") == Some("latest")
     }
 
     /// Whether the group has finished all records before `ends`, also those that other members hold.

@@ -15,6 +15,7 @@ use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, ResourcePatter
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::AlterUserScramCredentialsRequest;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::{acl_filter, topic_name};
 use loggos_runtime::terminal;
@@ -81,8 +82,7 @@ impl Declared {
         }
         let cluster = admin.describe_cluster().await?;
         let configs = admin.describe_configs(&ConfigOwner::Broker(cluster.controller)).await?;
-        let authorizer = configs.into_iter().find(|config| config.name == "authorizer.class.name");
-        if authorizer.and_then(|config| config.value).unwrap_or_default().is_empty() {
+        if configs.value("authorizer.class.name").is_none_or(str::is_empty) {
             let remedy = "the cluster is still open: run `loggos security required` in its first pod";
             return Err(Failure::Usage(remedy.to_owned()));
         }

@@ -27,6 +27,7 @@ use loggos_client::{ClientError, Delivery, Producer};
 use loggos_inspect::model::humanize;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, ProducerOptions, now, topic_name};
 use loggos_runtime::telemetry::complain;
 use rustix::fs::FileType;
@@ -378,12 +379,9 @@ async fn warn_of_retention(admin: &Admin, topics: &BTreeMap<TopicName, Option<Ti
     for (topic, oldest) in topics {
         let Some(age) = oldest.map(|oldest| humanize::elapsed_ms(oldest, now())) else { continue };
         let configs = admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await.unwrap_or_default();
-        let value =
-            |name: &str| configs.iter().find(|one| one.name == name).and_then(|one| one.value.as_deref());
-        if let Some(retention) = value("retention.ms").and_then(|text| text.parse::<i64>().ok())
-            && (0..age).contains(&retention)
-            && value("cleanup.policy").is_some_and(|policy| policy.contains("delete"))
-            && value("message.timestamp.type") != Some("LogAppendTime")
+        if let Some(retention) = configs.retention_ms()
+            && retention < age
+            && !configs.has_append_times()
         {
             let (age, retention) = (humanize::duration(age), humanize::duration(retention));
             complain(&format!(
