@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
+use loggos_runtime::http::Parameters;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode};
 
 /// The parameters of a query string or a form.
@@ -91,14 +92,10 @@ pub fn decode(text: &str) -> Option<String> {
     percent_decode_str(text).decode_utf8().ok().map(String::from)
 }
 
-/// Parses `a=1&b=2`.
+/// Parses `a=1&b=2`; `None` unless it is UTF-8. The last value of a name counts.
 pub fn parse_params(text: &str) -> Option<Params> {
-    let text = text.replace('+', " ");
-    let pairs = text
-        .split('&')
-        .filter(|pair| !pair.is_empty())
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.map(|(name, value)| decode(name).zip(decode(value))).collect()
+    decode(text)?;
+    Some(Params::from_iter(Parameters::parse(text).0))
 }
 
 #[cfg(test)]

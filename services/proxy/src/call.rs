@@ -1,14 +1,13 @@
 //! A request that its port admits, with its user's client and its parameters.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, Path, Query};
+use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use loggos_client::{Cluster, PartitionId, TopicName};
-use loggos_runtime::http::User;
+use loggos_runtime::http::{Parameters, User};
 use loggos_runtime::options;
 use loggos_schema_registry::Rights;
 
@@ -23,7 +22,7 @@ pub struct Call {
     pub rights: Arc<dyn Rights>,
     pub headers: HeaderMap,
     path: BTreeMap<String, String>,
-    query: Vec<(String, String)>,
+    pub query: Parameters,
 }
 
 impl FromRequestParts<Arc<Proxy>> for Call {
@@ -41,10 +40,10 @@ impl FromRequestParts<Arc<Proxy>> for Call {
         let rights = rights.ok_or(Error::Closed(verb))?;
         let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, proxy).await;
         let Path(path) = path.map_err(|error| Error::parameter("the path", error))?;
-        let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
-        let Query(query) = query.map_err(|error| Error::parameter("the query", error))?;
+        let query = Parameters::parse(parts.uri.query().unwrap_or_default());
         // The parser replaces invalid bytes, which would silently change a key.
-        if let Some((name, _)) = query.iter().find(|(_, value)| value.contains(char::REPLACEMENT_CHARACTER)) {
+        if let Some((name, _)) = query.0.iter().find(|(_, value)| value.contains(char::REPLACEMENT_CHARACTER))
+        {
             return Err(Error::parameter(name, "it is not UTF-8"));
         }
         let cluster = proxy.clusters.get(proxy.server.backend(), &user)?;
@@ -76,31 +75,6 @@ impl Call {
     pub fn partition(&self) -> Result<Option<PartitionId>> {
         let partition = self.segment("partition").map(options::partition).transpose();
         partition.map_err(|why| Error::parameter("the partition", why))
-    }
-
-    /// Rejects other parameters, since a misspelt one would silently do something else.
-    pub fn accept_only(&self, names: &[&str]) -> Result<()> {
-        let Some((name, _)) = self.query.iter().find(|(name, _)| !names.contains(&name.as_str())) else {
-            return Ok(());
-        };
-        Err(Error::parameter(name, format!("there is no such parameter; this route has {names:?}")))
-    }
-
-    /// Every value of a parameter.
-    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.query.iter().filter(move |(given, _)| given == name).map(|(_, value)| value.as_str())
-    }
-
-    /// A parameter that may be given once.
-    pub fn one<T, E: Display>(
-        &self,
-        name: &str,
-        parse: impl FnOnce(&str) -> std::result::Result<T, E>,
-    ) -> Result<Option<T>> {
-        if self.all(name).count() > 1 {
-            return Err(Error::parameter(name, "it is given twice"));
-        }
-        self.all(name).next().map(parse).transpose().map_err(|why| Error::parameter(name, why))
     }
 
     /// A header's text; empty if there is none.

@@ -58,9 +58,11 @@ pub fn reconnect_later(response: Response) -> Response {
 
 /// `GET /topics/T/partitions/P/records`
 pub async fn of_partition(call: Call) -> Result<Response> {
-    call.accept_only(&["offset", "timeout", "max_bytes", "decode"])?;
-    let start =
-        call.one("offset", options::position)?.ok_or_else(|| Error::parameter("offset", "it is missing"))?;
+    call.query.accept_only(&["offset", "timeout", "max_bytes", "decode"])?;
+    let start = call
+        .query
+        .one("offset", options::position)?
+        .ok_or_else(|| Error::parameter("offset", "it is missing"))?;
     let (style, media_type) = match call.header("accept") {
         types if types.contains(V2_JSON) => (Style::Json, V2_JSON),
         types if types.contains(V2_BINARY) => (Style::Binary, V2_BINARY),
@@ -74,7 +76,7 @@ pub async fn of_partition(call: Call) -> Result<Response> {
 
 /// `GET /topics/T/records`
 pub async fn of_topic(call: Call) -> Result<Response> {
-    call.accept_only(&["since", "after", "group", "partition", "timeout", "max_bytes", "decode"])?;
+    call.query.accept_only(&["since", "after", "group", "partition", "timeout", "max_bytes", "decode"])?;
     let (streams, style, (timeout, max_bytes)) = (wants_events(&call.headers), lines(&call)?, limits(&call)?);
     let cursor = first_cursor(&call, streams).await?;
     let mut reader = Reader::new(call, cursor, style, max_bytes)?;
@@ -89,23 +91,24 @@ pub async fn of_topic(call: Call) -> Result<Response> {
 
 fn lines(call: &Call) -> Result<Style> {
     let resolver = || Resolver::of_store(call.proxy.schemas.clone(), Arc::clone(&call.rights));
-    Ok(Style::Lines(call.one("decode", str::parse::<bool>)?.unwrap_or(false).then(resolver)))
+    Ok(Style::Lines(call.query.one("decode", str::parse::<bool>)?.unwrap_or(false).then(resolver)))
 }
 
 fn limits(call: &Call) -> Result<(Duration, usize)> {
-    let timeout = call.one("timeout", str::parse::<u64>)?.map_or(TIMEOUT, Duration::from_millis);
-    let max_bytes = call.one("max_bytes", str::parse::<usize>)?.unwrap_or(PAGE_BYTES);
+    let timeout = call.query.one("timeout", str::parse::<u64>)?.map_or(TIMEOUT, Duration::from_millis);
+    let max_bytes = call.query.one("max_bytes", str::parse::<usize>)?.unwrap_or(PAGE_BYTES);
     Ok((timeout.min(TIMEOUT_MAX), max_bytes.clamp(1, PAGE_BYTES_MAX)))
 }
 
 /// A browser that reconnects sends its first URL again, so `Last-Event-ID` wins over all parameters.
 async fn first_cursor(call: &Call, streams: bool) -> Result<Cursor> {
-    let named = call.all("partition").flat_map(|list| list.split(',')).map(options::partition);
+    let named = call.query.all("partition").flat_map(|list| list.split(',')).map(options::partition);
     let named = named.collect::<std::result::Result<BTreeSet<_>, _>>();
     let named = named.map_err(|why| Error::parameter("partition", why))?;
-    let (since, group) = (call.one("since", options::position)?, call.one("group", str::parse::<String>)?);
+    let (since, group) =
+        (call.query.one("since", options::position)?, call.query.one("group", str::parse::<String>)?);
     let resumed = match call.header("last-event-id") {
-        "" => call.one("after", str::parse::<Cursor>)?,
+        "" => call.query.one("after", str::parse::<Cursor>)?,
         id => Some(id.parse::<Cursor>().map_err(|why| Error::parameter("Last-Event-ID", why))?),
     };
     let Some(cursor) = resumed else {
@@ -198,7 +201,7 @@ struct Commit {
 
 /// `POST /groups/G/offsets`
 pub async fn commit(call: Call, body: Body) -> Result<StatusCode> {
-    call.accept_only(&[])?;
+    call.query.accept_only(&[])?;
     let Commit { cursor } = formats::parse(&body::read(&call, body).await?)?;
     let cursor = cursor.parse::<Cursor>().map_err(|why| Error::parameter("cursor", why))?;
     let topic = topics::fresh(&call.cluster, &cursor.topic).await?;

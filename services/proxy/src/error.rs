@@ -4,15 +4,15 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use loggos_client::{ClientError, ErrorCode, TopicName};
-use loggos_runtime::http::BrokerStopping;
+use loggos_runtime::http::{BrokerStopping, InvalidParameter};
 use serde_json::{Value, json};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{name}: {why}")]
-    Parameter { name: String, why: String },
+    #[error(transparent)]
+    Parameter(#[from] InvalidParameter),
     #[error("the body can't be read: {0}")]
     Unreadable(String),
     #[error(
@@ -61,12 +61,12 @@ impl From<BrokerStopping> for Error {
 
 impl Error {
     pub fn parameter(name: &str, why: impl ToString) -> Self {
-        Self::Parameter { name: name.to_owned(), why: why.to_string() }
+        InvalidParameter::new(name, why).into()
     }
 
     pub fn code(&self) -> u32 {
         match self {
-            Self::Parameter { .. } | Self::Unreadable(_) => 40001,
+            Self::Parameter(_) | Self::Unreadable(_) => 40001,
             Self::Closed(_) | Self::CrossSite => 40302,
             Self::UnknownTopic(_) => 40401,
             Self::BodyTimeout => 40801,

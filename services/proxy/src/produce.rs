@@ -51,7 +51,7 @@ struct Outcome<'a> {
 }
 
 pub async fn v2(call: Call, body: Body) -> Result<Response> {
-    call.accept_only(&[])?;
+    call.query.accept_only(&[])?;
     let (topic, partition) = (call.topic()?, call.partition()?);
     let format = match call.media_type().as_str() {
         // Confluent also takes `application/json` for base64, which would corrupt a value such as "test".
@@ -100,18 +100,18 @@ async fn schema(
 }
 
 pub async fn plain(call: Call, body: Body) -> Result<Response> {
-    call.accept_only(&["key", "partition", "header"])?;
+    call.query.accept_only(&["key", "partition", "header"])?;
     let (topic, media_type) = (call.topic()?, call.media_type());
     if Format::of(&media_type).is_some() {
         return Err(Error::MediaType("this route takes plain values; send v2 requests to /topics/TOPIC"));
     }
-    let key = call.one("key", str::parse::<String>)?.map(Bytes::from);
+    let key = call.query.one("key", str::parse::<String>)?.map(Bytes::from);
     let mut message = Message { key, ..Message::default() };
-    for header in call.all("header") {
+    for header in call.query.all("header") {
         let (key, value) = options::pair(header).map_err(|why| Error::parameter("header", why))?;
         message = message.with_header(key, value);
     }
-    let partition = call.one("partition", options::partition)?;
+    let partition = call.query.one("partition", options::partition)?;
     let body = body::read(&call, body).await?;
     let all = match LINES_TYPES.contains(&media_type.as_str()) {
         true => formats::lines(&body, &(partition, message))?,

@@ -5,6 +5,7 @@
 //! | `routes` | the server; `/`, `/metrics`, `/healthz` (liveness), `/readyz` (readiness), `/status` |
 //! | `listener`, `guard` | connections; the hooks for TLS, authentication and authorization |
 //! | `origin_check` | protection from cross-site requests |
+//! | `parameters` | query strings and forms |
 //! | `users`, `slots` | the Kafka clients that act as a request's user; a user's share of long requests |
 //! | `client` | the tools' requests |
 //! | `metrics` | the body of `/metrics` |
@@ -15,6 +16,7 @@ mod guard;
 mod listener;
 pub mod metrics;
 mod origin_check;
+mod parameters;
 mod routes;
 mod slots;
 mod users;
@@ -22,6 +24,7 @@ mod users;
 pub use error::HttpError;
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
+pub use parameters::{InvalidParameter, Parameters};
 pub use routes::{ConsoleRoutes, NotReady, OnApiPort, Port, Readiness, bind, serve_console, serve_status};
 pub use slots::{Slot, Slots};
 pub use users::{Backend, BrokerStopping, SharedClusters, User};

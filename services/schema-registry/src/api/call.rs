@@ -2,6 +2,7 @@
 
 use axum::http::Uri;
 use bytes::Bytes;
+use loggos_runtime::http::Parameters;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
@@ -14,7 +15,7 @@ pub struct Call {
     /// That of a path which starts with `/contexts/NAME/`.
     pub context: Option<String>,
     segments: Vec<String>,
-    query: Vec<(String, String)>,
+    pub query: Parameters,
     body: Bytes,
 }
 
@@ -35,7 +36,7 @@ impl Call {
                 Some(subject::qualify("", &format!(":.{}:", name.trim_matches(':').trim_start_matches('.'))));
             segments.drain(..2);
         }
-        let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
+        let query = Parameters::parse(uri.query().unwrap_or_default());
         Ok(Self { context, segments, query, body })
     }
 
@@ -52,18 +53,9 @@ impl Call {
         }
     }
 
-    pub fn parameters<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-
-    /// A parameter's value; empty if it is absent.
-    pub fn parameter<'a>(&'a self, name: &'a str) -> &'a str {
-        self.parameters(name).next().unwrap_or_default()
-    }
-
     /// Python sends `True`.
     pub fn flag(&self, name: &str) -> bool {
-        self.parameter(name).eq_ignore_ascii_case("true")
+        self.query.text(name).eq_ignore_ascii_case("true")
     }
 
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
@@ -74,7 +66,7 @@ impl Call {
     /// The part of a list that `offset` and `limit` select.
     pub fn page<T>(&self, items: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
         let (offset, limit) =
-            (self.parameter("offset").parse().unwrap_or(0), self.parameter("limit").parse());
+            (self.query.text("offset").parse().unwrap_or(0), self.query.text("limit").parse());
         items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX))
     }
 }

@@ -27,7 +27,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &Arc<dyn Rights>) -> Re
 }
 
 fn list(state: &State, call: &Call, rights: &dyn Rights) -> Body {
-    let given = call.parameter("subjectPrefix");
+    let given = call.query.text("subjectPrefix");
     let prefix = Some(call.subject(given)).filter(|prefix| !(prefix.is_empty() && given.is_empty()));
     let prefix = prefix.as_deref().unwrap_or(subject::ALL_CONTEXTS);
     let versions: Vec<_> = state

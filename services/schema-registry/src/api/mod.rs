@@ -193,7 +193,7 @@ mod tests {
             texts[2..].chunks(2).for_each(|record| state.apply(Some(&record[0]), Some(&record[1])));
             let uri = axum::http::Uri::try_from(&texts[1][..]).ok();
             let Some(call) = uri.and_then(|uri| Call::new(&uri, Default::default()).ok()) else { continue };
-            let subject = call.subject(call.parameter("subject"));
+            let subject = call.subject(call.query.text("subject"));
             for id in [SchemaId::Id(1), SchemaId::Guid(Guid::of("int", [], &[]))] {
                 assert!(state.in_subject(id, &|_| Some("absent".to_owned())).is_none());
                 let lookup = Lookup { usage: Some(Usage::Key), ..Lookup::new(id, &subject) };

@@ -39,8 +39,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
                 Guid::parse(id).map(SchemaId::Guid)
             };
             let id = id.ok_or(Error::SchemaNotFound)?;
-            let usage = serde_json::from_value(call.parameter("usage").into()).ok();
-            let subject = &call.subject(call.parameter("subject"));
+            let usage = serde_json::from_value(call.query.text("usage").into()).ok();
+            let subject = &call.subject(call.query.text("subject"));
             let (found, doubt) = store
                 .resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights)
                 .await?;
@@ -108,8 +108,9 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             Permission::describe(&subject).require(rights)?;
             let has_all = |one: &&Version| {
                 let properties = &one.schema.metadata.as_ref().unwrap_or(&Value::Null)["properties"];
-                call.parameters("key")
-                    .zip(call.parameters("value"))
+                call.query
+                    .all("key")
+                    .zip(call.query.all("value"))
                     .all(|(key, value)| properties[key] == value)
             };
             let found =
@@ -144,7 +145,7 @@ pub fn context_name(version: &Version) -> &str {
 /// A version in the format that the request asks for.
 pub async fn render(store: &Store, call: &Call, version: &Version) -> Result<NewSchema, Error> {
     let mut json = version.to_json();
-    if call.parameter("format") == "serialized" && version.schema.format == Format::Protobuf {
+    if call.query.text("format") == "serialized" && version.schema.format == Format::Protobuf {
         let stored = Arc::clone(&version.schema);
         let descriptor =
             store.compute(store.state(), move |view| Ok((view.parsed)(&stored)?.descriptor())).await?;
