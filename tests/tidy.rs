@@ -60,6 +60,32 @@ const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("client/src/consumer/group", "consumer::streams", "the two kinds of groups are independent"),
 ];
 
+/// What exists once: a text that marks a copy, what to use instead, and the paths that may have that text.
+const ONE_OF_EACH: &[(&str, &str, &[&str])] = &[
+    (
+        "rsplit_once(':')",
+        "loggos_protocol::address",
+        &[
+            "protocol/src/address.rs",
+            // It does not depend on the protocol.
+            "libs/trust",
+            // It names each mistake in an advertised address.
+            "broker/control/src/listeners/address.rs",
+            // These read `HOST:COUNT`, and ZooKeeper's server lines.
+            "broker/config/src/value.rs",
+            "client/registry/src/ensemble.rs",
+        ],
+    ),
+    ("statvfs(", "disk_space", &["libs/storage/src/space.rs"]),
+    // Latencies need more than milliseconds.
+    ("SystemTime::now().duration_since", "loggos_registry::clock", &["tools/commands/src/perf/mod.rs"]),
+    ("form_urlencoded::parse", "http::Parameters", &["libs/runtime/src/http", "broker/tier/src/store"]),
+    ("TAG: i32 = 1", "PrivateTag", &[]),
+    ("TAG: i32 = 9", "PrivateTag", &[]),
+    ("\"__loggos_", "loggos_protocol::internal", &["protocol/src/internal.rs"]),
+    ("\"_schemas\"", "loggos_protocol::internal", &["protocol/src/internal.rs"]),
+];
+
 /// What a pure module may not name. The addresses of `std::net` are plain values, so only its sockets are
 /// listed.
 const IMPURE: [&str; 12] = [
@@ -248,6 +274,19 @@ fn only_one_file_names_each_foreign_wire() {
     let mut broken = only("zookeeper_client", "client/registry/src/session");
     broken.extend(only("kafka_protocol", "protocol/src/kafka"));
     assert!(broken.is_empty(), "a foreign wire is named outside its home:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn shared_code_has_no_copies() {
+    let mut broken = Vec::new();
+    for (mark, shared, homes) in ONE_OF_EACH {
+        for (file, text) in production().filter(|(_, text)| text.contains(mark)) {
+            let is_exempt = file.ends_with("tests.rs") || homes.iter().any(|home| file.starts_with(home));
+            let copies = code_lines(text).filter(|(_, line)| !is_exempt && line.contains(mark));
+            broken.extend(copies.map(|(number, _)| format!("{}:{number}: use {shared}", file.display())));
+        }
+    }
+    assert!(broken.is_empty(), "copies of shared code:\n{}", broken.join("\n"));
 }
 
 #[test]
