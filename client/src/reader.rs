@@ -10,7 +10,9 @@ use loggos_protocol::ids::{Offset, TopicId, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consumer::ConsumerMetrics;
-use crate::consumer::prefetch::{Chunk, Chunks, Cursor, Fetcher, Policy, Position, Progress, Queue, State};
+use crate::consumer::prefetch::{
+    Chunk, Chunks, Cursor, CursorState, Fetcher, Policy, Position, Progress, Queue,
+};
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
 use crate::simple::{Fetched, OffsetSpec, SimpleConsumer};
@@ -91,13 +93,13 @@ impl Reader {
             Cursor::new(partition, Arc::clone(&self.queue), self.fetcher.link.changes.clone(), progress)
         });
         cursor.seek(offset);
-        cursor.enter(State::Reading);
+        cursor.enter(CursorState::Reading);
     }
 
     /// Stops reading `partition`.
     pub fn remove(&mut self, partition: &TopicPartition) {
         if let Some(cursor) = self.cursors.remove(partition) {
-            cursor.enter(State::Closed);
+            cursor.enter(CursorState::Closed);
         }
     }
 

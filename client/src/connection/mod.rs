@@ -57,13 +57,13 @@ pub struct Connection {
 struct Shared {
     address: String,
     client_id: String,
-    state: Mutex<State>,
+    state: Mutex<Requests>,
     /// Notifies the writer that the reader has ended.
     ended: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct Requests {
     next_correlation: i32,
     waiting: BTreeMap<i32, Waiting>,
     broken: Option<ClientError>,
@@ -116,7 +116,7 @@ impl Connection {
         let shared = Arc::new(Shared {
             address: address.to_owned(),
             client_id: client_id.to_owned(),
-            state: Mutex::new(State {
+            state: Mutex::new(Requests {
                 next_correlation: 0,
                 waiting: BTreeMap::new(),
                 broken: None,
@@ -418,7 +418,7 @@ impl Shared {
     }
 }
 
-impl State {
+impl Requests {
     fn close_reason(&self) -> &'static str {
         if !self.has_response {
             return "it closed the connection without a response, as the coordinator's port (ZooKeeper's \

@@ -47,7 +47,7 @@ impl TransactionalConfig {
 }
 
 #[derive(Clone, Debug)]
-enum State {
+enum TransactionState {
     Idle,
     Open,
     /// A record or offsets are being added. Another call finds this state only if that was cancelled.
@@ -78,7 +78,7 @@ enum State {
 pub struct TransactionalProducer {
     records: Producer,
     coordinators: Coordinators,
-    state: State,
+    state: TransactionState,
     /// In protocol version 1, the partitions that the coordinator knows.
     added: BTreeSet<TopicPartition>,
 }
@@ -117,7 +117,7 @@ impl TransactionalProducer {
             Some(transactional),
         );
         records.restart(coordinators.producer.id, coordinators.producer.epoch);
-        Ok(Self { records, coordinators, state: State::Idle, added: BTreeSet::new() })
+        Ok(Self { records, coordinators, state: TransactionState::Idle, added: BTreeSet::new() })
     }
 
     /// As [`Producer::with_partitioner`].
@@ -164,10 +164,10 @@ impl TransactionalProducer {
         message: impl Borrow<Message>,
     ) -> Result<Delivery, TransactionError> {
         self.check()?;
-        self.state = State::Adding;
+        self.state = TransactionState::Adding;
         match self.add_and_queue(topic, partition, message.borrow()).await {
             Ok(delivery) => {
-                self.state = State::Open;
+                self.state = TransactionState::Open;
                 Ok(delivery)
             }
             Err(error) => Err(self.fail(error).await),
@@ -183,11 +183,11 @@ impl TransactionalProducer {
         if consumed.offsets.is_empty() {
             return Ok(());
         }
-        self.state = State::Adding;
+        self.state = TransactionState::Adding;
         if let Err(error) = self.coordinators.send_offsets(consumed).await {
             return Err(self.fail(error).await);
         }
-        self.state = State::Open;
+        self.state = TransactionState::Open;
         Ok(())
     }
 
@@ -198,14 +198,14 @@ impl TransactionalProducer {
     pub async fn commit(&mut self) -> Result<(), TransactionError> {
         if !self.is_committing() {
             self.check()?;
-            if matches!(self.state, State::Idle) {
+            if matches!(self.state, TransactionState::Idle) {
                 return Ok(());
             }
             let flushed = self.records.flush().await;
             if let Some(error) = self.records.failure().or(flushed.err()) {
                 return Err(self.fail(error).await);
             }
-            self.state = State::Committing;
+            self.state = TransactionState::Committing;
         }
         match self.coordinators.end(Outcome::Commit).await {
             Ok(()) => {
@@ -225,16 +225,18 @@ impl TransactionalProducer {
     /// `Retry`, `Fatal`, `CommitPending`.
     pub async fn abort(&mut self) -> Result<(), TransactionError> {
         let why = match self.state.clone() {
-            State::Idle | State::Aborted(_) => {
-                self.state = State::Idle;
+            TransactionState::Idle | TransactionState::Aborted(_) => {
+                self.state = TransactionState::Idle;
                 return Ok(());
             }
-            State::Committing => return Err(TransactionError::CommitPending),
-            State::Fatal(error) => return Err(TransactionError::Fatal(error)),
-            State::Open | State::Adding => abortable("the transaction is being aborted"),
-            State::MustAbort(error) => error,
+            TransactionState::Committing => return Err(TransactionError::CommitPending),
+            TransactionState::Fatal(error) => return Err(TransactionError::Fatal(error)),
+            TransactionState::Open | TransactionState::Adding => {
+                abortable("the transaction is being aborted")
+            }
+            TransactionState::MustAbort(error) => error,
         };
-        self.state = State::MustAbort(why.clone());
+        self.state = TransactionState::MustAbort(why.clone());
         self.records.fail_transaction(why);
         match self.abort_and_bump().await {
             Ok(()) => {
@@ -248,19 +250,21 @@ impl TransactionalProducer {
 
     /// Whether the outcome of the last `commit` is not known yet.
     pub(super) const fn is_committing(&self) -> bool {
-        matches!(self.state, State::Committing)
+        matches!(self.state, TransactionState::Committing)
     }
 
     /// Whether more can be added to the transaction.
     fn check(&self) -> Result<(), TransactionError> {
         match &self.state {
-            State::Idle | State::Open => Ok(()),
-            State::Adding => {
+            TransactionState::Idle | TransactionState::Open => Ok(()),
+            TransactionState::Adding => {
                 Err(TransactionError::Abort(abortable("a call that adds to the transaction was cancelled")))
             }
-            State::Committing => Err(TransactionError::CommitPending),
-            State::MustAbort(error) | State::Aborted(error) => Err(TransactionError::Abort(error.clone())),
-            State::Fatal(error) => Err(TransactionError::Fatal(error.clone())),
+            TransactionState::Committing => Err(TransactionError::CommitPending),
+            TransactionState::MustAbort(error) | TransactionState::Aborted(error) => {
+                Err(TransactionError::Abort(error.clone()))
+            }
+            TransactionState::Fatal(error) => Err(TransactionError::Fatal(error.clone())),
         }
     }
 
@@ -300,7 +304,7 @@ impl TransactionalProducer {
     }
 
     fn finish(&mut self, has_new_epoch: bool) {
-        self.state = State::Idle;
+        self.state = TransactionState::Idle;
         self.added.clear();
         if has_new_epoch {
             self.records.restart(self.coordinators.producer.id, self.coordinators.producer.epoch);
@@ -317,11 +321,11 @@ impl TransactionalProducer {
         if is_permanent || error.is_login_failure() {
             return self.give_up(error);
         }
-        self.state = State::MustAbort(error.clone());
+        self.state = TransactionState::MustAbort(error.clone());
         self.records.fail_transaction(error.clone());
         if is_fenced(&error) {
             match self.abort().await {
-                Ok(()) => self.state = State::Aborted(error.clone()),
+                Ok(()) => self.state = TransactionState::Aborted(error.clone()),
                 Err(fatal @ TransactionError::Fatal(_)) => return fatal,
                 Err(_) => {}
             }
@@ -330,7 +334,7 @@ impl TransactionalProducer {
     }
 
     fn give_up(&mut self, error: ClientError) -> TransactionError {
-        self.state = State::Fatal(error.clone());
+        self.state = TransactionState::Fatal(error.clone());
         self.records.fail_transaction(error.clone());
         TransactionError::Fatal(error)
     }

@@ -68,13 +68,13 @@ impl Lane {
 }
 
 pub struct Budget {
-    state: Mutex<State>,
+    state: Mutex<Accounts>,
     is_full: AtomicBool,
     used_bytes: loggos_metrics::Gauge,
 }
 
 #[derive(Default)]
-struct State {
+struct Accounts {
     limit: usize,
     used: [usize; Lane::ALL.len()],
     /// What has arrived of the requests that gave their permits back. It stays below the limit, so they can't
@@ -86,7 +86,7 @@ struct State {
     waiting: [VecDeque<(usize, oneshot::Sender<Permit>)>; Lane::ALL.len()],
 }
 
-impl State {
+impl Accounts {
     fn total(&self) -> usize {
         self.parked + self.used.iter().sum::<usize>()
     }
@@ -119,7 +119,7 @@ pub struct Permit {
 
 impl Budget {
     pub(crate) fn new(limit: usize) -> Self {
-        let state = Mutex::new(State { limit, ..State::default() });
+        let state = Mutex::new(Accounts { limit, ..Accounts::default() });
         Self { state, is_full: AtomicBool::new(false), used_bytes: USED_BYTES.handle() }
     }
 
@@ -184,7 +184,7 @@ impl Budget {
         self.state.lock().waiting.iter().flatten().any(|(_, sender)| !sender.is_closed())
     }
 
-    fn grant(&'static self, state: &mut State, lane: Lane, bytes: usize) -> Permit {
+    fn grant(&'static self, state: &mut Accounts, lane: Lane, bytes: usize) -> Permit {
         let bytes = lane.cost(bytes);
         state.used[lane as usize] += bytes;
         self.publish(state);
@@ -192,7 +192,7 @@ impl Budget {
     }
 
     /// Admits the waiting requests for which there is room.
-    fn settle(&'static self, mut state: MutexGuard<'_, State>) {
+    fn settle(&'static self, mut state: MutexGuard<'_, Accounts>) {
         let mut admitted = Vec::new();
         while let Some(lane) = state.next_lane()
             && let Some((bytes, sender)) = state.waiting[lane as usize].pop_front()
@@ -207,7 +207,7 @@ impl Budget {
         admitted.into_iter().for_each(|(permit, sender)| drop(sender.send(permit)));
     }
 
-    fn publish(&self, state: &State) {
+    fn publish(&self, state: &Accounts) {
         self.is_full.store(state.total() >= state.limit, Ordering::Relaxed);
         self.used_bytes.set(state.total() as f64);
     }

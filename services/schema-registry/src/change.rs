@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::model::{Config, Mode, Stored, Version};
 use crate::record::{Entry, Key, KeyType};
 use crate::rights::Permission;
-use crate::state::{Selector, State};
+use crate::state::{Catalog, Selector};
 use crate::subject;
 
 /// The most configs, and the most modes.
@@ -31,7 +31,7 @@ impl<T> Decision<T> {
 }
 
 /// The subject's mode, unless that is read-only.
-pub fn writable_mode(state: &State, subject: &str) -> Result<Mode, Error> {
+pub fn writable_mode(state: &Catalog, subject: &str) -> Result<Mode, Error> {
     match state.mode(subject) {
         Mode::ReadOnly | Mode::ReadOnlyOverride => {
             Err(Error::NotPermitted(format!("Subject '{subject}' is in read-only mode")))
@@ -46,7 +46,7 @@ pub fn entry_of(version: &Version) -> Entry {
 
 /// Deletes one version or all of a subject; the outcome is their numbers.
 pub fn delete(
-    state: &State,
+    state: &Catalog,
     subject: &str,
     selector: Option<Selector>,
     is_permanent: bool,
@@ -102,20 +102,20 @@ pub fn delete(
 }
 
 /// The record that keeps a context's ids, and `margin` more, from being given again.
-fn greatest_id(state: &State, context: &str, margin: i32) -> Entry {
+fn greatest_id(state: &Catalog, context: &str, margin: i32) -> Entry {
     let greatest = state.greatest_ids.get(context).copied().unwrap_or(0).saturating_add(margin);
     Key::new(KeyType::Noop, context).with_value(&json!({ "greatestId": greatest }))
 }
 
 /// Skips `margin` ids in every context; the outcome is the greatest id of the default context before.
-pub fn skip_ids(state: &State, margin: i32) -> Decision<i32> {
+pub fn skip_ids(state: &Catalog, margin: i32) -> Decision<i32> {
     let named = state.greatest_ids.keys().map(String::as_str).filter(|context| !context.is_empty());
     let entries = named.chain([""]).map(|context| greatest_id(state, context, margin)).collect();
     Decision::new(state.greatest_ids.get("").copied().unwrap_or(0), entries)
 }
 
 /// Keeps the ids up to these, by context, from being given.
-pub fn reserve_ids(state: &State, ids: &BTreeMap<String, i32>) -> Result<Decision<()>, Error> {
+pub fn reserve_ids(state: &Catalog, ids: &BTreeMap<String, i32>) -> Result<Decision<()>, Error> {
     let entries = ids.iter().map(|(context, id)| {
         let margin = id.saturating_sub(state.greatest_ids.get(context).copied().unwrap_or(0)).max(0);
         let subject = format!("{context}_");
@@ -138,7 +138,7 @@ fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {
 }
 
 /// Changes the settings that `update` has, or without it deletes the config. The outcome is the one before.
-pub fn set_config(state: &State, scope: &str, update: Option<&Config>) -> Result<Decision<Config>, Error> {
+pub fn set_config(state: &Catalog, scope: &str, update: Option<&Config>) -> Result<Decision<Config>, Error> {
     writable_mode(state, scope)?;
     let (key, own) = (Key::new(KeyType::Config, scope), state.configs.get(scope));
     let entries = match update {
@@ -157,7 +157,7 @@ pub fn set_config(state: &State, scope: &str, update: Option<&Config>) -> Result
 
 /// Sets a mode, or without one deletes it. The outcome is the one before.
 pub fn set_mode(
-    state: &State,
+    state: &Catalog,
     scope: &str,
     mode: Option<Mode>,
     force: bool,

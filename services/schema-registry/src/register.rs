@@ -12,7 +12,7 @@ use crate::change::{Decision, entry_of, writable_mode};
 use crate::error::Error;
 use crate::model::{Mode, NewSchema, Stored, Version, pruned};
 use crate::rights::{Permission, Rights};
-use crate::state::{Selector, State};
+use crate::state::{Catalog, Selector};
 use crate::subject;
 
 /// The memory of all versions.
@@ -23,7 +23,7 @@ const EXTRA_BYTES_MAX: usize = 256 << 10;
 const MESSAGES_MAX: usize = 20;
 
 /// Parses a schema with its references.
-pub fn parse(state: &State, schema: &Stored, strictness: Strictness) -> Result<Schema, Error> {
+pub fn parse(state: &Catalog, schema: &Stored, strictness: Strictness) -> Result<Schema, Error> {
     let dependencies = state.dependencies(schema)?;
     let referenced: Vec<_> =
         dependencies.iter().map(|&(name, one)| Referenced { name, text: &one.text }).collect();
@@ -32,7 +32,7 @@ pub fn parse(state: &State, schema: &Stored, strictness: Strictness) -> Result<S
 
 /// A state with its parsed schemas.
 pub struct View<'a> {
-    pub state: &'a State,
+    pub state: &'a Catalog,
     pub parsed: &'a dyn Fn(&Stored) -> Result<Arc<Schema>, Error>,
     /// It fails with `Unavailable` once the request's time is up, as does `parsed`.
     pub in_time: &'a dyn Fn() -> Result<(), Error>,
@@ -92,7 +92,7 @@ impl Request {
     /// Checks that the caller may describe the subject and read the references, and resolves `latest` among
     /// these.
     pub fn new(
-        state: &State,
+        state: &Catalog,
         subject: &str,
         json: NewSchema,
         normalize: bool,
@@ -128,7 +128,7 @@ impl Request {
         self.schema.format == Format::Protobuf && !self.schema.text.trim().contains([' ', ';', '{'])
     }
 
-    fn candidate(&self, state: &State, strictness: Strictness) -> Result<Candidate, Error> {
+    fn candidate(&self, state: &Catalog, strictness: Strictness) -> Result<Candidate, Error> {
         let parsed = parse(state, &self.schema, strictness)?;
         let text = if self.normalize { parsed.normalized() } else { parsed.text().to_owned() };
         let mut stored = Stored { text, ..self.schema.clone() };
@@ -139,7 +139,7 @@ impl Request {
     }
 
     /// The candidate for a new version.
-    fn validated(&self, state: &State) -> Result<Candidate, Error> {
+    fn validated(&self, state: &Catalog) -> Result<Candidate, Error> {
         if state.config(&self.subject).validate_new_schemas != Some(false) {
             return self.candidate(state, Strictness::Strict);
         }
@@ -153,7 +153,7 @@ impl Request {
 
     /// The subject's versions that may be this schema, the newest first. A request without metadata or rules
     /// matches any.
-    fn alike<'a>(&self, state: &'a State, with_deleted: bool) -> Vec<&'a Version> {
+    fn alike<'a>(&self, state: &'a Catalog, with_deleted: bool) -> Vec<&'a Version> {
         let own = &self.schema;
         let agrees = |own: &Option<Value>, other: &Option<Value>| {
             own.is_none() || pruned(own.as_ref()) == pruned(other.as_ref())
@@ -364,7 +364,7 @@ impl Request {
     }
 
     /// The schema with its text as it is, and so with its GUID, if its id and version are free.
-    fn imported(&self, state: &State, version: i32) -> Result<Stored, Error> {
+    fn imported(&self, state: &Catalog, version: i32) -> Result<Stored, Error> {
         state.dependencies(&self.schema)?;
         // Records have the id, and other clients can read them, even if the text can't be parsed here.
         let mut stored = self.schema.clone();

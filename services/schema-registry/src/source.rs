@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::model::{NewSchema, Stored};
 use crate::remote::{Remote, RemoteError, parse_response, path_segment};
 use crate::rights::{Rights, Unrestricted};
-use crate::state::{Lookup, State};
+use crate::state::{Catalog, Lookup};
 use crate::store::Store;
 use crate::{register, subject, tagged};
 
@@ -198,7 +198,7 @@ impl Api<'_> {
 
     /// Fetches all that a schema refers to, and parses it.
     async fn parse(&self, stored: &Stored) -> Result<Schema, DecodeError> {
-        let mut state = State::default();
+        let mut state = Catalog::default();
         for _ in 0..=REFERENCED_SCHEMAS {
             let Some(Error::MissingReference(subject, version)) = state.dependencies(stored).err() else {
                 break;

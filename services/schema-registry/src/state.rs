@@ -67,7 +67,7 @@ impl<'a> Lookup<'a> {
 pub type Resolution = (Version, Option<&'static str>);
 
 #[derive(Clone, Default)]
-pub struct State {
+pub struct Catalog {
     index: OrdMap<(Term, Arc<str>, i32), Arc<Version>>,
     /// By subject or context; the global ones are under the empty name.
     pub configs: OrdMap<String, Arc<Config>>,
@@ -85,7 +85,7 @@ pub struct State {
     pub end: i64,
 }
 
-impl State {
+impl Catalog {
     pub fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
         if key.and_then(|key| self.try_apply(key, value)).is_none() {
             self.skipped += 1;

@@ -19,7 +19,7 @@ use crate::model::{Level, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
 use crate::rights::{Permission, Rights, Unrestricted};
-use crate::state::{Lookup, Resolution, Selector, State};
+use crate::state::{Catalog, Lookup, Resolution, Selector};
 use crate::subject;
 use crate::topic::{LogId, Topic};
 
@@ -76,7 +76,7 @@ struct Inner {
 
 #[derive(Clone, Default)]
 struct Loaded {
-    state: Arc<State>,
+    state: Arc<Catalog>,
     /// `None` if the topic doesn't exist.
     topic: Option<LogId>,
 }
@@ -157,7 +157,7 @@ impl Store {
         Ok(())
     }
 
-    pub(crate) fn state(&self) -> Arc<State> {
+    pub(crate) fn state(&self) -> Arc<Catalog> {
         Arc::clone(&self.0.loaded.lock().state)
     }
 
@@ -178,7 +178,7 @@ impl Store {
         outcome.unwrap_or_else(|_| Err(unavailable(last)))
     }
 
-    pub(crate) async fn current(&self) -> Result<Arc<State>, Error> {
+    pub(crate) async fn current(&self) -> Result<Arc<Catalog>, Error> {
         self.catch_up().await.map(|()| self.state())
     }
 
@@ -253,7 +253,7 @@ impl Store {
         self.parse_in(&self.state(), schema)
     }
 
-    fn parse_in(&self, state: &State, schema: &Stored) -> Result<Arc<Schema>, Error> {
+    fn parse_in(&self, state: &Catalog, schema: &Stored) -> Result<Arc<Schema>, Error> {
         let key = (schema.context.clone(), schema.id, schema.guid);
         if let Some(known) = self.0.parsed.lock().get(&key) {
             return known;
@@ -272,7 +272,7 @@ impl Store {
     /// Runs work that parses, compares or lists schemas on a thread that may block.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
-        state: Arc<State>,
+        state: Arc<Catalog>,
         work: impl FnOnce(&View<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (store, deadline) = (self.clone(), Instant::now() + READ_TIMEOUT);

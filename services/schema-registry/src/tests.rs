@@ -16,13 +16,13 @@ use crate::model::{Config, Level, Mode, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
 use crate::rights::{Rights, Unrestricted};
-use crate::state::{Lookup, Selector, State};
+use crate::state::{Catalog, Lookup, Selector};
 use crate::subject;
 
 #[derive(Default)]
 struct Log {
     entries: Vec<Entry>,
-    state: State,
+    state: Catalog,
     rights: Option<Arc<dyn Rights>>,
 }
 
@@ -250,7 +250,7 @@ fn a_subject_has_one_spelling() {
 
 #[test]
 fn a_guid_resolves_in_the_callers_context_first() {
-    let mut state = State::default();
+    let mut state = Catalog::default();
     for (subject, id) in [(":.dev:t-value", 1), ("t-value", 2), ("u-value", 2)] {
         let json = NewSchema { id: Some(id), schema: r#""int""#.to_owned(), ..NewSchema::default() };
         state.insert_json(subject, 1, json).unwrap();

@@ -18,7 +18,7 @@ use crate::config::OffsetReset;
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::Reply;
 use crate::consumer::planted::Bug;
-use crate::consumer::prefetch::{Assignment, Chunks, Cursor, Positions, Prefetch, State, uncommitted};
+use crate::consumer::prefetch::{Assignment, Chunks, Cursor, CursorState, Positions, Prefetch, uncommitted};
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
 
@@ -75,14 +75,14 @@ impl Assignee for Reconciler {
 
     fn clear(&mut self) {
         let lost = BTreeSet::from_iter(self.prefetch.assignment().into_keys());
-        self.prefetch.remove(&lost, State::Lost);
+        self.prefetch.remove(&lost, CursorState::Lost);
         self.hooks.revoked(lost, true);
         (self.starting, self.stopping, self.releasing, self.release_by) = Default::default();
         self.assignment.send_replace(BTreeSet::new());
     }
 
     fn left(&mut self) {
-        self.prefetch.remove(self.prefetch.assignment().keys(), State::Closed);
+        self.prefetch.remove(self.prefetch.assignment().keys(), CursorState::Closed);
         self.clear();
     }
 
@@ -123,7 +123,7 @@ impl Assignee for Reconciler {
             for partition in self.write(member, &self.releasing).await? {
                 tracing::warn!(%partition, group = %member.broker.group, "the partition's topic was deleted; discarding its offset");
             }
-            self.prefetch.remove(&partitions(&std::mem::take(&mut self.releasing)), State::Closed);
+            self.prefetch.remove(&partitions(&std::mem::take(&mut self.releasing)), CursorState::Closed);
             self.publish(member);
         }
         self.start_missing(member).await?;
@@ -224,11 +224,11 @@ impl Reconciler {
     fn stop_unless_in(&mut self, target: &Assignment) {
         for cursor in self.prefetch.cursors() {
             let progress = cursor.progress();
-            if progress.state < State::Revoking
+            if progress.state < CursorState::Revoking
                 && target.get(&cursor.partition) != Some(&progress.delivered.topic)
             {
                 drop(progress);
-                cursor.enter(State::Revoking);
+                cursor.enter(CursorState::Revoking);
                 self.stopping.push(cursor);
             }
         }
@@ -244,7 +244,7 @@ impl Reconciler {
         if self.hooks.are_running() {
             return;
         }
-        self.starting.drain(..).for_each(|cursor| cursor.enter(State::Reading));
+        self.starting.drain(..).for_each(|cursor| cursor.enter(CursorState::Reading));
         if self.stopping.iter().any(|cursor| cursor.progress().is_processing)
             && !Bug::RevocationIgnoresProcessing.is_planted()
         {

@@ -14,7 +14,7 @@ use crate::Security;
 use crate::config::{GroupConfig, Isolation, OffsetReset};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::metrics::ConsumerMetrics;
-use crate::consumer::prefetch::{Cursor, State};
+use crate::consumer::prefetch::{Cursor, CursorState};
 use crate::consumer::received::Received;
 
 /// A consumer in a broker-run group that reads only committed records and never commits by itself. Its
@@ -93,7 +93,7 @@ impl TransactionalConsumer {
             .await?;
         // Checked after the epoch is known: the broker would accept a later epoch for a partition that has
         // moved.
-        match delivered.iter().find(|cursor| cursor.progress().state >= State::Closed) {
+        match delivered.iter().find(|cursor| cursor.progress().state >= CursorState::Closed) {
             Some(cursor) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
             None => Ok(identified),
         }

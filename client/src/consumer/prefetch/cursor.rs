@@ -8,7 +8,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
-use super::progress::{Position, Progress, State};
+use super::progress::{CursorState, Position, Progress};
 use super::queue::Queue;
 use crate::config::OffsetReset;
 use crate::error::ClientError;
@@ -82,7 +82,7 @@ impl Cursor {
     }
 
     /// Moves on to `state`, unless the cursor is past it.
-    pub fn enter(self: &Arc<Self>, state: State) {
+    pub fn enter(self: &Arc<Self>, state: CursorState) {
         self.update(|progress| progress.state = progress.state.max(state));
     }
 
@@ -112,7 +112,7 @@ impl Cursor {
         reset: Option<OffsetReset>,
     ) -> bool {
         let (progress, partition, offset) = (&mut *self.progress(), &self.partition, from.offset);
-        if progress.fetch != Some(from) || progress.state != State::Reading {
+        if progress.fetch != Some(from) || progress.state != CursorState::Reading {
             return false;
         }
         match (outcome, reset) {

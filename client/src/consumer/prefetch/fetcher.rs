@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::cursor::{Changes, Chunks, Cursor, Outcome};
-use super::progress::{Position, State};
+use super::progress::{CursorState, Position};
 use super::request::{Outcomes, fetch};
 use super::session::{Entry, Session};
 use crate::config::OffsetReset;
@@ -58,7 +58,7 @@ impl Link {
             let lag = progress.end.map_or(0, |end| end.raw().saturating_sub(progress.delivered.offset.raw()));
             metrics.lag = metrics.lag.saturating_add(lag.max(0).unsigned_abs());
             metrics.partitions += 1;
-            metrics.stopped.extend((progress.state == State::Failed).then(|| cursor.partition.clone()));
+            metrics.stopped.extend((progress.state == CursorState::Failed).then(|| cursor.partition.clone()));
         }
         metrics
     }

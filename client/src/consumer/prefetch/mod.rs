@@ -41,7 +41,7 @@ use crate::simple::{OffsetSpec, SimpleConsumer};
 pub use baseline::Baseline;
 pub use cursor::{Chunk, Chunks, Cursor};
 pub use fetcher::{Fetcher, Link, Policy};
-pub use progress::{Position, Progress, State};
+pub use progress::{CursorState, Position, Progress};
 pub use queue::Queue;
 pub use receiver::Receiver;
 
@@ -151,20 +151,20 @@ impl Prefetch {
         let progress = Progress::new(start, is_committed.then_some(start), self.config.auto_commit.is_some());
         let cursor = Cursor::new(partition.clone(), Arc::clone(queue), self.link.changes.clone(), progress);
         if let Some(replaced) = self.cursors.lock().insert(partition, Arc::clone(&cursor)) {
-            replaced.enter(State::Closed);
+            replaced.enter(CursorState::Closed);
         }
         cursor
     }
 
     /// Ends the cursors of these partitions as `Closed` or `Lost`.
-    pub fn remove<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>, state: State) {
+    pub fn remove<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>, state: CursorState) {
         for cursor in partitions.into_iter().filter_map(|at| self.cursors.lock().remove(at)) {
             cursor.enter(state);
-            if state == State::Lost && cursor.progress().expects_commit() {
+            if state == CursorState::Lost && cursor.progress().expects_commit() {
                 self.lost.lock().insert(cursor.partition.clone(), cursor);
             }
             match state {
-                State::Lost => self.counters().partitions_lost += 1,
+                CursorState::Lost => self.counters().partitions_lost += 1,
                 _ => self.counters().partitions_revoked += 1,
             }
         }
@@ -184,7 +184,7 @@ impl Prefetch {
 
     /// Ends all delivery, because the member has ended.
     pub fn close(&self) {
-        self.remove(self.assignment().keys(), State::Lost);
+        self.remove(self.assignment().keys(), CursorState::Lost);
         self.queues.lock().iter().for_each(|queue| queue.close());
     }
 
@@ -252,13 +252,13 @@ impl Prefetch {
 
 /// The stored positions that are not committed yet, of the partitions that the member still owns.
 pub fn uncommitted(cursors: &[Arc<Cursor>]) -> Positions {
-    let owned = cursors.iter().filter(|cursor| cursor.progress().state < State::Closed);
+    let owned = cursors.iter().filter(|cursor| cursor.progress().state < CursorState::Closed);
     owned.filter_map(|cursor| Some((cursor.partition.clone(), cursor.progress().uncommitted()?))).collect()
 }
 
 /// Fails if a partition was released before a commit could write its chosen offset.
 pub fn check_committed(cursors: &[Arc<Cursor>]) -> Result<(), ConsumerError> {
-    let mut closed = cursors.iter().filter(|cursor| cursor.progress().state >= State::Closed);
+    let mut closed = cursors.iter().filter(|cursor| cursor.progress().state >= CursorState::Closed);
     let missed = closed.find(|cursor| cursor.progress().uncommitted().is_some());
     missed.map_or(Ok(()), |cursor| Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }))
 }

@@ -34,7 +34,7 @@ impl Position {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
+pub enum CursorState {
     /// Assigned, and waiting for the application's hook.
     Starting,
     Reading,
@@ -49,7 +49,7 @@ pub enum State {
 
 #[derive(Debug)]
 pub struct Progress {
-    pub state: State,
+    pub state: CursorState,
     /// The application's wish, which outlasts seeks and errors.
     pub is_paused: bool,
     /// Chunks of an earlier generation are stale.
@@ -78,7 +78,7 @@ pub struct Progress {
 impl Progress {
     pub const fn new(start: Position, committed: Option<Position>, auto_store: bool) -> Self {
         Self {
-            state: State::Starting,
+            state: CursorState::Starting,
             is_paused: false,
             generation: 0,
             fetch: Some(start),
@@ -96,7 +96,7 @@ impl Progress {
 
     /// Whether records are fetched and delivered.
     pub fn is_active(&self) -> bool {
-        self.state == State::Reading && !self.is_paused
+        self.state == CursorState::Reading && !self.is_paused
     }
 
     pub fn next_fetch(&self) -> Option<Position> {
@@ -109,7 +109,7 @@ impl Progress {
 
     /// Whether the partition went away before its stored position was committed.
     pub fn is_lost(&self) -> bool {
-        self.state == State::Lost && self.uncommitted().is_some()
+        self.state == CursorState::Lost && self.uncommitted().is_some()
     }
 
     /// Whether the application may count on a commit of records that were delivered.
@@ -190,8 +190,8 @@ impl Progress {
         }
         self.discard_prefetched();
         self.jump(position);
-        if self.state == State::Failed {
-            self.state = State::Reading;
+        if self.state == CursorState::Failed {
+            self.state = CursorState::Reading;
         }
     }
 

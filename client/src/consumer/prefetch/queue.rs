@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub struct Queue<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<Buffer<T>>,
     limit: usize,
     /// Wakes the fetcher at half the limit.
     drained: Arc<Notify>,
@@ -22,7 +22,7 @@ pub struct Queue<T> {
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct Buffer<T> {
     items: VecDeque<T>,
     bytes: usize,
     is_closed: bool,
@@ -34,7 +34,7 @@ struct State<T> {
 
 impl<T> Queue<T> {
     pub fn new(limit: usize, drained: Arc<Notify>) -> Arc<Self> {
-        let state = State {
+        let state = Buffer {
             items: VecDeque::new(),
             bytes: 0,
             is_closed: false,
@@ -128,7 +128,7 @@ impl<T> Queue<T> {
     }
 
     /// Changes the state, and wakes the reader outside the lock.
-    fn update(&self, change: impl FnOnce(&mut State<T>)) {
+    fn update(&self, change: impl FnOnce(&mut Buffer<T>)) {
         let mut state = self.state.lock();
         change(&mut state);
         let waker = state.waker.take();

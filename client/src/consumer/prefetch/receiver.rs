@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::cursor::{Chunk, Chunks, Cursor};
 use super::lease::Lease;
-use super::progress::{Progress, State};
+use super::progress::{CursorState, Progress};
 use crate::consumer::planted::Bug;
 use crate::consumer::received::Received;
 use crate::error::ClientError;
@@ -50,7 +50,7 @@ impl Receiver {
         for cursor in self.processing.drain(..) {
             let mut progress = cursor.progress();
             mark(&mut progress);
-            if progress.state == State::Revoking {
+            if progress.state == CursorState::Revoking {
                 self.finished.notify_one();
             }
         }
@@ -141,7 +141,7 @@ impl Receiver {
             Some(Err(_)) if Bug::DeliveryContinuesAfterCorruption.is_planted() => None,
             Some(Err(error)) => {
                 tracing::warn!(%error, partition = %cursor.partition, "the partition is stopped until a seek");
-                progress.state = State::Failed;
+                progress.state = CursorState::Failed;
                 Some(Err(error))
             }
             // A gap or transaction markers may follow the last record.

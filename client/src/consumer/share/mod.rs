@@ -35,7 +35,7 @@ use tokio::task::JoinSet;
 
 pub use self::config::{AcquireMode, ShareConfig};
 use self::locks::{AckType, Reply};
-use self::state::{Ready, Shared, State};
+use self::state::{Ready, ShareState, Shared};
 use super::error::ConsumerError;
 use super::received::Received;
 use crate::Security;
@@ -73,7 +73,7 @@ impl ShareConsumer {
             cluster: Cluster::with_security(config.cluster.clone(), security),
             group: wire_text(config.group.as_str()).into(),
             member: wire_text(&member),
-            state: Mutex::new(State { max_records: config.max_records, ..State::default() }),
+            state: Mutex::new(ShareState { max_records: config.max_records, ..ShareState::default() }),
             changed: Notify::new(),
             reroute: Notify::new(),
             topics,
@@ -104,7 +104,7 @@ impl ShareConsumer {
     }
 
     /// The next record whose lock is still held, or else an error.
-    fn take(&self, state: &mut State) -> Option<Result<Acquired, ConsumerError>> {
+    fn take(&self, state: &mut ShareState) -> Option<Result<Acquired, ConsumerError>> {
         let now = Instant::now();
         while let Some(ready) = state.ready.pop_front() {
             if state.ready.is_empty() {
@@ -186,7 +186,7 @@ impl<'a> Demand<'a> {
         Self(Some(shared))
     }
 
-    fn end(&mut self, state: &mut State) {
+    fn end(&mut self, state: &mut ShareState) {
         state.receivers -= usize::from(self.0.take().is_some());
     }
 }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::acquired::Portion;
 use super::config::AcquireMode;
 use super::locks::{AckType, Acks, AcksByPartition, LockId, PartitionKey};
-use super::state::{Activity, Ready, Shared, State};
+use super::state::{Activity, Ready, ShareState, Shared};
 use crate::cluster::Lane;
 use crate::connection::Connection;
 use crate::consumer::received::Received;
@@ -99,7 +99,7 @@ impl Session {
     }
 
     /// Decides on the next request, and takes the acknowledgements that go with it.
-    fn choose(&mut self, state: &mut State) -> Option<Step> {
+    fn choose(&mut self, state: &mut ShareState) -> Option<Step> {
         let (now, is_closing, fetches) = (Instant::now(), state.is_closing, state.fetches);
         let (max_records, wait) = (state.max_records, self.fetch_wait(state));
         let leader = state.leader(self.broker);
@@ -144,7 +144,7 @@ impl Session {
     }
 
     /// How long a fetch may wait; `None` if none is wanted from this broker now.
-    fn fetch_wait(&self, state: &State) -> Option<Duration> {
+    fn fetch_wait(&self, state: &ShareState) -> Option<Duration> {
         let config = &self.shared.config;
         if state.receivers == 0 || !state.ready.is_empty() || state.fetch_error.is_some() {
             return None;
@@ -187,7 +187,7 @@ impl Session {
         self.shared.changed.notify_waiters();
     }
 
-    fn report(&self, state: &mut State, error: ClientError) {
+    fn report(&self, state: &mut ShareState, error: ClientError) {
         if error.retriable_read() && error.code() != Some(ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
             self.shared.reroute.notify_one();
         } else {
@@ -267,7 +267,7 @@ impl Session {
         Ok(())
     }
 
-    fn confirm(&mut self, state: &mut State, key: PartitionKey, error: (i16, Option<StrBytes>)) {
+    fn confirm(&mut self, state: &mut ShareState, key: PartitionKey, error: (i16, Option<StrBytes>)) {
         let Some(acks) = self.sent.remove(&key) else { return };
         let result = check_with(error, format_args!("acknowledging records of {}", state.name(key)));
         state.confirm(acks, &result);

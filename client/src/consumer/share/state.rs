@@ -21,7 +21,7 @@ pub struct Shared {
     pub topics: Vec<TopicName>,
     pub group: messages::GroupId,
     pub member: StrBytes,
-    pub state: Mutex<State>,
+    pub state: Mutex<ShareState>,
     /// Notifies all that wait for a change of `state`.
     pub changed: Notify,
     /// Notifies the router of a new assignment, or that a leader may have changed.
@@ -29,7 +29,7 @@ pub struct Shared {
 }
 
 #[derive(Debug, Default)]
-pub struct State {
+pub struct ShareState {
     pub assignment: BTreeSet<PartitionKey>,
     /// The names of the partitions that are or were assigned.
     pub names: BTreeMap<PartitionKey, TopicPartition>,
@@ -82,7 +82,7 @@ pub struct Ready {
     pub lock: LockId,
 }
 
-impl State {
+impl ShareState {
     pub fn leader(&mut self, broker: BrokerId) -> &mut Leader {
         self.leaders.entry(broker).or_default()
     }
@@ -111,14 +111,14 @@ impl State {
 
 impl Shared {
     /// Changes the state, and wakes those that wait.
-    pub fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub fn update<T>(&self, change: impl FnOnce(&mut ShareState) -> T) -> T {
         let result = change(&mut self.state.lock());
         self.changed.notify_waiters();
         result
     }
 
     /// Waits until `find` returns something.
-    pub async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
+    pub async fn wait_for<T>(&self, mut find: impl FnMut(&mut ShareState) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
             if let Some(found) = find(&mut self.state.lock()) {

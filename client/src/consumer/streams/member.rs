@@ -27,7 +27,7 @@ use crate::config::{OffsetReset, StreamsConfig};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::{Reply, next_commit};
 use crate::consumer::prefetch::{
-    Baseline, Chunks, Cursor, Offsets, Position, Positions, Prefetch, State, uncommitted,
+    Baseline, Chunks, Cursor, CursorState, Offsets, Position, Positions, Prefetch, uncommitted,
 };
 use crate::deadline::{bounded, deadline_after};
 use crate::simple::OffsetSpec;
@@ -214,7 +214,7 @@ impl Member {
                 for partition in partitions {
                     self.revoked.entry(partition.clone()).or_insert(Some(deadline_after(SLOW_RELEASE)));
                 }
-                self.revoked_cursors().for_each(|cursor| cursor.enter(State::Revoking));
+                self.revoked_cursors().for_each(|cursor| cursor.enter(CursorState::Revoking));
             }
         }
         self.actions.extend(actions);
@@ -347,7 +347,7 @@ impl Member {
 
     fn abandon(&mut self, partitions: &BTreeSet<TopicPartition>) {
         self.revoked.retain(|partition, _| !partitions.contains(partition));
-        self.prefetch.remove(partitions, State::Lost);
+        self.prefetch.remove(partitions, CursorState::Lost);
     }
 
     async fn register(&mut self) -> Result<(), ConsumerError> {
@@ -437,8 +437,8 @@ impl Member {
         }
         self.commit(&cursors).await?;
         // Never commit these again: after the release, the next owner may have advanced.
-        self.prefetch.remove(&lost, State::Lost);
-        self.prefetch.remove(&partitions, State::Closed);
+        self.prefetch.remove(&lost, CursorState::Lost);
+        self.prefetch.remove(&partitions, CursorState::Closed);
         if !self.renumbered.is_empty() {
             self.step(Event::Changed);
         }
@@ -515,7 +515,7 @@ impl Member {
         self.write_offsets(&new).await?;
         for (partition, start) in &starts {
             if let Some((_, queue)) = self.readers.get(&partition.topic, claims[partition]) {
-                self.prefetch.assign(partition.clone(), queue, *start, true).enter(State::Reading);
+                self.prefetch.assign(partition.clone(), queue, *start, true).enter(CursorState::Reading);
             }
         }
         Ok(claims.into_iter().filter(|(partition, _)| starts.contains_key(partition)).collect())

@@ -73,13 +73,13 @@ impl Sasl {
             (Proof::Password { user, password }, Some(hash)) => {
                 let client = scram::Client::new(hash, user, password.expose(), &sasl::nonce());
                 let first = client.first();
-                (State::ScramFirst(client), first)
+                (SaslStep::ScramFirst(client), first)
             }
             (Proof::Password { user, password }, None) => {
-                (State::Done, plain::message(user, password.expose()))
+                (SaslStep::Done, plain::message(user, password.expose()))
             }
             (Proof::Token { source, extensions }, _) => (
-                State::Bearer(source.clone()),
+                SaslStep::Bearer(source.clone()),
                 bearer::message(
                     source.token().await.map_err(|error| error.to_string())?.expose(),
                     extensions,
@@ -104,9 +104,9 @@ impl Sasl {
 }
 
 /// A login in progress.
-pub struct Exchange(State);
+pub struct Exchange(SaslStep);
 
-enum State {
+enum SaslStep {
     ScramFirst(scram::Client),
     ScramFinal(scram::Client),
     Bearer(TokenSource),
@@ -120,22 +120,22 @@ impl Exchange {
     /// # Errors
     /// The message is malformed, or the server does not prove that it knows the credential.
     pub fn step(&mut self, challenge: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        match std::mem::replace(&mut self.0, State::Done) {
-            State::ScramFirst(mut client) => {
+        match std::mem::replace(&mut self.0, SaslStep::Done) {
+            SaslStep::ScramFirst(mut client) => {
                 let proof = client.prove(challenge).map_err(|error| error.to_string())?;
-                self.0 = State::ScramFinal(client);
+                self.0 = SaslStep::ScramFinal(client);
                 Ok(Some(proof))
             }
-            State::ScramFinal(client) => {
+            SaslStep::ScramFinal(client) => {
                 client.verify(challenge).map(|()| None).map_err(|error| error.to_string())
             }
-            State::Bearer(source) if !challenge.is_empty() => {
+            SaslStep::Bearer(source) if !challenge.is_empty() => {
                 source.rejected();
-                self.0 = State::BearerRejected;
+                self.0 = SaslStep::BearerRejected;
                 Ok(Some(bearer::ACKNOWLEDGE.to_vec()))
             }
-            State::BearerRejected => Err("the token was refused".to_owned()),
-            State::Bearer(_) | State::Done => Ok(None),
+            SaslStep::BearerRejected => Err("the token was refused".to_owned()),
+            SaslStep::Bearer(_) | SaslStep::Done => Ok(None),
         }
     }
 }

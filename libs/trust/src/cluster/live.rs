@@ -81,7 +81,7 @@ struct Stored {
 }
 
 #[derive(Clone, Debug, Default)]
-struct State {
+struct Current {
     stored: Stored,
     credentials: Option<Arc<Credentials>>,
     peer_credentials: Option<Arc<Credentials>>,
@@ -90,7 +90,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Shared {
     options: TrustOptions,
-    state: RwLock<State>,
+    state: RwLock<Current>,
     /// A copy of the state's mode, for the request path.
     mode: AtomicU8,
     /// Held during a change, which waits for the disk.
@@ -185,7 +185,7 @@ impl Trust {
 
     /// The policy in force; `None` until the server has the secret.
     pub fn policy(&self) -> Option<Policy> {
-        let State { stored, credentials, .. } = &*self.0.state.read();
+        let Current { stored, credentials, .. } = &*self.0.state.read();
         Some(Policy {
             epoch: stored.epoch,
             mode: stored.mode,
@@ -285,7 +285,7 @@ impl Trust {
         let notice = notice.filter(|_| before.stored.mode != stored.mode || new_secret.is_some());
         // The mode goes first: a crash between the two files must not leave the secret on an open server.
         self.write(STATE_FILE, &serde_json::to_vec(&stored).expect("the state is valid JSON"))?;
-        let mut state = State { stored, ..before };
+        let mut state = Current { stored, ..before };
         if let Some(secret) = new_secret {
             self.write(SECRET_FILE, secret.to_text().as_bytes())?;
             state = self.state_of(stored, Some(secret))?;
@@ -302,14 +302,14 @@ impl Trust {
         Ok(())
     }
 
-    fn state_of(&self, stored: Stored, secret: Option<ClusterSecret>) -> Result<State, TrustError> {
-        let Some(secret) = secret else { return Ok(State { stored, ..State::default() }) };
+    fn state_of(&self, stored: Stored, secret: Option<ClusterSecret>) -> Result<Current, TrustError> {
+        let Some(secret) = secret else { return Ok(Current { stored, ..Current::default() }) };
         let peer_credentials = Some(Arc::new(Credentials::new(secret.for_witness(), &[])?));
         let credentials = Some(Arc::new(Credentials::new(secret, &self.0.options.names)?));
-        Ok(State { stored, credentials, peer_credentials })
+        Ok(Current { stored, credentials, peer_credentials })
     }
 
-    fn publish(&self, state: State) {
+    fn publish(&self, state: Current) {
         let mode = state.stored.mode;
         *self.0.state.write() = state;
         self.0.mode.store(mode as u8, Ordering::Release);
@@ -323,7 +323,7 @@ impl Trust {
 
     /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept,
     /// for tools that watch it.
-    fn write_authority(&self, state: &State) {
+    fn write_authority(&self, state: &Current) {
         if let (Some(dir), Some(credentials)) = (&self.0.options.data_dir, &state.credentials)
             && !std::fs::read(dir.join(AUTHORITY_FILE)).is_ok_and(|pem| credentials.authority().is_in(&pem))
             && let Err(error) =

@@ -12,7 +12,7 @@ use super::read::{context_name, is_listed};
 use crate::error::Error;
 use crate::model::Version;
 use crate::rights::Rights;
-use crate::state::{Selector, State};
+use crate::state::{Catalog, Selector};
 use crate::store::Store;
 use crate::subject;
 
@@ -26,7 +26,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &Arc<dyn Rights>) -> Re
     store.compute(store.current().await?, move |view| Ok(list(view.state, &call, &*rights))).await
 }
 
-fn list(state: &State, call: &Call, rights: &dyn Rights) -> Body {
+fn list(state: &Catalog, call: &Call, rights: &dyn Rights) -> Body {
     let given = call.query.text("subjectPrefix");
     let prefix = Some(call.subject(given)).filter(|prefix| !(prefix.is_empty() && given.is_empty()));
     let prefix = prefix.as_deref().unwrap_or(subject::ALL_CONTEXTS);

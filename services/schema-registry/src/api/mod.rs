@@ -159,7 +159,7 @@ mod tests {
     use super::*;
     use crate::choice::Usage;
     use crate::rights::Unrestricted;
-    use crate::state::{Lookup, State};
+    use crate::state::{Catalog, Lookup};
 
     /// `Accept`, a path, and the keys and values of three records.
     const VALID: [&str; 8] = [
@@ -189,7 +189,7 @@ mod tests {
                 text.splice(to, piece);
             }
             content_type(&String::from_utf8_lossy(&texts[0]));
-            let mut state = State::default();
+            let mut state = Catalog::default();
             texts[2..].chunks(2).for_each(|record| state.apply(Some(&record[0]), Some(&record[1])));
             let uri = axum::http::Uri::try_from(&texts[1][..]).ok();
             let Some(call) = uri.and_then(|uri| Call::new(&uri, Default::default()).ok()) else { continue };
