@@ -85,7 +85,7 @@ impl CoordinatorLink {
         let connection = self.connection(cluster).await?;
         let pending = connection.begin_up_to(request, max_version, timeout).await?;
         let is_live = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
-        cluster.response_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, is_live).await
+        cluster.response_unless_replaced(&connection, pending, Duration::ZERO, Vec::new, is_live).await
     }
 
     #[boxed]

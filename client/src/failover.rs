@@ -70,7 +70,8 @@ impl Cluster {
     /// respond.
     pub(crate) async fn response_unless_replaced<T: KafkaRequest>(
         &self,
-        (connection, pending): (&Connection, Pending<T>),
+        connection: &Connection,
+        pending: Pending<T>,
         usual: Duration,
         topics: impl Fn() -> Vec<TopicName> + Sync,
         is_current: impl Fn(&Metadata) -> bool + Sync,

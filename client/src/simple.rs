@@ -192,7 +192,7 @@ impl SimpleConsumer {
         let (version, named) = (connection.agreed::<FetchRequest>()?, || {
             partitions.iter().map(|from| &from.partition).collect()
         });
-        let response = self.send_fetch((broker, &connection), &request, version, &named).await?;
+        let response = self.send_fetch(broker, &connection, &request, version, &named).await?;
         check(response.error_code, "fetching")?;
         self.cluster.apply_hints(
             response.responses.iter().flat_map(|topic| {
@@ -221,7 +221,8 @@ impl SimpleConsumer {
     /// Waits for the response, unless the broker stops leading all of `partitions`.
     pub(crate) async fn send_fetch<'a>(
         &self,
-        (broker, connection): (BrokerId, &Connection),
+        broker: BrokerId,
+        connection: &Connection,
         request: &FetchRequest,
         version: i16,
         partitions: &(dyn Fn() -> Vec<&'a TopicPartition> + Sync),
@@ -236,7 +237,7 @@ impl SimpleConsumer {
         let leads_some = |metadata: &Metadata| {
             partitions().iter().any(|at| metadata.leader(&at.topic, at.partition) == Some(broker))
         };
-        self.cluster.response_unless_replaced((connection, pending), max_wait, topics, leads_some).await
+        self.cluster.response_unless_replaced(connection, pending, max_wait, topics, leads_some).await
     }
 
     fn fetch_request(&self, partitions: &[FetchFrom], max_wait: Duration) -> FetchRequest {

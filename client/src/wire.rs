@@ -47,11 +47,11 @@ pub fn indexes_by_topic<'a, T>(
 
 /// Turns a response's error code into a result. `what` names the operation.
 pub fn check(code: i16, what: impl Display) -> Result<(), ClientError> {
-    check_with((code, None), what)
+    check_with(code, None, what)
 }
 
 /// As [`check`], with the broker's error message.
-pub fn check_with((code, message): (i16, Option<StrBytes>), what: impl Display) -> Result<(), ClientError> {
+pub fn check_with(code: i16, message: Option<StrBytes>, what: impl Display) -> Result<(), ClientError> {
     ErrorCode::new(code).ok().map_err(|code| ClientError::Refused {
         what: what.to_string(),
         code,

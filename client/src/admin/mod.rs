@@ -178,7 +178,8 @@ impl Admin {
         let code = &code;
         self.on_controller(|broker| async move {
             let response = broker.call(request).await?;
-            check_with(code(&response), what).map(|()| response)
+            let (code, message) = code(&response);
+            check_with(code, message, what).map(|()| response)
         })
         .await
     }
@@ -273,12 +274,14 @@ impl Admin {
         owner: &ConfigOwner,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
-        self.alter_resource(owner.resource(), changes).await
+        let (kind, name) = owner.resource();
+        self.alter_resource(kind, name, changes).await
     }
 
     async fn alter_resource(
         &self,
-        (kind, name): (i8, StrBytes),
+        kind: i8,
+        name: StrBytes,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
         let what = format!("changing the configuration of '{name}'");
@@ -361,8 +364,8 @@ impl BrokerAdmin<'_> {
             .with_resources(owners.iter().map(ConfigOwner::resource).map(resource).collect())
             .with_include_documentation(with_documentation);
         let results = self.call(&request).await?.results.into_iter().map(|found| {
-            let (name, error) = (found.resource_name, (found.error_code, found.error_message));
-            let result = check_with(error, format_args!("describing the configuration of '{name}'"));
+            let (name, code, message) = (found.resource_name, found.error_code, found.error_message);
+            let result = check_with(code, message, format_args!("describing the configuration of '{name}'"));
             (name.to_string(), result.map(|()| found.configs))
         });
         Ok(results.collect())

@@ -119,7 +119,7 @@ impl BrokerAdmin<'_> {
             .with_topics(None)
             .with_timeout_ms(millis(self.timeout));
         let response = self.call(&request).await?;
-        check_with((response.error_code, response.error_message), "listing reassignments")?;
+        check_with(response.error_code, response.error_message, "listing reassignments")?;
         let moving = response.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|moving| {
                 let reassignment = Reassignment {

@@ -78,9 +78,9 @@ impl Admin {
             (&request.with_topics(topics), &format!("setting the offsets of group '{group}'"));
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
-            check_with((response.error_code, response.error_message), what)?;
+            check_with(response.error_code, response.error_message, what)?;
             let mut results = response.responses.into_iter().flat_map(|topic| topic.partitions);
-            results.try_for_each(|one| check_with((one.error_code, one.error_message), what))
+            results.try_for_each(|one| check_with(one.error_code, one.error_message, what))
         })
         .await
     }
@@ -103,11 +103,11 @@ impl Admin {
         let what = &format!("deleting the offsets of group '{group}' in '{topic}'");
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
-            check_with((response.error_code, response.error_message), what)?;
+            check_with(response.error_code, response.error_message, what)?;
             response
                 .responses
                 .into_iter()
-                .try_for_each(|one| check_with((one.error_code, one.error_message), what))
+                .try_for_each(|one| check_with(one.error_code, one.error_message, what))
         })
         .await
     }
@@ -138,7 +138,7 @@ impl Admin {
         group: &GroupId,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
-        self.alter_resource((GROUP_RESOURCE, wire_text(group.as_str())), changes).await
+        self.alter_resource(GROUP_RESOURCE, wire_text(group.as_str()), changes).await
     }
 
     /// Has a share group deliver finished records again, with a delivery count of 0. The group may have
@@ -187,10 +187,11 @@ impl Admin {
         if !is_known && response.error_code != ErrorCode::GROUP_AUTHORIZATION_FAILED.raw() {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
-        check_with((response.error_code, response.error_message), &what)?;
+        check_with(response.error_code, response.error_message, &what)?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
         let missing = (ErrorCode::UNKNOWN_SERVER_ERROR.raw(), None);
-        check_with(result.map_or(missing, |one| (one.error_code, one.error_message)), what)
+        let (code, message) = result.map_or(missing, |one| (one.error_code, one.error_message));
+        check_with(code, message, what)
     }
 }
 
@@ -223,7 +224,7 @@ impl BrokerAdmin<'_> {
                     );
                 }
             }
-            (id, check_with((group.error_code, group.error_message), what).map(|()| offsets))
+            (id, check_with(group.error_code, group.error_message, what).map(|()| offsets))
         });
         Ok(results.collect())
     }

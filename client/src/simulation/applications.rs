@@ -91,7 +91,8 @@ fn process(world: &World, audience: Audience, partition: &TopicPartition, record
     let Model { oracle, logs, .. } = &mut *world.lock();
     oracle.process(
         audience,
-        (id_of(record), record.offset.raw()),
+        id_of(record),
+        record.offset.raw(),
         logs.get(partition.partition.raw() as usize),
     );
 }

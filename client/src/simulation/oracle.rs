@@ -55,7 +55,7 @@ impl Oracle {
         Some(places[0].0).filter(|first| places.iter().all(|(key, _)| key == first))
     }
 
-    pub fn process(&mut self, audience: Audience, (id, offset): (u64, i64), log: Option<&Log>) {
+    pub fn process(&mut self, audience: Audience, id: u64, offset: i64, log: Option<&Log>) {
         if let Some(log) =
             log.filter(|log| log.ids.get(offset as usize) == Some(&id) && self.appended[&id].len() == 1)
         {

@@ -109,7 +109,7 @@ impl Coordinators {
             .with_producer_id(self.producer.id.raw().into())
             .with_producer_epoch(self.producer.epoch.raw());
         let response = self
-            .send(None, "getting a producer epoch", (&request, i16::MAX), |response| response.error_code)
+            .send(None, "getting a producer epoch", &request, i16::MAX, |response| response.error_code)
             .await?;
         self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
         Ok(())
@@ -129,7 +129,7 @@ impl Coordinators {
                 response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             first_error(results.map(|result| result.partition_error_code))
         };
-        self.send(None, &format!("adding {partition}"), (&request, ADD_PARTITIONS_VERSION), code)
+        self.send(None, &format!("adding {partition}"), &request, ADD_PARTITIONS_VERSION, code)
             .await
             .map(drop)
     }
@@ -145,7 +145,7 @@ impl Coordinators {
                 .with_producer_id(self.producer.id.raw().into())
                 .with_producer_epoch(self.producer.epoch.raw())
                 .with_group_id(group.clone());
-            self.send(None, &what, (&request, i16::MAX), |response| response.error_code).await?;
+            self.send(None, &what, &request, i16::MAX, |response| response.error_code).await?;
         }
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(self.wire_id())
@@ -165,7 +165,7 @@ impl Coordinators {
                     .map(|partition| partition.error_code),
             )
         };
-        self.send(Some(&consumed.group), &what, (&request, self.protocol.version()), code).await.map(drop)
+        self.send(Some(&consumed.group), &what, &request, self.protocol.version(), code).await.map(drop)
     }
 
     pub(super) async fn end(&mut self, outcome: Outcome) -> Result<(), ClientError> {
@@ -175,9 +175,8 @@ impl Coordinators {
             .with_producer_epoch(self.producer.epoch.raw())
             .with_committed(outcome == Outcome::Commit);
         let what = if outcome == Outcome::Commit { "committing" } else { "aborting" };
-        let response = self
-            .send(None, what, (&request, self.protocol.version()), |response| response.error_code)
-            .await?;
+        let response =
+            self.send(None, what, &request, self.protocol.version(), |response| response.error_code).await?;
         if self.protocol == Protocol::V2 {
             self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
         }
@@ -193,7 +192,8 @@ impl Coordinators {
         &mut self,
         group: Option<&GroupId>,
         what: &str,
-        (request, max_version): (&T, i16),
+        request: &T,
+        max_version: i16,
         code: impl Fn(&T::Response) -> i16,
     ) -> Result<T::Response, ClientError> {
         let Self { id, cluster, links, max_block, .. } = self;

@@ -137,7 +137,7 @@ impl<R: Records> Parts<R> {
         }
     }
 
-    fn endpoint(&mut self, id: i32, (host, port): (&str, i32), rack: Option<&str>) {
+    fn endpoint(&mut self, id: i32, host: &str, port: i32, rack: Option<&str>) {
         self.buffer.put_i32(id);
         self.text(host);
         self.buffer.put_i32(port);
@@ -237,7 +237,7 @@ pub fn encode_share_fetch<R: Records>(
     }
     out.count(response.node_endpoints.len());
     for endpoint in &response.node_endpoints {
-        out.endpoint(endpoint.node_id.0, (&endpoint.host, endpoint.port), endpoint.rack.as_deref());
+        out.endpoint(endpoint.node_id.0, &endpoint.host, endpoint.port, endpoint.rack.as_deref());
     }
     out.no_tags();
     out.finish()
@@ -344,7 +344,7 @@ fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEndpoint]) {
     let before = out.buffer.split();
     out.count(endpoints.len());
     for endpoint in endpoints {
-        out.endpoint(endpoint.node_id.0, (&endpoint.host, endpoint.port), endpoint.rack.as_deref());
+        out.endpoint(endpoint.node_id.0, &endpoint.host, endpoint.port, endpoint.rack.as_deref());
     }
     let field = std::mem::replace(&mut out.buffer, before);
     out.buffer.put_slice(&[1, 0]);

@@ -46,7 +46,7 @@ pub struct Written {
 }
 
 impl Written {
-    fn pending((partition, indexes): (PartitionId, Vec<usize>)) -> Self {
+    fn pending(partition: PartitionId, indexes: Vec<usize>) -> Self {
         Self {
             partition,
             indexes,
@@ -81,7 +81,7 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Re
     }
     let (known, mut unknown): (Vec<_>, Vec<_>) = indexes
         .into_iter()
-        .map(Written::pending)
+        .map(|(partition, indexes)| Written::pending(partition, indexes))
         .partition(|one| topic.partitions.contains_key(&one.partition));
     if let Some(one) = unknown.first().filter(|_| known.is_empty()) {
         return Err(topics::unknown_partition(name, one.partition));

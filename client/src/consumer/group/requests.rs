@@ -178,8 +178,8 @@ impl GroupCoordinator {
         request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
         let response = self.send(&request, i16::MAX, timeout).await?;
-        let error = (response.error_code, response.error_message.clone());
-        check_with(error, format_args!("taking part in group '{}'", self.group))?;
+        let (code, message) = (response.error_code, response.error_message.clone());
+        check_with(code, message, format_args!("taking part in group '{}'", self.group))?;
         Ok(response)
     }
 

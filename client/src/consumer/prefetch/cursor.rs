@@ -107,7 +107,8 @@ impl Cursor {
     /// only a truncation is repaired. Returns whether the position was reset.
     pub fn apply(
         self: &Arc<Self>,
-        (from, leader): (Position, LeaderEpoch),
+        from: Position,
+        leader: LeaderEpoch,
         outcome: Result<Outcome, ClientError>,
         reset: Option<OffsetReset>,
     ) -> bool {

@@ -303,7 +303,7 @@ impl Fetcher {
                 } else {
                     self.route(partition, &metadata);
                 }
-            } else if route.cursor.apply((entry.from, entry.leader_epoch), outcome, self.policy.reset) {
+            } else if route.cursor.apply(entry.from, entry.leader_epoch, outcome, self.policy.reset) {
                 self.link.counters.lock().offset_resets += 1;
             }
         }

@@ -34,7 +34,7 @@ pub async fn fetch(
         clamp(consumer.config().partition_max_bytes),
     );
     let partitions = || session.entries().keys().collect();
-    let response = consumer.send_fetch((broker, &connection), &request, version, &partitions).await?;
+    let response = consumer.send_fetch(broker, &connection, &request, version, &partitions).await?;
     let is_evicted = matches!(
         ErrorCode::new(response.error_code),
         ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH

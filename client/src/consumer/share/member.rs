@@ -81,7 +81,7 @@ impl Member<'_> {
             .with_subscribed_topic_names(Some(shared.topics.iter().map(wire_name).collect()));
         let response = self.link.send(&shared.cluster, &request, i16::MAX, HEARTBEAT_TIMEOUT).await?;
         let what = format!("taking part in share group '{}'", shared.config.group);
-        check_with((response.error_code, response.error_message), what)?;
+        check_with(response.error_code, response.error_message, what)?;
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();

@@ -222,7 +222,7 @@ impl Session {
             metadata.brokers.contains_key(&self.broker) && !(is_replaced && self.sent.is_empty())
         };
         let topics = || self.shared.topics.clone();
-        cluster.response_unless_replaced((connection.as_ref(), pending), wait, topics, is_live).await
+        cluster.response_unless_replaced(connection.as_ref(), pending, wait, topics, is_live).await
     }
 
     async fn acknowledge(&mut self, step: &Step) -> Result<(), ClientError> {
@@ -244,7 +244,7 @@ impl Session {
                 ack::AcknowledgeTopic::default().with_topic_id(id).with_partitions(partitions)
             }));
         let response = self.call(&request, Duration::ZERO).await?;
-        check_with((response.error_code, response.error_message), "acknowledging records")?;
+        check_with(response.error_code, response.error_message, "acknowledging records")?;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
@@ -261,15 +261,15 @@ impl Session {
                     }
                     None => {}
                 }
-                self.confirm(&mut state, key, (data.error_code, data.error_message));
+                self.confirm(&mut state, key, data.error_code, data.error_message);
             }
         }
         Ok(())
     }
 
-    fn confirm(&mut self, state: &mut ShareState, key: PartitionKey, error: (i16, Option<StrBytes>)) {
+    fn confirm(&mut self, state: &mut ShareState, key: PartitionKey, code: i16, message: Option<StrBytes>) {
         let Some(acks) = self.sent.remove(&key) else { return };
-        let result = check_with(error, format_args!("acknowledging records of {}", state.name(key)));
+        let result = check_with(code, message, format_args!("acknowledging records of {}", state.name(key)));
         state.confirm(acks, &result);
     }
 
@@ -317,7 +317,7 @@ impl Session {
         let response =
             self.call(&request.with_max_records(max_records).with_batch_size(max_records), wait).await?;
         let what = format!("fetching for share group '{}'", self.shared.config.group);
-        check_with((response.error_code, response.error_message), what)?;
+        check_with(response.error_code, response.error_message, what)?;
         self.partitions = wanted;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
         let (mut has_records, mut has_errors) = (false, false);
@@ -341,10 +341,10 @@ impl Session {
         let (portion, acquired, broker) = (Portion::of(&data), Instant::now(), self.broker);
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
-        self.confirm(&mut state, key, (data.acknowledge_error_code, data.acknowledge_error_message));
+        self.confirm(&mut state, key, data.acknowledge_error_code, data.acknowledge_error_message);
         let Some(partition) = state.names.get(&key).cloned() else { return };
         if let Err(error) =
-            check_with((data.error_code, data.error_message), format_args!("fetching {partition}"))
+            check_with(data.error_code, data.error_message, format_args!("fetching {partition}"))
         {
             if error.code() == Some(ErrorCode::NOT_LEADER_OR_FOLLOWER) {
                 state.lose(broker, |lost| lost == key, &error);
