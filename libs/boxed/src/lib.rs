@@ -13,7 +13,7 @@
 //! ```
 
 use proc_macro::{TokenStream, TokenTree};
-use quote::{format_ident, quote};
+use quote::{ToTokens, format_ident, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{FnArg, ItemFn, Lifetime, Pat, ReturnType, Signature, parse_macro_input, parse_quote};
 
@@ -28,29 +28,7 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
         return syn::Error::new_spanned(sig, message).into_compile_error().into();
     }
     let mut outer = sig.clone();
-    let (mut arguments, mut bindings) = (Vec::new(), Vec::new());
-    for (index, input) in outer.inputs.iter_mut().enumerate() {
-        let FnArg::Typed(typed) = input else {
-            let name = sig.receiver().map(|receiver| receiver.self_token);
-            // Otherwise the future would own only the fields that it uses, and the others be dropped at once.
-            bindings.push(quote!(let _ = &#name;));
-            arguments.push(quote!(#name));
-            continue;
-        };
-        let name = match &*typed.pat {
-            Pat::Ident(pattern) => pattern.ident.clone(),
-            _ => {
-                let name = format_ident!("argument_{index}");
-                // A pattern such as `_` alone would leave the value outside the future.
-                bindings.push(quote!(let #name = #name;));
-                name
-            }
-        };
-        let pattern = std::mem::replace(&mut typed.pat, parse_quote!(#name));
-        // The future owns every argument, used or not, and drops them in the usual order.
-        bindings.push(quote!(let #pattern = #name;));
-        arguments.push(quote!(#name));
-    }
+    let (arguments, bindings) = name_arguments(&mut outer);
     // A function that needs `Self` can't be nested, and one outside an `impl` can't be called through `Self`.
     let is_method = sig.receiver().is_some() || names_self(quote!(#sig #block).into());
     let (inner, output) = boxed_signature(outer.clone(), is_method);
@@ -92,6 +70,35 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     };
     // Clippy gets the function as it was written.
     quote!(#[cfg(clippy)] #original #[cfg(not(clippy))] #(#attrs)* #vis #rewritten).into()
+}
+
+/// Replaces each argument's pattern by a name. Returns the names, and the statements that bind the patterns
+/// inside the future.
+fn name_arguments(sig: &mut Signature) -> (Vec<impl ToTokens + use<>>, Vec<impl ToTokens + use<>>) {
+    let receiver = sig.receiver().map(|receiver| receiver.self_token);
+    let (mut arguments, mut bindings) = (Vec::new(), Vec::new());
+    for (index, input) in sig.inputs.iter_mut().enumerate() {
+        let FnArg::Typed(typed) = input else {
+            // Otherwise the future would own only the fields that it uses, and the others be dropped at once.
+            bindings.push(quote!(let _ = &#receiver;));
+            arguments.push(quote!(#receiver));
+            continue;
+        };
+        let name = match &*typed.pat {
+            Pat::Ident(pattern) => pattern.ident.clone(),
+            _ => {
+                let name = format_ident!("argument_{index}");
+                // A pattern such as `_` alone would leave the value outside the future.
+                bindings.push(quote!(let #name = #name;));
+                name
+            }
+        };
+        let pattern = std::mem::replace(&mut typed.pat, parse_quote!(#name));
+        // The future owns every argument, used or not, and drops them in the usual order.
+        bindings.push(quote!(let #pattern = #name;));
+        arguments.push(quote!(#name));
+    }
+    (arguments, bindings)
 }
 
 fn names_self(tokens: TokenStream) -> bool {

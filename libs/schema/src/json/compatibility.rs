@@ -309,7 +309,7 @@ impl<'a> Check<'a> {
     }
 
     fn properties(&mut self, reader: At<'a>, writer: &Allowed<'a>, found: &mut Found) -> Result<()> {
-        let (declared, rest) = (writer.declared(), reader.one("additionalProperties"));
+        let declared = writer.declared();
         let patterns: usize = writer.each().map(|part| part.named("patternProperties").count()).sum();
         let names = declared.len() + reader.named("properties").count();
         self.steps.spend(names * (patterns + reader.named("patternProperties").count()) / 4)?;
@@ -354,14 +354,25 @@ impl<'a> Check<'a> {
                 found.add(&format!("/patternProperties/{}", short(pattern)), self.reads(schema, &case)?);
             }
         }
-        let Some(rest) = rest.filter(|_| !self.is_lenient) else { return Ok(()) };
+        self.additional_properties(reader, writer, found)
+    }
+
+    fn additional_properties(
+        &mut self,
+        reader: At<'a>,
+        writer: &Allowed<'a>,
+        found: &mut Found,
+    ) -> Result<()> {
+        let Some(rest) = reader.one("additionalProperties").filter(|_| !self.is_lenient) else {
+            return Ok(());
+        };
         let is_additional = |name: &&str| {
             reader.member("properties", name).is_none()
                 && reader
                     .named("patternProperties")
                     .all(|(pattern, _)| reader.matches(pattern, name) != Some(true))
         };
-        for name in declared.into_iter().filter(is_additional) {
+        for name in writer.declared().into_iter().filter(is_additional) {
             if !self.covers(rest, &writer.property(name))? {
                 let message =
                     format!("the reader lacks '{}', and its additionalProperties rejects it", short(name));

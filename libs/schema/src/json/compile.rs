@@ -342,44 +342,8 @@ impl<'a> Compiler<'a> {
         resource: &Resource<'a>,
         depth: usize,
     ) -> Result<()> {
-        let (draft, has) = (resource.draft, |name: &str| value.get(name).is_some());
-        let is_tuple = draft < Draft::V2020 && matches!(value.get("items"), Some(Value::List(_)));
-        // Then only the schema itself evaluates properties and items.
-        let others = ["$ref", "$dynamicRef", "$recursiveRef", "dependencies", "contains"];
-        let is_alone = !IN_PLACE.into_iter().chain(others).any(has);
-        let has_rest = has(if is_tuple { "additionalItems" } else { "items" });
-        let same = |name, since| (name, name, draft >= since);
-        let keywords = [
-            same("allOf", Draft::V4),
-            same("anyOf", Draft::V4),
-            same("oneOf", Draft::V4),
-            same("not", Draft::V4),
-            same("if", Draft::V7),
-            same("then", Draft::V7),
-            same("else", Draft::V7),
-            same("properties", Draft::V4),
-            same("patternProperties", Draft::V4),
-            same("additionalProperties", Draft::V4),
-            same("propertyNames", Draft::V6),
-            ("dependencies", "dependentSchemas", true),
-            ("dependentRequired", "dependentSchemas", draft >= Draft::V2019),
-            same("dependentSchemas", Draft::V2019),
-            same("prefixItems", Draft::V2020),
-            ("items", if is_tuple { "prefixItems" } else { "items" }, true),
-            ("additionalItems", "items", is_tuple),
-            same("contains", Draft::V6),
-            (
-                "unevaluatedProperties",
-                if is_alone { "additionalProperties" } else { "unevaluatedProperties" },
-                draft >= Draft::V2019 && !has("additionalProperties"),
-            ),
-            (
-                "unevaluatedItems",
-                if is_alone { "items" } else { "unevaluatedItems" },
-                draft >= Draft::V2019 && !has_rest,
-            ),
-        ];
-        for (name, translated, applies) in keywords {
+        let is_tuple = resource.draft < Draft::V2020 && matches!(value.get("items"), Some(Value::List(_)));
+        for (name, translated, applies) in applicator_keywords(value, resource.draft, is_tuple) {
             let Some(content) = value.get(name).filter(|_| applies) else { continue };
             let keyword = match (translated, content) {
                 ("properties" | "patternProperties" | "dependentSchemas", _) => {
@@ -469,4 +433,48 @@ fn names(keyword: &str, value: &Value<'_>) -> Result<Keyword> {
     let name = |item: &Value<'_>| item.as_str().map(|name| (name.to_owned(), name.into()));
     let names = if let Value::List(items) = value { items.iter().map(name).collect() } else { None };
     names.map(Keyword::Set).ok_or_else(|| invalid(keyword, "be an array of names"))
+}
+
+/// Each keyword that has subschemas: its name, what it is translated to, and whether it applies to `value`.
+fn applicator_keywords(
+    value: &Value<'_>,
+    draft: Draft,
+    is_tuple: bool,
+) -> [(&'static str, &'static str, bool); 20] {
+    let has = |name: &str| value.get(name).is_some();
+    // Then only the schema itself evaluates properties and items.
+    let others = ["$ref", "$dynamicRef", "$recursiveRef", "dependencies", "contains"];
+    let is_alone = !IN_PLACE.into_iter().chain(others).any(has);
+    let has_rest = has(if is_tuple { "additionalItems" } else { "items" });
+    let same = |name, since| (name, name, draft >= since);
+    [
+        same("allOf", Draft::V4),
+        same("anyOf", Draft::V4),
+        same("oneOf", Draft::V4),
+        same("not", Draft::V4),
+        same("if", Draft::V7),
+        same("then", Draft::V7),
+        same("else", Draft::V7),
+        same("properties", Draft::V4),
+        same("patternProperties", Draft::V4),
+        same("additionalProperties", Draft::V4),
+        same("propertyNames", Draft::V6),
+        ("dependencies", "dependentSchemas", true),
+        ("dependentRequired", "dependentSchemas", draft >= Draft::V2019),
+        same("dependentSchemas", Draft::V2019),
+        same("prefixItems", Draft::V2020),
+        ("items", if is_tuple { "prefixItems" } else { "items" }, true),
+        ("additionalItems", "items", is_tuple),
+        same("contains", Draft::V6),
+        (
+            "unevaluatedProperties",
+            if is_alone { "additionalProperties" } else { "unevaluatedProperties" },
+            draft >= Draft::V2019 && !has("additionalProperties"),
+        ),
+        (
+            "unevaluatedItems",
+            if is_alone { "items" } else { "unevaluatedItems" },
+            draft >= Draft::V2019 && !has_rest,
+        ),
+    ]
 }

@@ -72,29 +72,17 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
     let (mut listed, mut advertised) = (translator.take(LISTENERS), translator.take(ADVERTISED));
     old_keys(translator, &mut listed, &mut advertised);
     let mut announced = advertised.as_ref().map(|all| parse(translator, all, &protocols)).unwrap_or_default();
-    let mut clients = match &listed {
+    let clients = match &listed {
         Some(listed) => parse(translator, listed, &protocols),
         None => implied(advertised.as_ref(), &announced, has_file, &protocols),
     };
     let origin = listed.as_ref().or(advertised.as_ref()).map(|setting| setting.origin.clone());
     let origin = origin.unwrap_or(Origin::Default(LISTENERS));
 
-    let names = translator.take("controller.listener.names");
-    let mut controller_names: Vec<_> =
-        names.iter().flat_map(Setting::items).map(str::to_ascii_uppercase).collect();
-    if let Some(names) = &names {
-        translator.no_effect(&names.origin, "the ensemble takes the place of these listeners");
-    }
-    let is_secured = |name: &String| protocols.get(name).is_some_and(|protocol| protocol != LISTENER);
-    let is_controller_secured = controller_names.iter().any(is_secured);
-    let controller =
-        clients.iter().find(|listener| controller_names.first() == Some(&listener.name)).cloned();
-    controller_names.push("CONTROLLER".to_owned());
-    clients.retain(|listener| !controller_names.contains(&listener.name));
-    announced.retain(|listener| !controller_names.contains(&listener.name));
+    let mut found = split_off_controller(translator, origin, clients, &protocols);
+    announced.retain(|listener| !found.controller_names.contains(&listener.name));
     let inter_broker: Vec<_> =
         INTER_BROKER.iter().filter_map(|key| Some((*key, translator.take(key)?))).collect();
-    let mut found = Listeners { origin, clients, controller, is_controller_secured, controller_names };
     if !has_broker {
         let unused = map.iter().chain(&advertised).chain(inter_broker.iter().map(|(_, setting)| setting));
         unused.for_each(|setting| translator.no_effect(&setting.origin, "this server runs no broker"));
@@ -112,17 +100,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
             translator.reject(origin, format!("there is no listener {name}"));
         }
     }
-    for listener in found.clients.iter().filter(|listener| !PROTOCOLS.contains(&listener.protocol.as_str())) {
-        let text = format!(
-            "{} has no security protocol; add one of {} to {MAP}",
-            listener.name,
-            PROTOCOLS.join(", ")
-        );
-        translator.reject(&found.origin, text);
-    }
-    if let Some(listed) = listed.as_ref().filter(|_| found.clients.is_empty()) {
-        translator.reject(&listed.origin, "a broker needs a listener besides the controller's");
-    }
+    check_clients(translator, &found, listed.as_ref());
     let is_reduced = !found.clients.is_empty() && own(LISTENERS).is_none() && {
         fit_listen(translator, &mut found, &mut announced, listed.is_some());
         fit_advertise(translator, &mut found, &mut announced)
@@ -142,14 +120,8 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         Some(all) => translator.config(&all.origin, ADVERTISED, joined(&announced)),
         None => {}
     }
-    let mapped = found.clients.iter().filter(|listener| listener.name != listener.protocol);
-    let mapped: Vec<_> = mapped.map(|listener| format!("{}:{}", listener.name, listener.protocol)).collect();
-    match map {
-        Some(map) if mapped.is_empty() => {
-            translator.no_effect(&map.origin, "each listener is named as its protocol")
-        }
-        Some(map) => translator.config(&map.origin, MAP, mapped.join(",")),
-        None => {}
+    if let Some(map) = &map {
+        translate_map(translator, map, &found);
     }
     let has_own = INTER_BROKER.iter().any(|key| own(key).is_some());
     for (key, setting) in inter_broker {
@@ -159,6 +131,51 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         }
     }
     found
+}
+
+fn split_off_controller(
+    translator: &mut Translator<'_>,
+    origin: Origin,
+    mut clients: Vec<Listener>,
+    protocols: &BTreeMap<String, String>,
+) -> Listeners {
+    let names = translator.take("controller.listener.names");
+    let mut controller_names: Vec<_> =
+        names.iter().flat_map(Setting::items).map(str::to_ascii_uppercase).collect();
+    if let Some(names) = &names {
+        translator.no_effect(&names.origin, "the ensemble takes the place of these listeners");
+    }
+    let is_secured = |name: &String| protocols.get(name).is_some_and(|protocol| protocol != LISTENER);
+    let is_controller_secured = controller_names.iter().any(is_secured);
+    let controller =
+        clients.iter().find(|listener| controller_names.first() == Some(&listener.name)).cloned();
+    controller_names.push("CONTROLLER".to_owned());
+    clients.retain(|listener| !controller_names.contains(&listener.name));
+    Listeners { origin, clients, controller, is_controller_secured, controller_names }
+}
+
+fn check_clients(translator: &mut Translator<'_>, found: &Listeners, listed: Option<&Setting>) {
+    for listener in found.clients.iter().filter(|listener| !PROTOCOLS.contains(&listener.protocol.as_str())) {
+        let text = format!(
+            "{} has no security protocol; add one of {} to {MAP}",
+            listener.name,
+            PROTOCOLS.join(", ")
+        );
+        translator.reject(&found.origin, text);
+    }
+    if let Some(listed) = listed.filter(|_| found.clients.is_empty()) {
+        translator.reject(&listed.origin, "a broker needs a listener besides the controller's");
+    }
+}
+
+/// Keeps the entries of the protocol map that the clients' listeners need.
+fn translate_map(translator: &mut Translator<'_>, map: &Setting, found: &Listeners) {
+    let mapped = found.clients.iter().filter(|listener| listener.name != listener.protocol);
+    let mapped: Vec<_> = mapped.map(|listener| format!("{}:{}", listener.name, listener.protocol)).collect();
+    match mapped.is_empty() {
+        true => translator.no_effect(&map.origin, "each listener is named as its protocol"),
+        false => translator.config(&map.origin, MAP, mapped.join(",")),
+    }
 }
 
 /// The protocol of each listener's name.

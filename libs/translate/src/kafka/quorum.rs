@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::listeners::Listeners;
 use crate::ensemble::{self, Voter};
+use crate::finding::Origin;
 use crate::translator::{SHARED_ZOOKEEPER, Setting, Translator, host_and_port};
 
 /// Where a broker that is no controller finds the coordinators, on the voters' hosts.
@@ -77,22 +78,7 @@ pub(super) fn translate(
     let is_unprotected = spans_machines
         && is_private
         && translator.given("secure").or(translator.given("coordinator-listen")).is_none();
-    let data_dir = translator.translation.option("data-dir").map(|(_, dir)| dir.as_ref());
-    // Other brokers may depend on the port, which an upgrade must not close.
-    let stays_local = is_unprotected && !translator.input.machine.has_exposed_registry(data_dir);
-    if is_unprotected && !stays_local {
-        let text = format!(
-            "the registry stays open to anybody on port {COORDINATOR_PORT}, as at the last start; give --secure, or \
-             if all brokers are voters --coordinator-listen {PRIVATE_COORDINATOR}"
-        );
-        translator.warn(origin, text);
-    }
-    if stays_local {
-        translator.option(origin, "coordinator-listen", PRIVATE_COORDINATOR);
-        let text = "the registry stays on loopback; brokers that are no voters need --secure or \
-                    --coordinator-listen here";
-        translator.warn(origin, text);
-    }
+    let stays_local = is_unprotected && keep_registry_local(translator, origin);
     let Some(own) = &listeners.controller else { return };
     let Some(address) = translator.listen_address(&listeners.origin, &own.host, own.port) else { return };
     if !is_standalone {
@@ -108,6 +94,26 @@ pub(super) fn translate(
             SocketAddr::new(address.ip(), COORDINATOR_PORT),
         );
     }
+}
+
+/// Keeps an unprotected registry on loopback, unless it was open at the last start. Returns whether it did.
+fn keep_registry_local(translator: &mut Translator<'_>, origin: &Origin) -> bool {
+    let data_dir = translator.translation.option("data-dir").map(|(_, dir)| dir.as_ref());
+    // Other brokers may depend on the port, which an upgrade must not close.
+    let stays_local = !translator.input.machine.has_exposed_registry(data_dir);
+    if !stays_local {
+        let text = format!(
+            "the registry stays open to anybody on port {COORDINATOR_PORT}, as at the last start; give --secure, or \
+             if all brokers are voters --coordinator-listen {PRIVATE_COORDINATOR}"
+        );
+        translator.warn(origin, text);
+    } else {
+        translator.option(origin, "coordinator-listen", PRIVATE_COORDINATOR);
+        let text = "the registry stays on loopback; brokers that are no voters need --secure or \
+                    --coordinator-listen here";
+        translator.warn(origin, text);
+    }
+    stays_local
 }
 
 fn is_local(host: &str) -> bool {

@@ -32,54 +32,13 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
         ["v1", "metadata", "version"] => {
             json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "loggos" })
         }
-        ["schemas", kind @ ("ids" | "guids"), id, ref rest @ ..] => {
-            let id = if kind == "ids" {
-                id.parse().ok().map(SchemaId::Id)
-            } else {
-                Guid::parse(id).map(SchemaId::Guid)
-            };
-            let id = id.ok_or(Error::SchemaNotFound)?;
-            let usage = serde_json::from_value(call.query.text("usage").into()).ok();
-            let subject = &call.subject(call.query.text("subject"));
-            let (found, doubt) = store
-                .resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights)
-                .await?;
-            let context = &found.schema.context;
-            match rest {
-                [] => {
-                    let mut json = json!(NewSchema { deleted: None, ..render(store, call, &found).await? });
-                    if usage.is_some() {
-                        json["doubts"] = json!(doubt.as_slice());
-                    }
-                    if call.flag("fetchMaxId") {
-                        json["maxId"] = json!(store.current().await?.greatest_ids.get(context));
-                    }
-                    json
-                }
-                ["schema"] => render(store, call, &found).await?.schema.into(),
-                ["subjects"] => {
-                    let state = store.current().await?;
-                    json!(
-                        state
-                            .with_id(context, id)
-                            .filter(is_listed)
-                            .map(|one| &one.subject)
-                            .collect::<BTreeSet<_>>()
-                    )
-                }
-                ["ids"] => {
-                    let state = store.current().await?;
-                    let readable = state.with_id(context, id).filter(|one| state.may_read(one, rights));
-                    let ids: BTreeSet<_> = readable.map(|one| (context_name(one), one.schema.id)).collect();
-                    ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect()
-                }
-                ["versions"] => {
-                    let state = store.current().await?;
-                    let versions = state.with_id(context, id).filter(is_listed);
-                    versions.map(|one| json!({ "subject": one.subject, "version": one.version })).collect()
-                }
-                _ => return Err(Error::NoRoute),
-            }
+        ["schemas", "ids", id, ref rest @ ..] => {
+            let id = id.parse().map_err(|_| Error::SchemaNotFound)?;
+            by_id(store, call, SchemaId::Id(id), rest, rights).await?
+        }
+        ["schemas", "guids", guid, ref rest @ ..] => {
+            let guid = Guid::parse(guid).ok_or(Error::SchemaNotFound)?;
+            by_id(store, call, SchemaId::Guid(guid), rest, rights).await?
         }
         ["subjects", name, "versions"] => {
             let (subject, state) = (call.subject(name), store.current().await?);
@@ -93,13 +52,10 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             match rest {
                 [] => json!(render(store, call, found).await?),
                 ["schema"] => render(store, call, found).await?.schema.into(),
-                ["referencedby"] => json!(
-                    state
-                        .referrers(found)
-                        .filter(is_listed)
-                        .map(|one| one.schema.id)
-                        .collect::<BTreeSet<_>>()
-                ),
+                ["referencedby"] => {
+                    let referrers = state.referrers(found).filter(is_listed);
+                    json!(BTreeSet::from_iter(referrers.map(|one| one.schema.id)))
+                }
                 _ => return Err(Error::NoRoute),
             }
         }
@@ -134,6 +90,51 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             }
         }
         // Serializers ask `/associations` first, and go on by the topic's name only after a 404.
+        _ => return Err(Error::NoRoute),
+    })
+}
+
+/// The routes below a schema's id or GUID.
+async fn by_id(
+    store: &Store,
+    call: &Call,
+    id: SchemaId,
+    rest: &[&str],
+    rights: &dyn Rights,
+) -> Result<Value, Error> {
+    let usage = serde_json::from_value(call.query.text("usage").into()).ok();
+    let subject = &call.subject(call.query.text("subject"));
+    let (found, doubt) =
+        store.resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights).await?;
+    let context = &found.schema.context;
+    Ok(match rest {
+        [] => {
+            let mut json = json!(NewSchema { deleted: None, ..render(store, call, &found).await? });
+            if usage.is_some() {
+                json["doubts"] = json!(doubt.as_slice());
+            }
+            if call.flag("fetchMaxId") {
+                json["maxId"] = json!(store.current().await?.greatest_ids.get(context));
+            }
+            json
+        }
+        ["schema"] => render(store, call, &found).await?.schema.into(),
+        ["subjects"] => {
+            let state = store.current().await?;
+            let versions = state.with_id(context, id).filter(is_listed(call, rights));
+            json!(BTreeSet::from_iter(versions.map(|one| &one.subject)))
+        }
+        ["ids"] => {
+            let state = store.current().await?;
+            let readable = state.with_id(context, id).filter(|one| state.may_read(one, rights));
+            let ids: BTreeSet<_> = readable.map(|one| (context_name(one), one.schema.id)).collect();
+            ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect()
+        }
+        ["versions"] => {
+            let state = store.current().await?;
+            let versions = state.with_id(context, id).filter(is_listed(call, rights));
+            versions.map(|one| json!({ "subject": one.subject, "version": one.version })).collect()
+        }
         _ => return Err(Error::NoRoute),
     })
 }

@@ -74,23 +74,31 @@ pub async fn respond(
                     .await?;
                 body.map_or_else(|| json!(before), Value::Object)
             } else {
-                let reserved = body.as_ref().and_then(|body| body.get("maxIds")).cloned();
-                let mode =
-                    body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
-                let (mode, force) = (mode.transpose()?, call.flag("force"));
-                if let Some(ids) = reserved {
-                    let ids = serde_json::from_value(ids)
-                        .map_err(|error| Error::BadRequest(format!("maxIds: {error}")))?;
-                    store.write(rights, move |view| change::reserve_ids(view.state, &ids)).await?;
-                }
-                let before = store
-                    .write(rights, move |view| change::set_mode(view.state, &scope, mode, force))
-                    .await?;
-                json!({ "mode": mode.unwrap_or(before) })
+                json!({ "mode": set_mode(store, call, scope, body, rights).await? })
             }
         }
         _ => return Err(Error::NoRoute),
     })
+}
+
+/// Sets the mode in `body` and returns it. Without a body, deletes the mode and returns the former one.
+async fn set_mode(
+    store: &Store,
+    call: &Call,
+    scope: String,
+    body: Option<Map<String, Value>>,
+    rights: &dyn Rights,
+) -> Result<Mode, Error> {
+    let reserved = body.as_ref().and_then(|body| body.get("maxIds")).cloned();
+    let mode = body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
+    let (mode, force) = (mode.transpose()?, call.flag("force"));
+    if let Some(ids) = reserved {
+        let ids =
+            serde_json::from_value(ids).map_err(|error| Error::BadRequest(format!("maxIds: {error}")))?;
+        store.write(rights, move |view| change::reserve_ids(view.state, &ids)).await?;
+    }
+    let before = store.write(rights, move |view| change::set_mode(view.state, &scope, mode, force)).await?;
+    Ok(mode.unwrap_or(before))
 }
 
 /// The schema in the body, after catching up.
