@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use loggos_access::AccessTool;
 use loggos_tools::{ClientTool, OperatorTool};
 use loggos_translate::{Role as Target, Translation};
 
-use crate::access_tools::AccessTool;
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
 use crate::foreign_config;
 

@@ -1,7 +1,6 @@
 //! The binary: parses the command line, runs a role or a tool, and returns its exit code (0 success, 1
 //! failure, 2 invalid usage).
 
-mod access_tools;
 mod address_space;
 mod banner;
 mod cli;

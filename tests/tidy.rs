@@ -119,8 +119,8 @@ const STRING_ERRORS: &[(&str, &[&str])] = &[
     ("tools/commands/src/registry.rs", &["path"]),
     ("tools/commands/src/topic.rs", &["config"]),
     ("tools/commands/src/user/grants.rs", &["application_id", "topic_pattern"]),
-    ("src/access_tools/acl.rs", &["principal"]),
-    ("src/access_tools/quota.rs", &["byte_rate", "number"]),
+    ("tools/access/src/acl.rs", &["principal"]),
+    ("tools/access/src/quota.rs", &["byte_rate", "number"]),
 ];
 
 fn root() -> PathBuf {
@@ -298,7 +298,7 @@ fn tools_print_through_the_escaping_writer() {
     broken.retain(|line| {
         !direct.split(' ').any(|file| line.starts_with(&format!("tools/commands/src/{file}")))
     });
-    broken.extend(lines_naming("src/access_tools", "io::stdout"));
+    broken.extend(lines_naming("tools/access/src", "io::stdout"));
     assert!(
         broken.is_empty(),
         "use terminal::stdout, which escapes control characters:\n{}",

@@ -5,18 +5,18 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 
 use clap::Args;
-use loggos_broker::security::audit;
-use loggos_broker::security::authorizer::{Action, Authorizer, Decision, allow_command, why_ineffective};
 use loggos_client::admin::Admin;
+use loggos_control::security::audit;
+use loggos_control::security::authorizer::{Action, Authorizer, Decision, allow_command, why_ineffective};
 use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType, WILDCARD};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde::Serialize;
 use serde_json::json;
 
-use super::Failure;
-use super::acl::{NOT_ENFORCED, Settings};
-use super::json::{self, Shown};
+use crate::Failure;
+use crate::acl::{NOT_ENFORCED, Settings};
+use crate::json::{self, Shown};
 
 /// Options of `loggos why`.
 #[derive(Args)]

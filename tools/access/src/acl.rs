@@ -3,9 +3,9 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use loggos_broker::config::keys;
-use loggos_broker::security::authorizer::{Policy, why_ineffective};
 use loggos_client::admin::{Admin, ConfigOwner};
+use loggos_config::keys;
+use loggos_control::security::authorizer::{Policy, why_ineffective};
 use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
@@ -16,8 +16,8 @@ use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 use serde_json::{Value, json};
 
-use super::Failure;
-use super::json::{self, Shown};
+use crate::Failure;
+use crate::json::{self, Shown};
 
 pub const NOT_ENFORCED: &str = "ACLs are not enforced in this cluster until `loggos security required`";
 

@@ -1,5 +1,5 @@
-//! `loggos acl`, `why`, `quota` and `audit`. They use the broker's authorizer and audit chain, so they are
-//! not in `loggos-tools`, which does not depend on the broker.
+//! `loggos acl`, `why`, `quota` and `audit`. They use the control plane's authorizer and audit chain, and
+//! are a crate of their own so that a change there doesn't recompile the other commands.
 
 mod acl;
 mod audit;

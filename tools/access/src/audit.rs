@@ -5,16 +5,16 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use loggos_broker::security::audit::{TOPIC, Verifier};
 use loggos_client::admin::Admin;
 use loggos_client::{ConsumerConfig, OffsetSpec, SimpleConsumer};
+use loggos_control::security::audit::{TOPIC, Verifier};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::json;
 
-use super::json::{self, Shown};
-use super::{Failure, table};
+use crate::json::{self, Shown};
+use crate::{Failure, table};
 
 const FETCH_BYTES: usize = 1 << 20;
 /// Problems that are listed; the rest is counted.

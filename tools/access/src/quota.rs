@@ -10,8 +10,8 @@ use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::{Map, Value, json};
 
-use super::json::{self, Shown};
-use super::{Failure, table};
+use crate::json::{self, Shown};
+use crate::{Failure, table};
 
 /// Units of bytes, the largest first.
 const UNITS: [(&str, f64); 7] = [
