@@ -10,7 +10,6 @@
 //! | `probes` | the records and transactions at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
-//! | `records` | record search, for the console |
 //! | `reassignment`, `placement` | the plans of `reassign` and `drain`; their choice of brokers (pure) |
 
 mod brokers;
@@ -22,7 +21,6 @@ pub mod placement;
 mod previews;
 mod probes;
 pub mod reassignment;
-pub mod records;
 mod shares;
 mod tier;
 mod topics;

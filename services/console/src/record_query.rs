@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::model::humanize::some_of;
-use loggos_inspect::records::condition::Condition;
-use loggos_inspect::records::filter::{Exact, Filter, Header, Text};
-use loggos_inspect::records::search::{Order, Query};
 use loggos_inspect::{EARLIEST, Inspector, LATEST};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_registry::clock;
 use loggos_runtime::instant;
+use loggos_search::condition::Condition;
+use loggos_search::filter::{Exact, Filter, Header, Text};
+use loggos_search::search::{Order, Query};
 
 use crate::request::{Error, Request, Result, number};
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_inspect::Inspector;
-use loggos_inspect::records::decoding::Decoder;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Session, clock};
@@ -16,6 +15,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::http::{Slot, Slots};
 use loggos_runtime::instant;
 use loggos_schema_registry::Rights;
+use loggos_search::decoding::Decoder;
 
 use crate::link::Link;
 use crate::state::{Console, User};

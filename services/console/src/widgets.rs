@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::humanize;
-use loggos_inspect::records::{encoding, escapes};
 use loggos_inspect::{Finding, Severity};
 use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_search::{encoding, escapes};
 use maud::{Markup, html};
 
 use crate::link::Link;

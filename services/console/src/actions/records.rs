@@ -7,9 +7,9 @@ use bytes::Bytes;
 use loggos_client::admin::NewTopic;
 use loggos_client::{ClientError, Message, OffsetSpec, Producer, ProducerConfig, Uncommitted};
 use loggos_inspect::model::humanize::{self, count};
-use loggos_inspect::records::encoding;
-use loggos_inspect::records::search::{self, Found, Order, Search, Step};
 use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_search::encoding;
+use loggos_search::search::{self, Found, Order, Search, Step};
 
 use super::plan::Plan;
 use crate::link::{Link, Params};

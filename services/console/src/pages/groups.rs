@@ -8,10 +8,10 @@ use futures::future::join_all;
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::group::{Group, GroupSummary, Member, PartitionLag};
 use loggos_inspect::model::share;
-use loggos_inspect::records::decoding::Decoded;
 use loggos_inspect::{Finding, Scope};
 use loggos_protocol::facts::{ClientName, Departure, Series};
 use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_search::decoding::Decoded;
 use maud::{Markup, html};
 use serde_json::json;
 

@@ -7,15 +7,15 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use loggos_client::{ClientError, ConsumerConfig, Lane, SimpleConsumer, Uncommitted};
 use loggos_inspect::model::humanize;
-use loggos_inspect::records::decoding::Decoding;
-use loggos_inspect::records::encoding::{self, Encoded};
-use loggos_inspect::records::{escapes, json_text};
 use loggos_inspect::{Inspector, Scope, wire_text};
 use loggos_protocol::batch::{self, BatchHeader, Record};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use loggos_search::decoding::Decoding;
+use loggos_search::encoding::{self, Encoded};
+use loggos_search::{escapes, json_text};
 use maud::{Markup, html};
 use serde_json::json;
 

@@ -3,11 +3,11 @@
 use loggos_client::Uncommitted;
 use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::{self, count, duration, number};
-use loggos_inspect::records::condition::Path;
-use loggos_inspect::records::decoding::{Decoded, Decoding};
-use loggos_inspect::records::search::{Found, Progress};
-use loggos_inspect::records::{encoding, escapes, json_text};
 use loggos_protocol::ids::{TopicName, TopicPartition};
+use loggos_search::condition::Path;
+use loggos_search::decoding::{Decoded, Decoding};
+use loggos_search::search::{Found, Progress};
+use loggos_search::{encoding, escapes, json_text};
 use maud::{Markup, html};
 
 use crate::link::Link;

@@ -2,8 +2,8 @@
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use loggos_inspect::records::search::Search;
 use loggos_protocol::ids::TopicName;
+use loggos_search::search::Search;
 use maud::{Markup, html};
 
 use super::record_list::List;

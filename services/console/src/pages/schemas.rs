@@ -3,9 +3,9 @@
 use axum::response::Response;
 use loggos_inspect::Severity;
 use loggos_inspect::model::difference::{Line, difference};
-use loggos_inspect::records::json_text;
 use loggos_schema::{Format, SchemaId};
 use loggos_schema_registry::{Stored, Version, subject};
+use loggos_search::json_text;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 

@@ -13,10 +13,10 @@ use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicPartition};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
-use super::cursor::Cursor;
-pub use super::cursor::{Order, size};
-use super::decoding::{Decoded, Decoder, Decoding};
-use super::filter::Filter;
+use crate::cursor::Cursor;
+pub use crate::cursor::{Order, size};
+use crate::decoding::{Decoded, Decoder, Decoding};
+use crate::filter::Filter;
 
 /// The matches that a search buffers, over all partitions.
 const BUFFER_BYTES: usize = 8 << 20;

@@ -5,10 +5,10 @@ use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::Timestamp;
 use regex::bytes::Regex;
 
-use super::condition::{Condition, SyntaxError};
-use super::decoding::Decoded;
-use super::encoding;
-use super::escapes::{self, Escapes};
+use crate::condition::{Condition, SyntaxError};
+use crate::decoding::Decoded;
+use crate::encoding;
+use crate::escapes::{self, Escapes};
 
 /// Conditions that a record must all meet.
 #[derive(Debug, Default)]

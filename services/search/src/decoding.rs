@@ -9,7 +9,7 @@ use loggos_schema::{Partial, SchemaId};
 use loggos_schema_registry::{DecodeError, Part, Resolver, Rights, Store};
 use parking_lot::Mutex;
 
-use super::encoding;
+use crate::encoding;
 
 /// How long the schemas count as unavailable after a failure, so that not every record waits for them.
 const OUTAGE: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 
-use super::escapes;
+use crate::escapes;
 
 /// Deeper levels aren't indented further, which bounds the output's size.
 const INDENT_MAX: usize = 16;

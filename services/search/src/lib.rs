@@ -1,4 +1,5 @@
-//! Finds records and shows them, for the console.
+//! Finds records and shows them, for the console. It is a crate of its own because it scans every record,
+//! while the console is built without optimisation.
 //!
 //! | file | job |
 //! |---|---|

@@ -3,8 +3,8 @@
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
-use super::decimal::Decimal;
-use super::{escapes, json_text};
+use crate::decimal::Decimal;
+use crate::{escapes, json_text};
 
 /// Longer operators come first.
 const OPERATORS: [(&str, &[Ordering]); 10] = [
