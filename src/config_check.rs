@@ -9,13 +9,14 @@ use loggos_broker::authentication::{Reloadable, Settings};
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::listeners::{ListenerSpec, Protocol};
 use loggos_broker::security::authorizer::{Policy, SuperUsersError};
+use loggos_import::foreign_data;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 use loggos_translate::{Outcome, SHARED_ZOOKEEPER, Translation};
 
 use crate::config::ServeOptions;
 use crate::error::StartError;
-use crate::{cli, foreign_data, roles};
+use crate::{cli, roles};
 
 pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Failure> {
     let mut lines: Vec<_> = translation.findings.iter().map(|finding| finding.with_level()).collect();

@@ -62,7 +62,7 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] data_dir::ClaimError),
     #[error("--data-dir: {0}")]
-    ForeignData(#[from] crate::foreign_data::ForeignData),
+    ForeignData(#[from] loggos_import::foreign_data::ForeignData),
     #[error(transparent)]
     Imported(#[from] loggos_import::kafka::StartRefusal),
     #[error("--jute-maxbuffer: expected 1048575 to 8388608 bytes, found {0}")]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use clap::ArgMatches;
+use loggos_import::foreign_data;
 use loggos_runtime::config_file::ReadError;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_translate::{
@@ -15,7 +16,7 @@ use loggos_translate::{
 use toml::{Table, Value};
 
 use crate::config::{self, OptionsError, Origins, RoleOptions};
-use crate::{foreign_data, settings};
+use crate::settings;
 
 /// The largest file that a setting may name.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -11,11 +11,13 @@ use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_embedded::Guard;
+use loggos_import::foreign_data;
 use loggos_protocol::address::host_and_port;
 use loggos_protocol::ids::BrokerId;
-use loggos_runtime::data_dir;
 use loggos_runtime::http::{self, Names, Port};
 use loggos_runtime::signals::Shutdown;
+use loggos_runtime::{data_dir, host_address};
 use loggos_runtime::{systemd, telemetry};
 use loggos_trust::Trust;
 use tokio::runtime::{Builder, Runtime};
@@ -23,10 +25,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::banner;
 use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
 use crate::error::StartError;
-use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{address_space, endpoints, foreign_data, host_address, panics, reload};
+use crate::{address_space, endpoints, panics, reload};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);

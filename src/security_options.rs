@@ -4,13 +4,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use loggos_runtime::data_dir;
+use loggos_runtime::{data_dir, host_address};
 use loggos_trust::{Trust, TrustOptions};
 use rustls::pki_types::ServerName;
 
 use crate::config::CommonOptions;
 use crate::error::StartError;
-use crate::host_address;
 
 /// How a server is reached.
 #[derive(Default)]

@@ -12,6 +12,7 @@ use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions, ReplicaSync};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError};
+use loggos_embedded::{Embedded, Guard};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
@@ -24,9 +25,7 @@ use tokio::task::JoinHandle;
 
 use crate::banner::Addresses;
 use crate::config::EnsembleOptions;
-use crate::embedded_console::Embedded;
 use crate::error::StartError;
-use crate::http_login::Guard;
 use crate::panics;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

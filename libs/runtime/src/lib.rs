@@ -7,6 +7,7 @@ pub mod data_dir;
 pub mod described_configs;
 pub mod exit;
 pub mod exposition;
+pub mod host_address;
 pub mod http;
 pub mod instant;
 pub mod json;

@@ -5,6 +5,7 @@
 const MOVED: &[(&str, &str)] = &[
     ("loggos::agent", "loggos_agent"),
     ("loggos::console", "loggos_console"),
+    ("loggos::foreign_data", "loggos_import::foreign_data"),
     ("loggos::http", "loggos_runtime::http"),
     ("loggos::load", "loggos_load"),
     ("loggos::mirror", "loggos_mirror"),

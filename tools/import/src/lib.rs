@@ -2,6 +2,7 @@
 //! only read.
 
 pub mod fingerprint;
+pub mod foreign_data;
 pub mod kafka;
 pub mod seed;
 pub mod staging;

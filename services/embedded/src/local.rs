@@ -16,7 +16,7 @@ use loggos_runtime::http::Port;
 use loggos_schema_registry::Store;
 use tokio::task::JoinHandle;
 
-use crate::embedded_api::{Records, api_routes};
+use crate::api::{Records, api_routes};
 use crate::http_login::Caller;
 use crate::monitor::Sampler;
 use crate::schema_validation::Validator;

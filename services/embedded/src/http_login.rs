@@ -26,7 +26,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 
-use crate::embedded_api;
+use crate::api;
 
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -113,7 +113,7 @@ impl Route {
             ("/healthz" | "/readyz" | "/readyz/in-sync", _) => Self::Probe,
             ("/" | "/favicon.ico", _) => Self::Index,
             (_, Some("ui" | "api")) => Self::AsCaller,
-            (_, Some(first)) if embedded_api::serves(first) => Self::AsCaller,
+            (_, Some(first)) if api::serves(first) => Self::AsCaller,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
             ("/metrics", _) => Self::Metrics,
             _ => Self::Cluster(Operation::Describe),

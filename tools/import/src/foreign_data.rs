@@ -44,7 +44,7 @@ pub fn check(dir: &Path) -> Result<(), ForeignData> {
     }
     match (recognise(dir), is_ours(dir)) {
         (Some(foreign), false) => return Err(foreign),
-        (Some(_), true) if loggos_import::kafka::is_imported(dir) => {}
+        (Some(_), true) if crate::kafka::is_imported(dir) => {}
         (Some(foreign), true) => tracing::warn!("only Loggos' own data in --data-dir is served: {foreign}"),
         (None, true) => {}
         (None, false) => {
