@@ -9,8 +9,8 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 
+use super::BatchError;
 use super::header::Compression;
-use crate::error::BatchError;
 
 /// The header of xerial's Java binding: magic, then version 1 and lowest readable version 1.
 const XERIAL_HEADER: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];

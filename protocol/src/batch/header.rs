@@ -15,7 +15,7 @@
 //!
 //! Source: KIP-98 and `DefaultRecordBatch.java`.
 
-use crate::error::BatchError;
+use super::BatchError;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// Bytes of a batch's header.

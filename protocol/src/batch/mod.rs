@@ -11,12 +11,14 @@
 //! | `rewrite` | a stored batch with fewer records |
 //! | `legacy` | message formats 0 and 1, for reading |
 //! | `codec` | the four compressions |
+//! | `error` | why a batch is corrupt or invalid |
 //!
 //! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what
 //! the socket gave and are never copied or decompressed.
 
 mod builder;
 mod codec;
+mod error;
 mod header;
 mod legacy;
 mod marker;
@@ -29,10 +31,10 @@ mod varint;
 
 use bytes::Bytes;
 
-pub use crate::error::{BatchError, InvalidBatch};
 pub use builder::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
 pub(crate) use codec::compress;
 pub use codec::decompress;
+pub use error::{BatchError, InvalidBatch};
 pub use header::{
     Attributes, BatchHeader, CRC_START, Compression, HEADER_LEN, LENGTH_PREFIX, MAGIC, TimestampType,
 };

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::BatchError;
 use super::codec::decompress;
 use super::header::TimestampType;
 use super::{Batch, varint};
-use crate::error::BatchError;
 use crate::ids::{Offset, Timestamp};
 
 /// The default limit on a batch's decompressed size: Kafka's largest request, 100 MiB.

@@ -4,8 +4,8 @@
 use bytes::{Buf, Bytes};
 
 use super::Batch;
+use super::BatchError;
 use super::header::{BatchHeader, CRC_START};
-use crate::error::BatchError;
 
 /// A borrowed batch: its header, and all its bytes.
 #[derive(Clone, Copy, Debug)]

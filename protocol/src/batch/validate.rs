@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::{Batch, split};
-use crate::error::{BatchError, InvalidBatch};
+use super::{BatchError, InvalidBatch};
 use crate::ids::{Offset, ProducerId, Timestamp};
 
 /// The limits set by the topic and by the sender's role.

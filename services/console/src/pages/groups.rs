@@ -133,7 +133,7 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
         Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
         _ => None,
     })?;
-    let read = super::record::read_marked(request, partition, offset);
+    let read = super::record_fetch::read_marked(request, partition, offset);
     let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
     let decoded =
         tokio::time::timeout(SUSPECT_TIMEOUT, request.decoder().ok()?.decode(&partition.topic, &record))

@@ -7,6 +7,7 @@ mod ensemble;
 mod groups;
 mod now;
 mod record;
+mod record_fetch;
 mod record_list;
 mod record_stream;
 mod records;

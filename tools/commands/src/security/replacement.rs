@@ -13,6 +13,10 @@ use loggos_trust::{Fingerprint, Mode, Policy, Recipient, Subject};
 use super::cluster::{SecuredCluster, Server, Target};
 use super::preview::section;
 
+/// The second step after a rotation or a replacement.
+pub(super) const REFRESH_CLIENTS: &str = "  2. give clients the new authority: `loggos user refresh FILE...` for the files \
+     of `loggos user create`, the data directory's ca.pem for others, and new certificates to those that use them";
+
 /// A replacement that all servers can follow.
 pub struct Replacement {
     recipients: BTreeSet<Recipient>,
@@ -104,7 +108,7 @@ impl Replacement {
         let next = [
             "the cluster has a new secret, and rejects the old one. Clients keep working. Next:",
             "  1. update your copies of the secret, and those of stopped brokers: loggos secret show",
-            super::secret::REFRESH_CLIENTS,
+            REFRESH_CLIENTS,
             "  3. loggos secret rotate --drop-old; until then, holders of the old secret can pose as servers to those clients",
         ];
         Ok(next.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?)

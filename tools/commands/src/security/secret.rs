@@ -9,11 +9,7 @@ use loggos_trust::{ClusterSecret, Mode, Policy, write_private};
 
 use super::cluster::Target;
 use super::preview::section;
-use super::replacement::Replacement;
-
-/// The second step after a rotation or a replacement.
-pub(super) const REFRESH_CLIENTS: &str = "  2. give clients the new authority: `loggos user refresh FILE...` for the files \
-     of `loggos user create`, the data directory's ca.pem for others, and new certificates to those that use them";
+use super::replacement::{REFRESH_CLIENTS, Replacement};
 
 /// The subcommands of `loggos secret`.
 #[derive(Subcommand)]
