@@ -37,6 +37,21 @@ const CRATES: [(&str, &[&str], &[&str]); 7] = [
     ),
 ];
 
+/// Each layer, and the crates above it by the start of their manifests' paths.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("protocol", &["services", "tools"]),
+    ("client", &["services", "tools"]),
+    ("coordinator", &["services", "tools"]),
+    ("broker", &["services", "tools"]),
+    ("libs", &["broker/Cargo.toml", "services", "tools"]),
+    ("services", &["tools"]),
+    ("services/console", &["broker/Cargo.toml"]),
+    ("services/proxy", &["broker/Cargo.toml"]),
+    ("services/schema-registry", &["broker/Cargo.toml"]),
+    ("services/search", &["broker/Cargo.toml"]),
+    ("tools", &["broker/Cargo.toml", "services/embedded"]),
+];
+
 /// Edges between modules of one crate that must not exist: no file under the first path names the second.
 const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("coordinator/src/paxos", "crate::tree", "votes are opaque bytes"),
@@ -228,6 +243,22 @@ fn crates_name_only_those_below_them() {
         }
     }
     assert!(broken.is_empty(), "forbidden imports between crates:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn layers_depend_on_none_above_them() {
+    let manifests = read_all("toml");
+    let under = |dir: &'static str| manifests.iter().filter(move |(path, _)| path.starts_with(dir));
+    let mut broken = Vec::new();
+    for &(layer, above) in LAYERS {
+        for (_, upper) in above.iter().flat_map(|dir| under(dir)) {
+            let name = upper.split('"').find(|text| text.starts_with("loggos-")).expect("a package's name");
+            let is_dependency = |line: &str| line.split(['.', ' ']).next() == Some(name);
+            let users = under(layer).filter(|(_, manifest)| manifest.lines().any(is_dependency));
+            broken.extend(users.map(|(path, _)| format!("{}: {name}", path.display())));
+        }
+    }
+    assert!(broken.is_empty(), "dependencies on a higher layer: {broken:#?}");
 }
 
 #[test]
@@ -456,23 +487,40 @@ fn circular(mut imports: BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Vec<PathBuf> {
     }
 }
 
+/// The names that follow `prefix` in the paths of `code`; a list in braces gives the first of each entry.
+fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let first_name =
+        |path: &'a str| path.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
+    let mut names = Vec::new();
+    for (at, _) in code.match_indices(prefix).filter(|(at, _)| !code[..*at].ends_with("::")) {
+        let (path, mut depth) = (&code[at + prefix.len()..], 0);
+        names.extend(first_name(path));
+        for (at, character) in path.char_indices() {
+            depth += i32::from(character == '{') - i32::from(character == '}');
+            match (depth, character) {
+                (0, _) => break,
+                (1, '{' | ',') => names.extend(first_name(&path[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
 #[test]
 fn sibling_modules_have_no_import_cycle() {
     let edge = |from: &str, to: &str| (PathBuf::from(from), BTreeSet::from([PathBuf::from(to)]));
     assert_eq!(circular([edge("a", "b"), edge("b", "a"), edge("c", "a")].into()).len(), 2);
+    assert_eq!(names_after("use super::{a::{x, y}, b}; f(super::c::z(), w)", "super::"), ["a", "b", "c"]);
     let imports = production().map(|(file, text)| {
-        let module = children_dir(file);
-        let prefix = if module.with_file_name("").ends_with("src") { "use crate::" } else { "use super::" };
+        let (module, parent) = (children_dir(file), children_dir(file).with_file_name(""));
+        let ancestors = parent.iter().skip_while(|part| *part != "src").skip(1);
+        let absolute =
+            ancestors.fold("crate::".to_owned(), |path, part| format!("{path}{}::", part.display()));
         let code: String = code_lines(text).map(|(_, line)| line).collect();
-        let paths = code.split(prefix).skip(1).filter_map(|rest| rest.split(';').next());
-        let names = paths.flat_map(|path| match path.strip_prefix('{') {
-            Some(list) => list.split([',', '}']).collect(),
-            None => vec![path],
-        });
-        let siblings =
-            names.filter_map(|name| name.trim().split("::").next()).filter(|name| !name.is_empty());
-        let used =
-            siblings.map(|name| module.with_file_name(name)).filter(|other| *other != module).collect();
+        let siblings = ["super::", &absolute].into_iter().flat_map(|prefix| names_after(&code, prefix));
+        let used = siblings.map(|name| parent.join(name)).filter(|other| *other != module).collect();
         (module, used)
     });
     let broken = circular(imports.collect());
