@@ -10,6 +10,7 @@
 //! | `probes` | the records and transactions at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
+//! | `reset` | the plan of an offset reset |
 //! | `reassignment`, `placement` | the plans of `reassign` and `drain`; their choice of brokers (pure) |
 
 mod brokers;
@@ -21,6 +22,7 @@ pub mod placement;
 mod previews;
 mod probes;
 pub mod reassignment;
+pub mod reset;
 mod shares;
 mod tier;
 mod topics;

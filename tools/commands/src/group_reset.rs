@@ -1,5 +1,6 @@
 //! `loggos group reset-offsets`.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -8,14 +9,14 @@ use loggos_client::OffsetSpec;
 use loggos_client::admin::Admin;
 use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize::count;
+use loggos_inspect::reset::{ResetPlan, ResetTarget};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::instant::{check_offset, duration};
+use loggos_runtime::instant::duration;
 use loggos_runtime::options::{now, partition, position, time, topic_name};
 use loggos_runtime::terminal;
 
-use crate::ends::{self, Ends};
-use crate::{Failure, preview, table};
+use crate::{Failure, ends, preview, table};
 
 /// Which offsets are reset, and to where.
 #[derive(Args)]
@@ -116,34 +117,24 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         Err(error) => return Err(error.into()),
     };
     let partitions = partitions(admin, group, &options, &before).await?;
-    let (consumer, spec) = (ends::consumer(admin), options.target.spec());
-    let starts = ends::offsets(&consumer, partitions.iter().cloned(), OffsetSpec::Earliest).await;
-    let ends = ends::offsets(&consumer, starts.known.keys().cloned(), OffsetSpec::Latest).await;
-    let targets = match spec {
-        Some(spec) => ends::offsets(&consumer, ends.known.keys().cloned(), spec).await,
-        None => {
-            let by = options.target.shift_by.unwrap_or(0);
-            let shifted =
-                before.iter().map(|(id, at)| (id.clone(), Offset::new(at.raw().saturating_add(by))));
-            Ends { known: shifted.collect(), ..Ends::default() }
-        }
+    let (consumer, missing) = (&ends::consumer(admin), &RefCell::new(Vec::new()));
+    let look_up = |ids: Vec<TopicPartition>, spec| async move {
+        let found = ends::offsets(consumer, ids, spec).await;
+        missing.borrow_mut().extend(found.missing());
+        found.known
     };
-    let mut notes = Vec::new();
-    if let (Some(OffsetSpec::Exactly(offset)), Some(&end)) = (spec, ends.known.values().max()) {
-        check_offset(offset, end, now())
-            .map_err(|error| Failure::Usage(format!("{error} (--to-time, --to-latest)")))?;
-        let shorter = ends.known.values().filter(|end| **end < offset).count();
-        let note = format!(
-            "Offset {offset} is beyond the end of {}; the end is taken.",
-            count(shorter, "partition")
-        );
-        notes.extend((shorter > 0).then_some(note));
+    let shift = ResetTarget::Shift { committed: &before, by: options.target.shift_by.unwrap_or(0) };
+    let target = options.target.spec().map_or(shift, ResetTarget::Position);
+    let plan = ResetPlan::new(partitions.iter().cloned().collect(), target, now(), look_up).await;
+    let ResetPlan { offsets: after, short } =
+        plan.map_err(|error| Failure::Usage(format!("{error} (--to-time, --to-latest)")))?;
+    let (missing, mut notes) = (missing.take(), Vec::new());
+    if let ResetTarget::Position(OffsetSpec::Exactly(offset)) = target
+        && !short.is_empty()
+    {
+        let short = count(short.len(), "partition");
+        notes.push(format!("Offset {offset} is beyond the end of {short}; the end is taken."));
     }
-    let nearest = |(id, end): (&TopicPartition, &Offset)| {
-        Some((id.clone(), *targets.known.get(id)?.max(&starts.known[id]).min(end)))
-    };
-    let after: BTreeMap<TopicPartition, Offset> = ends.known.iter().filter_map(nearest).collect();
-    let missing: Vec<String> = [&starts, &ends, &targets].into_iter().filter_map(Ends::missing).collect();
     if after.is_empty() && !missing.is_empty() {
         return Err(Failure::Failed(missing.join("; ")));
     }

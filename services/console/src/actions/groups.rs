@@ -1,10 +1,9 @@
 //! The fixes for a stuck group: new offsets, a skipped record, a removed member, an aborted transaction.
 
-use std::collections::BTreeMap;
-
 use loggos_client::OffsetSpec;
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::{self, count, some_of};
+use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
 use loggos_inspect::{EARLIEST, Inspector, LATEST};
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
@@ -14,8 +13,6 @@ use super::plan::{self, Plan};
 use crate::link::Link;
 use crate::record_query;
 use crate::request::{Error, Request, Result};
-
-type Offsets = BTreeMap<TopicPartition, Offset>;
 
 /// Running members would overwrite new offsets, so brokers reject them.
 fn active_members_obstacle(group: &Group) -> Option<String> {
@@ -84,33 +81,29 @@ async fn targets(
 ) -> Result<(Offsets, Option<String>)> {
     let invalid = |why| Error::invalid("to", why);
     let position = instant::position(request.required("to")?, inspector.now).map_err(invalid)?;
-    let (at, least) = match position {
-        OffsetSpec::Earliest => (EARLIEST, Offset::ZERO),
-        OffsetSpec::Latest => (LATEST, Offset::ZERO),
-        OffsetSpec::Exactly(offset) => (EARLIEST, offset),
-        OffsetSpec::At(time) => (time, Offset::ZERO),
+    let look_up = |ids: Vec<TopicPartition>, spec| async move {
+        let OffsetSpec::At(time) = spec else {
+            return inspector.offsets(&ids, if spec == OffsetSpec::Latest { LATEST } else { EARLIEST }).await;
+        };
+        // Where no record is that new, the target lies beyond the end.
+        let found = inspector.offsets(&ids, time).await.into_iter();
+        found.map(|(id, at)| (id, if at.raw() < 0 { Offset::new(i64::MAX) } else { at })).collect()
     };
-    // The ends first: a record that arrives in between must not be skipped.
-    let (ends, found) = (inspector.offsets(ids, LATEST).await, inspector.offsets(ids, at).await);
-    let target = |id: &TopicPartition| match found.get(id).zip(ends.get(id)) {
-        Some((found, end)) if found.raw() < 0 => Ok((id.clone(), *end)),
-        Some((found, end)) => Ok((id.clone(), least.max(*found).min(*end))),
-        None => Err(Error::unavailable(format_args!("no leader responds for {id}"))),
-    };
-    let offsets = ids.iter().map(target).collect::<Result<Offsets>>()?;
-    instant::check_offset(least, ends.values().copied().max().unwrap_or_default(), inspector.now)
-        .map_err(invalid)?;
-    let short = ends.iter().filter(|(_, end)| least > **end).map(|(id, end)| format!("{id} ({end})"));
-    let caveat = match (position, &Vec::from_iter(short)[..]) {
-        (OffsetSpec::At(time), _) => {
+    let plan = ResetPlan::new(ids.to_vec(), ResetTarget::Position(position), inspector.now, look_up);
+    let ResetPlan { offsets, short } = plan.await.map_err(invalid)?;
+    if let Some(id) = ids.iter().find(|id| !offsets.contains_key(id)) {
+        return Err(Error::unavailable(format_args!("no leader responds for {id}")));
+    }
+    let caveat = match position {
+        OffsetSpec::At(time) => {
             let future = if time > inspector.now { ", which is in the future" } else { "" };
             Some(format!("That is {}{future}.", humanize::time(time, "%Y-%m-%d %H:%M:%S UTC")))
         }
-        (_, []) => None,
-        (_, short) => Some(format!(
-            "Offset {least} is beyond the end of {}, so the group goes to the end.",
-            some_of(short)
-        )),
+        OffsetSpec::Exactly(offset) if !short.is_empty() => {
+            let short = some_of(&Vec::from_iter(short.iter().map(|(id, end)| format!("{id} ({end})"))));
+            Some(format!("Offset {offset} is beyond the end of {short}, so the group goes to the end."))
+        }
+        _ => None,
     };
     Ok((offsets, caveat))
 }
