@@ -275,7 +275,19 @@ impl Admin {
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
         let (kind, name) = owner.resource();
-        self.alter_resource(kind, name, changes).await
+        self.alter_resource(kind, name, changes, false).await
+    }
+
+    /// Has a broker check the changes without applying them.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn validate_configs(
+        &self,
+        owner: &ConfigOwner,
+        changes: &[ConfigChange],
+    ) -> Result<(), ClientError> {
+        let (kind, name) = owner.resource();
+        self.alter_resource(kind, name, changes, true).await
     }
 
     async fn alter_resource(
@@ -283,6 +295,7 @@ impl Admin {
         kind: i8,
         name: StrBytes,
         changes: &[ConfigChange],
+        validate_only: bool,
     ) -> Result<(), ClientError> {
         let what = format!("changing the configuration of '{name}'");
         let change = |change: &ConfigChange| match change {
@@ -299,7 +312,9 @@ impl Admin {
             .with_resource_type(kind)
             .with_resource_name(name)
             .with_configs(changes.iter().map(change).collect());
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let request = IncrementalAlterConfigsRequest::default()
+            .with_resources(vec![resource])
+            .with_validate_only(validate_only);
         self.call(&what, &request, error_of!(responses)).await.map(|_| ())
     }
 

@@ -74,7 +74,10 @@ impl Admin {
         Ok(existed)
     }
 
-    async fn alter_user(
+    /// For a caller that chooses the salt.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn alter_user(
         &self,
         user: &str,
         request: AlterUserScramCredentialsRequest,

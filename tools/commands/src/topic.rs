@@ -8,15 +8,11 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
 use loggos_client::{ClientError, OffsetSpec};
+use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
 use loggos_inspect::model::topic::{RETENTION_KEYS, TopicSummary};
-use loggos_inspect::{Inspector, wire_text};
 use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::IncrementalAlterConfigsRequest;
-use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
 use loggos_protocol::tiering::TierQuery;
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, pair, time, topic_name};
@@ -365,7 +361,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
     if options.dry_run {
         let current = admin.describe_topic(&name).await?.partitions.len();
-        validate(&admin, &name, &previewed).await?;
+        admin.validate_configs(&owner, &changes).await?;
         if options.partitions.is_some_and(|new| new as usize <= current) {
             let size = humanize::count(current, "partition");
             return Err(Failure::Failed(format!("topic {name} has {size}, and can only grow")));
@@ -397,35 +393,6 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         await_metadata(&admin, &name, has_them).await;
     }
     Ok(())
-}
-
-/// Has a broker check settings without applying them; `None` resets a key.
-async fn validate(
-    admin: &Admin,
-    topic: &TopicName,
-    settings: &[(&str, Option<&str>)],
-) -> Result<(), ClientError> {
-    const TOPIC_RESOURCE: i8 = 2;
-    let config = |&(key, value): &(&str, Option<&str>)| {
-        let config = AlterableConfig::default().with_name(wire_text(key)).with_value(value.map(wire_text));
-        config.with_config_operation(i8::from(value.is_none()))
-    };
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(wire_text(topic.as_str()))
-        .with_configs(settings.iter().map(config).collect());
-    let request =
-        IncrementalAlterConfigsRequest::default().with_resources(vec![resource]).with_validate_only(true);
-    let cluster = admin.cluster();
-    let response = cluster.any().await?.call(&request, cluster.config().request_timeout).await?;
-    match response.responses.iter().find(|result| result.error_code != 0) {
-        Some(result) => Err(ClientError::Refused {
-            what: format!("changing the configuration of '{topic}'"),
-            code: ErrorCode::new(result.error_code),
-            message: result.error_message.as_ref().map(ToString::to_string),
-        }),
-        None => Ok(()),
-    }
 }
 
 async fn delete(named: Named) -> Result<(), Failure> {

@@ -19,20 +19,16 @@ pub async fn read(new: &Side, cluster: &str) -> Result<Records, ClientError> {
         return Ok(records);
     }
     let consumer = new.consumer(Isolation::ReadUncommitted);
-    let mut next = consumer.offset(&partition, OffsetSpec::Earliest).await?;
+    let start = consumer.offset(&partition, OffsetSpec::Earliest).await?;
     let end = consumer.offset(&partition, OffsetSpec::Latest).await?;
-    while next < end {
-        let (fetched, _) = consumer.fetch_available(&partition, next, FETCH_BYTES).await?;
-        records.extend(fetched.records.iter().filter_map(|record| {
+    let mut range = consumer.range(&partition, start..end, FETCH_BYTES);
+    while let Some(fetched) = range.read().await? {
+        records.extend(fetched.iter().filter_map(|record| {
             let name = str::from_utf8(record.key.as_ref()?).ok()?.strip_prefix(cluster)?.strip_prefix(' ')?;
             Some((name.to_owned(), serde_json::from_slice(record.value.as_ref()?).ok()?))
         }));
-        if fetched.next <= next {
-            return Err(ClientError::NoLeader { partition });
-        }
-        next = fetched.next;
     }
-    Ok(records)
+    if range.position() < end { Err(ClientError::NoLeader { partition }) } else { Ok(records) }
 }
 
 pub async fn append(new: &Side, cluster: &str, records: &Records) -> Result<(), ClientError> {

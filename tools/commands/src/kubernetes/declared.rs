@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
-use loggos_client::{ClientError, ErrorCode};
 use loggos_inspect::wire_text;
 use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, ResourcePattern, ResourceType};
 use loggos_protocol::ids::TopicName;
@@ -153,16 +153,7 @@ async fn set_password(
     };
     let request =
         AlterUserScramCredentialsRequest::default().with_upsertions(Hash::ALL.map(upsertion).into());
-    let cluster = admin.cluster();
-    let response = cluster.any().await?.call(&request, cluster.config().request_timeout).await?;
-    match response.results.iter().find(|result| result.error_code != 0) {
-        Some(result) => Err(ClientError::Refused {
-            what: format!("changing user '{user}'"),
-            code: ErrorCode::new(result.error_code),
-            message: result.error_message.as_ref().map(ToString::to_string),
-        }),
-        None => Ok(()),
-    }
+    admin.alter_user(user, request).await
 }
 
 impl Topic {
