@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use loggos_boxed::boxed;
-use loggos_client::{Acks, ClientError, Cluster, OffsetSpec, ProducerConfig};
+use loggos_client::{Acks, Admin, ClientError, Cluster, OffsetSpec, ProducerConfig};
 use loggos_protocol::acl::{Acl, AclFilter, PatternFilter};
 use loggos_protocol::address::host_and_port;
 use loggos_protocol::batch::Compression;
@@ -62,6 +62,11 @@ impl Bootstrap {
     #[boxed]
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
         Ok(self.connect().await?.0)
+    }
+
+    #[boxed]
+    pub async fn admin(&self) -> Result<Admin, Failure> {
+        self.cluster().await.map(Admin::new)
     }
 
     /// Like [`cluster`](Self::cluster), with the identity that was accepted.

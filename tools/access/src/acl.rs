@@ -171,7 +171,7 @@ async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure
     if let Some((acl, why)) = acls.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
         return Err(Failure::Usage(format!("\"{acl}\" would never match: {why}")));
     }
-    let admin = Admin::new(rule.bootstrap.cluster().await?);
+    let admin = rule.bootstrap.admin().await?;
     // A user may create ACLs without the permission to read configs.
     let warning = match Settings::read(&admin).await {
         Ok(settings) if !settings.is_enforced => Some(NOT_ENFORCED.to_owned()),
@@ -206,12 +206,12 @@ fn applying_to(Resource { resource_type, name }: Resource<'_>) -> AclFilter {
 async fn list(list: List) -> Result<Vec<Acl>, Failure> {
     let resource = list.topic.as_deref().map(Resource::topic).or(list.group.as_deref().map(Resource::group));
     let filter = AclFilter { principal: list.principal, ..resource.map(applying_to).unwrap_or_default() };
-    Ok(Admin::new(list.bootstrap.cluster().await?).describe_acls(&filter).await?)
+    Ok(list.bootstrap.admin().await?.describe_acls(&filter).await?)
 }
 
 async fn delete(Delete { permission, rule }: &Delete) -> Result<Vec<Acl>, Failure> {
     let acls = rule.acls(*permission)?;
-    let admin = Admin::new(rule.bootstrap.cluster().await?);
+    let admin = rule.bootstrap.admin().await?;
     let existing = admin.describe_acls(&AclFilter::principal(&rule.principal)).await?;
     if let Some(missing) = acls.iter().find(|acl| !existing.contains(acl)) {
         return Err(Failure::Failed(format!(

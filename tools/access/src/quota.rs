@@ -138,7 +138,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Set(Shown { options, json }) => set(&options, json).await,
         Command::Delete(Shown { options, json }) => delete(&options, json).await,
         Command::List(Shown { options, json }) => {
-            print(&Admin::new(options.cluster().await?).describe_quotas().await?, json)
+            print(&options.admin().await?.describe_quotas().await?, json)
         }
         Command::Top(Shown { options, json }) => top(&options, json).await,
     }
@@ -153,13 +153,13 @@ async fn set(Set { target, limits }: &Set, as_json: bool) -> Result<(), Failure>
         (QuotaType::Connection, limits.connections),
     ];
     let changes: Vec<_> = given.into_iter().filter_map(|(quota, limit)| Some((quota, limit?.0))).collect();
-    let (entity, admin) = (target.entity()?, Admin::new(target.bootstrap.cluster().await?));
+    let (entity, admin) = (target.entity()?, target.bootstrap.admin().await?);
     admin.alter_quotas(&entity, &changes).await?;
     print(&quotas_of(&admin, &entity).await?, as_json)
 }
 
 async fn delete(target: &EntityArgs, as_json: bool) -> Result<(), Failure> {
-    let (entity, admin) = (target.entity()?, Admin::new(target.bootstrap.cluster().await?));
+    let (entity, admin) = (target.entity()?, target.bootstrap.admin().await?);
     let removed = quotas_of(&admin, &entity).await?;
     let quotas = removed.get(&entity).ok_or_else(|| Failure::Failed(format!("{entity} has no quota")))?;
     admin.alter_quotas(&entity, &quotas.keys().map(|quota| (*quota, None)).collect::<Vec<_>>()).await?;
@@ -195,15 +195,12 @@ fn print(quotas: &Quotas, as_json: bool) -> Result<(), Failure> {
             .collect(),
         );
     }
-    let mut rows = vec![["ENTITY", "QUOTA", "LIMIT"].map(String::from)];
-    rows.extend(
-        all.map(|(entity, quota, limit)| [entity.to_string(), quota.to_owned(), shown(quota, limit)]),
-    );
-    Ok(table::print(&mut terminal::stdout(), &rows)?)
+    let rows = all.map(|(entity, quota, limit)| [entity.to_string(), quota.to_owned(), shown(quota, limit)]);
+    table::show(["ENTITY", "QUOTA", "LIMIT"], rows)
 }
 
 async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
-    let admin = Admin::new(bootstrap.cluster().await?);
+    let admin = bootstrap.admin().await?;
     let mut all = Vec::new();
     for broker in admin.cluster().refresh_all().await?.brokers.keys() {
         all.extend(admin.throttled_clients(*broker).await?.into_iter().map(|one| (*broker, one)));
@@ -217,10 +214,9 @@ async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
         });
         return json::print(&objects.collect());
     }
-    let mut rows = vec![["CLIENT", "BROKER", "THROTTLED", "QUOTA", "LIMIT", "SET FOR"].map(String::from)];
-    rows.extend(all.into_iter().map(|(broker, one)| {
+    let rows = all.into_iter().map(|(broker, one)| {
         let (time, limit) = (format!("{:.1} s", one.throttle_ms as f64 / 1e3), shown(&one.quota, one.limit));
         [one.client, broker.to_string(), time, one.quota, limit, one.set_for]
-    }));
-    Ok(table::print(&mut terminal::stdout(), &rows)?)
+    });
+    table::show(["CLIENT", "BROKER", "THROTTLED", "QUOTA", "LIMIT", "SET FOR"], rows)
 }

@@ -5,7 +5,6 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 
 use clap::Args;
-use loggos_client::admin::Admin;
 use loggos_control::security::audit;
 use loggos_control::security::authorizer::{Action, Authorizer, Decision, allow_command, why_ineffective};
 use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType, WILDCARD};
@@ -62,7 +61,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         host: options.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         operation: options.operation,
     };
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     let acls = admin.describe_acls(&AclFilter::default()).await?;
     let settings = Settings::read(&admin).await?;
     let explanation = explain(&settings, &acls, action, resource);

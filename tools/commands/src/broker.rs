@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use loggos_client::admin::{Admin, ConfigOwner};
+use loggos_client::admin::ConfigOwner;
 use loggos_inspect::Inspector;
 use loggos_inspect::model::broker::summaries;
 use loggos_inspect::reassignment::DrainPlan;
@@ -20,18 +20,11 @@ use crate::table;
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the live brokers, with their numbers of leaders and replicas
-    List(Shown<List>),
+    List(Shown<Bootstrap>),
     /// Print a broker's leaders and replicas, and its configurations that differ from the defaults
     Describe(Shown<Named>),
     /// Move leadership, and optionally replicas, off a broker before it is removed
     Drain(Drain),
-}
-
-/// Options of `list`.
-#[derive(Args)]
-pub struct List {
-    #[command(flatten)]
-    bootstrap: Bootstrap,
 }
 
 /// A broker.
@@ -68,14 +61,13 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
-    let cluster = options.bootstrap.cluster().await?;
+async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> {
+    let cluster = options.cluster().await?;
     if json {
         let brokers = Inspector::collect(&cluster, async |inspector| Ok(inspector.brokers().await)).await?;
         return json::print(&json!(brokers));
     }
-    let mut rows =
-        vec![["broker", "address", "rack", "leads", "keeps", "out-of-sync", ""].map(str::to_owned)];
+    let mut rows = Vec::new();
     for one in summaries(&*cluster.refresh_all().await?) {
         let [leads, keeps, out_of_sync] =
             [one.leads, one.keeps, one.out_of_sync].map(|count| count.to_string());
@@ -84,13 +76,11 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
             (one.address.unwrap_or("not there".to_owned()), one.rack.unwrap_or("-".to_owned()));
         rows.push([one.broker.to_string(), address, rack, leads, keeps, out_of_sync, role_label.to_owned()]);
     }
-    let mut out = terminal::stdout();
-    table::print(&mut out, &rows)?;
-    Ok(out.flush()?)
+    table::show(["broker", "address", "rack", "leads", "keeps", "out-of-sync", ""], rows)
 }
 
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
-    let admin = Admin::new(named.bootstrap.cluster().await?);
+    let admin = named.bootstrap.admin().await?;
     let id = BrokerId::new(named.broker);
     let cluster = admin.describe_cluster().await?;
     let Some(node) = cluster.brokers.iter().find(|node| node.id == id) else {
@@ -124,7 +114,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
 }
 
 async fn drain(options: Drain) -> Result<(), Failure> {
-    let admin = Admin::new(options.named.bootstrap.cluster().await?);
+    let admin = options.named.bootstrap.admin().await?;
     let plan = DrainPlan::new(&admin, BrokerId::new(options.named.broker), options.replicas).await?;
     for (partition, replicas) in &plan.moves {
         let shown: Vec<String> = replicas.iter().flatten().map(ToString::to_string).collect();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use loggos_client::admin::Admin;
 use loggos_inspect::model::group::{Group, Member};
 use loggos_inspect::model::{humanize, share};
 use loggos_inspect::{Inspector, Scope};
@@ -15,7 +14,7 @@ use loggos_runtime::terminal;
 use serde_json::json;
 
 use crate::json::{self, Shown};
-use crate::{Failure, group_configure, group_redrive, group_reset};
+use crate::{Failure, group_configure, group_redrive, group_reset, table};
 
 /// The subcommands of `loggos group`.
 #[derive(Subcommand)]
@@ -77,20 +76,20 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Describe(named) => describe(named).await,
         Command::ResetOffsets(reset) => {
             let With { named, options } = *reset;
-            group_reset::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
+            group_reset::run(&named.bootstrap.admin().await?, &named.group, options).await
         }
         Command::Configure(With { named, options }) => {
-            group_configure::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
+            group_configure::run(&named.bootstrap.admin().await?, &named.group, options).await
         }
         Command::Redrive(With { named, options }) => {
-            group_redrive::run(&Admin::new(named.bootstrap.cluster().await?), &named.group, options).await
+            group_redrive::run(&named.bootstrap.admin().await?, &named.group, options).await
         }
         Command::Delete(named) => delete(named).await,
     }
 }
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     if json || options.long {
         let groups =
             Inspector::collect(admin.cluster(), async |inspector| Ok(inspector.groups(Scope::All).await))
@@ -98,15 +97,12 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
         if json {
             return json::print(&groups.iter().map(|group| json!(group.summary)).collect());
         }
-        let mut rows =
-            vec![["group", "protocol", "state", "members", "lag", "behind", "problem"].map(str::to_owned)];
-        rows.extend(groups.iter().map(long_row));
-        return print(&rows);
+        let header = ["group", "protocol", "state", "members", "lag", "behind", "problem"];
+        return table::show(header, groups.iter().map(long_row));
     }
     let groups = admin.list_groups().await?;
-    let mut rows = vec![["group", "protocol", "state"].map(str::to_owned)];
-    rows.extend(groups.into_iter().map(|group| [group.id.to_string(), group.kind, group.state]));
-    print(&rows)
+    let rows = groups.into_iter().map(|group| [group.id.to_string(), group.kind, group.state]);
+    table::show(["group", "protocol", "state"], rows)
 }
 
 fn long_row(group: &Group) -> [String; 7] {
@@ -125,7 +121,7 @@ fn long_row(group: &Group) -> [String; 7] {
 }
 
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
-    let admin = Admin::new(named.bootstrap.cluster().await?);
+    let admin = named.bootstrap.admin().await?;
     // This waits for a group that is moving to another coordinator.
     admin.describe_group(&named.group).await?;
     let group =
@@ -149,15 +145,14 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     if group.is_share() {
         return print_share(&group);
     }
-    print(&partition_rows(&group))
+    table::show(["topic", "partition", "committed", "end", "lag", "member", "host"], partition_rows(&group))
 }
 
 /// The partitions of a share group, and then its members, since several have each partition.
 fn print_share(group: &Group) -> Result<(), Failure> {
     let header = "topic partition start end lag acquired waiting archiving oldest age deliveries holder";
     let mut names = header.split(' ');
-    let mut rows = vec![[(); 12].map(|()| names.next().unwrap_or_default().to_owned())];
-    rows.extend(group.partitions.iter().map(|row| {
+    let rows = group.partitions.iter().map(|row| {
         let facts = row.share.as_ref();
         let oldest = facts.and_then(|facts| facts.oldest.as_ref());
         let age = share::oldest_open_seconds(row, now()).map(|seconds| humanize::duration(seconds * 1000));
@@ -175,13 +170,13 @@ fn print_share(group: &Group) -> Result<(), Failure> {
             shown(oldest.map(|record| record.delivery_count)),
             shown(share::holder(group, row)),
         ]
-    }));
-    print(&rows)?;
-    let mut rows = vec![["member", "client", "host", "partitions"].map(str::to_owned)];
-    rows.extend(group.members.iter().map(|one| {
+    });
+    table::show([(); 12].map(|()| names.next().unwrap_or_default()), rows)?;
+    let row = |one: &Member| {
         [one.member.clone(), one.client_id.clone(), one.host.clone(), one.partitions.to_string()]
-    }));
-    if group.members.is_empty() { Ok(()) } else { print(&rows) }
+    };
+    let header = ["member", "client", "host", "partitions"];
+    if group.members.is_empty() { Ok(()) } else { table::show(header, group.members.iter().map(row)) }
 }
 
 /// A row for each partition, and for each member that has none.
@@ -189,8 +184,7 @@ fn partition_rows(group: &Group) -> Vec<[String; 7]> {
     let members: BTreeMap<&String, &Member> = group.members.iter().map(|one| (&one.member, one)).collect();
     let named_at =
         |member: &Member| [member.instance.as_ref().unwrap_or(&member.member).clone(), member.host.clone()];
-    let mut rows =
-        vec![["topic", "partition", "committed", "end", "lag", "member", "host"].map(str::to_owned)];
+    let mut rows = Vec::new();
     for row in &group.partitions {
         let owner = row.member.as_ref().and_then(|id| members.get(id).copied());
         let [member, host] = owner.map_or_else(|| ["-"; 2].map(str::to_owned), named_at);
@@ -218,17 +212,11 @@ fn shown(value: Option<impl ToString>) -> String {
 }
 
 async fn delete(named: Named) -> Result<(), Failure> {
-    let admin = Admin::new(named.bootstrap.cluster().await?);
+    let admin = named.bootstrap.admin().await?;
     admin.delete_group(&named.group).await.map_err(|error| match error.code() {
         Some(ErrorCode::NON_EMPTY_GROUP) => {
             Failure::Failed(format!("group '{}' has members; stop them first", named.group))
         }
         _ => Failure::from(error),
     })
-}
-
-fn print<const N: usize>(rows: &[[String; N]]) -> Result<(), Failure> {
-    let mut out = terminal::stdout();
-    super::table::print(&mut out, rows)?;
-    Ok(out.flush()?)
 }

@@ -1,6 +1,5 @@
 //! `loggos group configure`.
 
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
@@ -9,7 +8,6 @@ use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::topic_name;
-use loggos_runtime::terminal;
 
 use crate::{Failure, table, topic};
 
@@ -73,14 +71,11 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     }
     let mut configs = admin.describe_group_configs(group).await?;
     configs.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut rows = vec![["config", "value", "source"].map(str::to_owned)];
-    rows.extend(configs.into_iter().map(|one| {
+    let rows = configs.into_iter().map(|one| {
         let value = one.value.filter(|value| !value.is_empty()).unwrap_or_else(|| "-".to_owned());
         [one.name, value, if one.is_own { "group" } else { "default" }.to_owned()]
-    }));
-    let mut out = terminal::stdout();
-    table::print(&mut out, &rows)?;
-    Ok(out.flush()?)
+    });
+    table::show(["config", "value", "source"], rows)
 }
 
 /// Creates the dead-letter topic, or lets an existing one take letters. Returns whether it is new.

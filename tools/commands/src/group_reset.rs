@@ -14,7 +14,6 @@ use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, T
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::{now, partition, position, time, topic_name};
-use loggos_runtime::terminal;
 
 use crate::{Failure, ends, preview, table};
 
@@ -158,17 +157,15 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         notes.push(format!("Group '{group}' has members; stop them first, or --execute is refused."));
     }
     let shown = |offset: Option<&Offset>, absent: &str| offset.map_or(absent.to_owned(), Offset::to_string);
-    let mut rows =
-        vec![["topic", "partition", if is_share { "start" } else { "committed" }, "new"].map(str::to_owned)];
-    rows.extend(partitions.iter().map(|id| {
+    let rows = partitions.iter().map(|id| {
         [
             id.topic.to_string(),
             id.partition.to_string(),
             shown(before.get(id), "-"),
             shown(after.get(id), "?"),
         ]
-    }));
-    table::print(&mut terminal::stdout(), &rows)?;
+    });
+    table::show(["topic", "partition", if is_share { "start" } else { "committed" }, "new"], rows)?;
     options.execution.report(&notes)?;
     if missing.is_empty() { Ok(()) } else { Err(Failure::Failed(missing.join("; "))) }
 }

@@ -50,7 +50,7 @@ pub struct Options {
 
 /// Reassigns the topic, and waits until that has completed.
 pub async fn run(options: Options) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     if options.cancel {
         admin.describe_topic(&options.topic).await?;
         return cancel(&admin, &options.topic).await;

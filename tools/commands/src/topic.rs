@@ -177,7 +177,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn create(options: Create) -> Result<(), Failure> {
-    let admin = Admin::new(options.named.bootstrap.cluster().await?);
+    let admin = options.named.bootstrap.admin().await?;
     let name = options.named.topic;
     let topic = NewTopic {
         name: name.clone(),
@@ -202,7 +202,7 @@ async fn create(options: Create) -> Result<(), Failure> {
 
 async fn fork(options: Fork) -> Result<(), Failure> {
     let Fork { source, name, at, replication_factor, config: configs, bootstrap } = options;
-    let admin = Admin::new(bootstrap.cluster().await?);
+    let admin = bootstrap.admin().await?;
     let fork = topic_tier::Fork { source, name, at, replication_factor, configs };
     let report = fork.request(admin.cluster()).await?;
     await_metadata(&admin, &fork.name, is_led).await;
@@ -237,7 +237,7 @@ async fn await_metadata(
 }
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     if json || options.long {
         let collect = async |inspector: &Inspector| {
             let mut topics = inspector.topics().await;
@@ -259,8 +259,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 }
 
 fn print_long(topics: &[TopicSummary]) -> Result<(), Failure> {
-    let mut rows = vec![["topic", "partitions", "replicas", "size", "lag", "retention"].map(str::to_owned)];
-    rows.extend(topics.iter().map(|topic| {
+    let rows = topics.iter().map(|topic| {
         let lag = topic.lag.zip(topic.lagging_group.as_ref());
         [
             topic.topic.to_string(),
@@ -270,12 +269,12 @@ fn print_long(topics: &[TopicSummary]) -> Result<(), Failure> {
             lag.map_or("-".to_owned(), |(lag, group)| format!("{lag} ({group})")),
             topic.retention.clone().unwrap_or_else(|| "?".to_owned()),
         ]
-    }));
-    Ok(table::print(&mut terminal::stdout(), &rows)?)
+    });
+    table::show(["topic", "partitions", "replicas", "size", "lag", "retention"], rows)
 }
 
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
-    let (admin, name) = (Admin::new(named.bootstrap.cluster().await?), named.topic);
+    let (admin, name) = (named.bootstrap.admin().await?, named.topic);
     let topic = admin.describe_topic(&name).await?;
     if json {
         let topic =
@@ -342,7 +341,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         let message = "nothing to alter: give --partitions, --config or --delete-config";
         return Err(Failure::Usage(message.to_owned()));
     }
-    let (admin, name) = (Admin::new(options.named.bootstrap.cluster().await?), options.named.topic);
+    let (admin, name) = (options.named.bootstrap.admin().await?, options.named.topic);
     let owner = ConfigOwner::Topic(name.clone());
     let settings = changes.iter().map(|change| match change {
         ConfigChange::Set(key, value) => (key.as_str(), Some(value.as_str())),
@@ -396,7 +395,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
 }
 
 async fn delete(named: Named) -> Result<(), Failure> {
-    let admin = Admin::new(named.bootstrap.cluster().await?);
+    let admin = named.bootstrap.admin().await?;
     admin.delete_topic(&named.topic).await?;
     await_metadata(&admin, &named.topic, |topic| topic.is_err()).await;
     Ok(())

@@ -2,12 +2,10 @@
 
 use clap::Args;
 use loggos_client::OffsetSpec;
-use loggos_client::admin::Admin;
 use loggos_inspect::Inspector;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_runtime::instant::check_offset;
 use loggos_runtime::options::{Bootstrap, now, partition, position, topic_name};
-use loggos_runtime::terminal;
 
 use crate::{Failure, ends, preview, table};
 
@@ -36,7 +34,7 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     let consumer = ends::consumer(&admin);
     let partitions = ends::chosen_partitions(consumer.cluster(), &options.topic, &options.partition).await?;
     let look_up = |spec| ends::offsets(&consumer, partitions.iter().cloned(), spec);
@@ -46,7 +44,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if let Some(missing) = [&ends, &firsts, &targets].into_iter().find_map(ends::Ends::missing) {
         return Err(Failure::Failed(format!("{missing}; nothing was deleted")));
     }
-    let mut rows = vec![["partition", "first", "new"].map(str::to_owned)];
+    let mut rows = Vec::new();
     let mut ranges = Vec::new();
     for id in &partitions {
         let (first, end, target) = (firsts.known[id], ends.known[id], targets.known[id]);
@@ -68,6 +66,6 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             })?;
         }
     }
-    table::print(&mut terminal::stdout(), &rows)?;
+    table::show(["partition", "first", "new"], rows)?;
     options.execution.report(&effects)
 }

@@ -96,7 +96,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     let listed = admin.list_transactions(if options.unfinished { &UNFINISHED_STATES } else { &[] }).await?;
     print(
         json,
@@ -106,7 +106,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 }
 
 async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failure> {
-    let found = Admin::new(options.bootstrap.cluster().await?).describe_transaction(&options.id).await?;
+    let found = options.bootstrap.admin().await?.describe_transaction(&options.id).await?;
     let open_since = found.started.filter(|_| UNFINISHED_STATES.contains(&found.listing.state.as_str()));
     let mut shown = listing_json(&found.listing);
     shown["producer_epoch"] = json!(found.producer_epoch);
@@ -142,15 +142,14 @@ async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failur
 async fn abort(Shown { options, json }: Shown<Abort>) -> Result<(), Failure> {
     let (shown, message) = match (options.id, options.topic, options.partition, options.start_offset) {
         (Some(id), None, None, None) => {
-            let before =
-                Admin::new(options.bootstrap.cluster().await?).fence_producer(&id).await?.listing.state;
+            let before = options.bootstrap.admin().await?.fence_producer(&id).await?.listing.state;
             let message = format!(
                 "fenced the producer of '{id}' in state {before}; what it had not committed is aborted"
             );
             (json!({ "transactional_id": id, "previous_state": before }), message)
         }
         (None, Some(topic), Some(partition), Some(start)) => {
-            let admin = Admin::new(options.bootstrap.cluster().await?);
+            let admin = options.bootstrap.admin().await?;
             let partition = TopicPartition { topic, partition: PartitionId::new(partition) };
             let open = abort_hanging(&admin, partition, Offset::new(start)).await?;
             (
@@ -184,7 +183,7 @@ async fn abort_hanging(
 }
 
 async fn find_hanging(Shown { mut options, json }: Shown<FindHanging>) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
+    let admin = options.bootstrap.admin().await?;
     if options.topics.is_empty() {
         options.topics = admin.cluster().refresh_all().await?.topics.keys().cloned().collect();
     }

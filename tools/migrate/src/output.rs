@@ -20,8 +20,7 @@ pub fn section(heading: &str, items: impl IntoIterator<Item = impl Display>) {
 }
 
 pub fn rows<const N: usize>(heading: [&str; N], rows: impl Iterator<Item = [String; N]>) {
-    let rows: Vec<_> = [heading.map(str::to_owned)].into_iter().chain(rows).collect();
-    let _ = table::print(&mut terminal::stdout(), &rows);
+    let _ = table::show(heading, rows);
 }
 
 pub fn joined(items: impl IntoIterator<Item = impl Display>) -> String {

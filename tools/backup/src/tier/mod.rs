@@ -33,11 +33,11 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Subcommand)]
 pub enum Command {
     /// Show the store, the age of the last exact snapshot, each topic's bytes and all problems
-    Status(Shown<Target>),
+    Status(Shown<Bootstrap>),
     /// Check that the objects of the last snapshot exist and are intact; exits with 1 otherwise
     Verify(verify::Options),
     /// Take a snapshot now and wait for it; exits with 1 unless it is exact
-    Snapshot(Target),
+    Snapshot(Bootstrap),
     /// Begin anew in a store that is lost, or that a restore has taken, and upload what the disks still have
     Reset(Reset),
 }
@@ -52,16 +52,9 @@ pub struct Reset {
     cluster: target::TargetOptions,
 }
 
-/// A cluster.
-#[derive(Args)]
-pub struct Target {
-    #[command(flatten)]
-    bootstrap: Bootstrap,
-}
-
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Status(Shown { options, json }) => status::run(&options.bootstrap, json).await,
+        Command::Status(Shown { options, json }) => status::run(&options, json).await,
         Command::Verify(options) => {
             let url = match &options.url {
                 Some(url) => url.clone(),
@@ -71,7 +64,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             verified.map_err(Failure::failed)?
         }
         Command::Reset(options) => reset(&options).await,
-        Command::Snapshot(target) => snapshot(&target.bootstrap.cluster().await?).await,
+        Command::Snapshot(bootstrap) => snapshot(&bootstrap.cluster().await?).await,
     }
 }
 

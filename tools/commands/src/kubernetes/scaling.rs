@@ -141,7 +141,7 @@ impl Target {
     }
 
     async fn connect(&self) -> Result<(Admin, Live), Failure> {
-        let admin = Admin::new(self.bootstrap.cluster().await?);
+        let admin = self.bootstrap.admin().await?;
         let live = self.live(&admin).await?;
         Ok((admin, live))
     }

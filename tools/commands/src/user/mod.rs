@@ -202,20 +202,16 @@ fn unknown(name: &str) -> Failure {
 }
 
 async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> {
-    let users = users(&Admin::new(options.cluster().await?)).await?;
+    let users = users(&options.admin().await?).await?;
     if json {
         return json::print(&users.iter().map(|(name, user)| user.to_json(name)).collect());
     }
-    let mut rows = vec![["USER", "CREDENTIALS", "ACLS"].map(str::to_owned)];
-    rows.extend(
-        users.into_iter().map(|(name, user)| [name, user.credentials(), user.acls.len().to_string()]),
-    );
-    Ok(table::print(&mut terminal::stdout(), &rows)?)
+    let rows = users.into_iter().map(|(name, user)| [name, user.credentials(), user.acls.len().to_string()]);
+    table::show(["USER", "CREDENTIALS", "ACLS"], rows)
 }
 
 async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Named>) -> Result<(), Failure> {
-    let user =
-        users(&Admin::new(bootstrap.cluster().await?)).await?.remove(&name).ok_or_else(|| unknown(&name))?;
+    let user = users(&bootstrap.admin().await?).await?.remove(&name).ok_or_else(|| unknown(&name))?;
     if json {
         return json::print(&user.to_json(&name));
     }
@@ -225,7 +221,7 @@ async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Name
 }
 
 async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
-    let admin = Admin::new(bootstrap.cluster().await?);
+    let admin = bootstrap.admin().await?;
     let had_credentials = admin.delete_user(&name).await?;
     // A token or a foreign certificate may still carry the name, so ACLs that deny it something stay.
     let allowing =
