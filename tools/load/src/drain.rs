@@ -88,11 +88,21 @@ struct Drain<'a> {
     decoder: Option<Decoder>,
 }
 
-/// Another run has taken the partition over, so this one must not touch it any more.
-struct Lost;
+/// Why the load of a partition ends early.
+enum Abort {
+    /// Another run has taken the partition over, so this one must not touch it any more.
+    Lost,
+    Failed(LoadError),
+}
 
-/// The inner result says whether this run still owns the partition.
-type Held<T = ()> = Result<Result<T, Lost>, LoadError>;
+impl<E: Into<LoadError>> From<E> for Abort {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// The result of a step that needs this run to own the partition.
+type Held<T = ()> = Result<T, Abort>;
 
 /// The names of the visible files of each span.
 type Files = BTreeMap<Span, Vec<String>>;
@@ -101,15 +111,6 @@ type Files = BTreeMap<Span, Vec<String>>;
 struct Open {
     staging: Staging,
     extent: Extent,
-}
-
-macro_rules! held {
-    ($held:expr) => {
-        match $held? {
-            Ok(value) => value,
-            Err(Lost) => return Ok(Err(Lost)),
-        }
-    };
 }
 
 impl Job {
@@ -187,12 +188,15 @@ impl Job {
             self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone())),
         );
         let mut drain = Drain { job: self, tp, store, manifest, loaded, clock, tombstones: None, decoder };
-        let held = match drain.recover(&files, &mut stop).await? {
-            Ok(()) => drain.run(goal, &mut stop).await?,
-            lost => lost,
+        let outcome = match drain.recover(&files, &mut stop).await {
+            Ok(()) => drain.run(goal, &mut stop).await,
+            aborted => aborted,
         };
-        drain.loaded.taken = held.is_err();
-        Ok(drain.loaded)
+        match outcome {
+            Ok(()) => Ok(drain.loaded),
+            Err(Abort::Lost) => Ok(Loaded { taken: true, ..drain.loaded }),
+            Err(Abort::Failed(error)) => Err(error),
+        }
     }
 
     /// Writes this run's name into the manifest, and returns the existing files; `None` if another run was
@@ -240,10 +244,10 @@ impl Drain<'_> {
         manifest.unloaded_since = since.or(manifest.unloaded_since);
         if !self.store.swap(&manifest.to_bytes()).await? {
             tracing::warn!(partition = %self.tp, "another run has taken the partition over; this run stops loading it");
-            return Ok(Err(Lost));
+            return Err(Abort::Lost);
         }
         self.manifest = manifest;
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Completes what an earlier run or a rewind left half done.
@@ -252,7 +256,7 @@ impl Drain<'_> {
         if let Some(rewind) = self.job.rewind {
             let offset = self.job.consumer.offset(self.tp, rewind).await?;
             if let Some(offset) = self.manifest.rewound(&spans, offset) {
-                held!(self.swap(self.manifest.moved(&self.job.run, offset)).await);
+                self.swap(self.manifest.moved(&self.job.run, offset)).await?;
             }
         }
         let recovery = self.manifest.recovery(&spans);
@@ -261,7 +265,7 @@ impl Drain<'_> {
         }
         if recovery.commit {
             let records = self.manifest.pending_records();
-            held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
+            self.swap(self.manifest.committed(&self.job.run, records)).await?;
         }
         let next = self.manifest.next();
         let since = self.manifest.unloaded_since;
@@ -269,7 +273,7 @@ impl Drain<'_> {
         self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since, is_empty));
         match recovery.repeat {
             Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice), stop).await,
-            None => Ok(Ok(())),
+            None => Ok(()),
         }
     }
 
@@ -283,7 +287,7 @@ impl Drain<'_> {
             let (records, next) = self.fetch(position).await?;
             position = next;
             for record in records.into_iter().filter(|record| record.offset < span.next) {
-                let Some(row) = held!(self.row(record, None, stop).await) else { return Ok(Ok(())) };
+                let Some(row) = self.row(record, None, stop).await? else { return Ok(()) };
                 self.put(&mut open, row)?;
             }
         }
@@ -330,7 +334,7 @@ impl Drain<'_> {
             tracing::error!(partition = %self.tp, offset = %position, "{MISSED_DELETIONS}");
         }
         tombstones.read(position, sent, !fetched.batches.is_empty());
-        tombstones.advance(fetched.next, (fetched.high_watermark, sent));
+        tombstones.advance(fetched.next, fetched.high_watermark, sent);
     }
 
     /// Stores that an idle partition has no unloaded tombstones.
@@ -340,7 +344,7 @@ impl Drain<'_> {
             |watch: Tombstones| watch.is_due(next, stored) || (is_last && watch.since(next) > stored);
         match self.tombstones.is_some_and(is_due) {
             true => self.swap(self.manifest.claimed(&self.job.run)).await,
-            false => Ok(Ok(())),
+            false => Ok(()),
         }
     }
 
@@ -353,12 +357,12 @@ impl Drain<'_> {
                 Ok(fetched) => fetched,
                 Err(failure) => {
                     // If the topic was deleted, this is the last copy of these records.
-                    held!(self.end(open).await);
-                    return Err(failure);
+                    self.end(open).await?;
+                    return Err(failure.into());
                 }
             };
             if next == position {
-                held!(self.renew(false).await);
+                self.renew(false).await?;
                 tokio::select! {
                     () = sleep(idle) => idle = IDLE.after(idle),
                     _ = stop.wait_for(|stop| *stop) => {}
@@ -376,7 +380,7 @@ impl Drain<'_> {
                     self.load_columns(None).await?;
                 }
                 let offset = record.offset;
-                let Some(row) = held!(self.row(record, Some(&mut open), stop).await) else {
+                let Some(row) = self.row(record, Some(&mut open), stop).await? else {
                     position = offset;
                     break;
                 };
@@ -385,21 +389,21 @@ impl Drain<'_> {
                     .as_ref()
                     .is_some_and(|open| open.extent.is_full(&self.job.limits) || open.staging.is_full())
                 {
-                    held!(self.end(open.take()).await);
+                    self.end(open.take()).await?;
                 }
             }
             let now = self.clock.elapsed();
             if open.as_ref().is_some_and(|open| open.extent.is_due(&self.job.limits, now)) {
-                held!(self.end(open.take()).await);
+                self.end(open.take()).await?;
             }
         }
-        held!(self.end(open).await);
+        self.end(open).await?;
         // Transaction markers at the end are not records, but count as loaded.
         if !self.job.follow && position >= goal && self.manifest.next() < goal {
-            held!(self.swap(self.manifest.moved(&self.job.run, goal)).await);
+            self.swap(self.manifest.moved(&self.job.run, goal)).await?;
         }
         if let Some(tombstones) = self.tombstones.as_mut().filter(|_| !self.job.follow) {
-            tombstones.advance(position, (goal, self.job.started));
+            tombstones.advance(position, goal, self.job.started);
         }
         self.renew(true).await
     }
@@ -432,26 +436,26 @@ impl Drain<'_> {
                 Err(obstacle) => Err(obstacle),
             };
             match found {
-                Ok(parts) => return Ok(Ok(Some(Row { record, parts: Some(parts) }))),
+                Ok(parts) => return Ok(Some(Row { record, parts: Some(parts) })),
                 Err(Obstacle::NeedsColumns(needed)) => {
                     decoder.set_tree(column_store::grow(&self.job.root, &self.job.subject, &needed).await?);
-                    held!(self.end(open.as_mut().and_then(|open| open.take())).await);
+                    self.end(open.as_mut().and_then(|open| open.take())).await?;
                 }
-                Err(Obstacle::Denied(reason)) => return Err(LoadError::SchemaDenied(reason)),
+                Err(Obstacle::Denied(reason)) => return Err(LoadError::SchemaDenied(reason).into()),
                 Err(Obstacle::Unreachable(reason)) => {
-                    held!(self.end(open.as_mut().and_then(|open| open.take())).await);
+                    self.end(open.as_mut().and_then(|open| open.take())).await?;
                     if said.as_ref() != Some(&reason) {
                         telemetry::complain(&format!("{} is waiting for the schemas: {reason}", self.tp));
                         said = Some(reason);
                     }
                     tokio::select! {
                         () = sleep(SCHEMA_RETRY) => {}
-                        _ = stop.wait_for(|stop| *stop) => return Ok(Ok(None)),
+                        _ = stop.wait_for(|stop| *stop) => return Ok(None),
                     }
                 }
             }
         }
-        Ok(Ok(Some(Row { record, parts: None })))
+        Ok(Some(Row { record, parts: None }))
     }
 
     fn put(&self, open: &mut Option<Open>, row: Row) -> io::Result<()> {
@@ -469,11 +473,11 @@ impl Drain<'_> {
 
     /// Finishes a file: declares it, makes it visible, and commits it.
     async fn end(&mut self, open: Option<Open>) -> Held {
-        let Some(open) = open else { return Ok(Ok(())) };
+        let Some(open) = open else { return Ok(()) };
         let Extent { first, next, records, .. } = open.extent;
-        let mut declared = self.manifest.declared(&self.job.run, (first, next), records);
+        let mut declared = self.manifest.declared(&self.job.run, first..next, records);
         declared.columns = open.staging.tree.as_ref().map(|tree| tree.version);
-        held!(self.swap(declared).await);
+        self.swap(declared).await?;
         let span = self.manifest.pending().expect("it was declared just now");
         self.publish(open, span, &[]).await
     }
@@ -490,10 +494,10 @@ impl Drain<'_> {
                 self.loaded.files += 1;
             }
         }
-        held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
+        self.swap(self.manifest.committed(&self.job.run, records)).await?;
         self.loaded.records += records;
         self.loaded.undecoded += open.staging.undecoded;
         tracing::info!(partition = %self.tp, first = %span.first, next = %span.next, records, "file committed");
-        Ok(Ok(()))
+        Ok(())
     }
 }

@@ -6,6 +6,8 @@
 //! manifest is changed by compare-and-set, and the loser stops. With time directories, a declared span has
 //! one file of the same name in each directory that its records belong to.
 
+use std::ops::Range;
+
 use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -246,20 +248,21 @@ impl Manifest {
         self.pending_records
     }
 
-    fn turned(&self, run: &str) -> Self {
+    /// Taken over by `run`, so that an earlier owner loses its next compare-and-set.
+    pub fn claimed(&self, run: &str) -> Self {
         Self { run: run.to_owned(), turn: self.turn + 1, ..self.clone() }
     }
 
-    /// Taken over by `run`, so that an earlier owner loses its next compare-and-set.
-    pub fn claimed(&self, run: &str) -> Self {
-        self.turned(run)
-    }
-
     /// A file of these offsets becomes visible after this, with so many records.
-    pub fn declared(&self, run: &str, (first, next): (Offset, Offset), records: u64) -> Self {
+    pub fn declared(
+        &self,
+        run: &str,
+        Range { start: first, end: next }: Range<Offset>,
+        records: u64,
+    ) -> Self {
         assert!(self.pending.is_none(), "one file at a time");
         assert!(first >= self.next() && first < next, "no offset is loaded twice");
-        let mut declared = self.turned(run);
+        let mut declared = self.claimed(run);
         declared.pending = Some(Span { first, next, turn: declared.turn });
         declared.pending_records = records;
         declared
@@ -275,7 +278,7 @@ impl Manifest {
             pending_records: 0,
             files,
             records,
-            ..self.turned(run)
+            ..self.claimed(run)
         }
     }
 
@@ -283,7 +286,7 @@ impl Manifest {
     /// records.
     pub fn moved(&self, run: &str, offset: Offset) -> Self {
         let unloaded_since = self.unloaded_since.filter(|_| offset >= self.next());
-        Self { next: offset.raw(), unloaded_since, pending: None, pending_records: 0, ..self.turned(run) }
+        Self { next: offset.raw(), unloaded_since, pending: None, pending_records: 0, ..self.claimed(run) }
     }
 
     /// The repairs to make before anything new is loaded. `files` are those that were visible after this run

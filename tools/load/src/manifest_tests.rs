@@ -39,7 +39,7 @@ fn foreign_names_are_ignored() {
 #[test]
 fn a_manifest_is_read_back_and_a_corrupt_one_is_rejected() {
     let manifest =
-        Manifest::begun(subject(), "a", Offset::new(3)).declared("a", (Offset::new(5), Offset::new(9)), 4);
+        Manifest::begun(subject(), "a", Offset::new(3)).declared("a", Offset::new(5)..Offset::new(9), 4);
     assert_eq!(Manifest::parse(&manifest.to_bytes()).expect("valid"), manifest);
     let text = String::from_utf8(manifest.to_bytes()).expect("JSON");
     for broken in [
@@ -160,7 +160,7 @@ impl Run {
                 let next = Offset::new((first.raw() + length).min(end));
                 if first < next {
                     self.todo.extend([Todo::Declare, Todo::Commit, Todo::Publish]);
-                    self.swap(store, held().declared(&self.name, (first, next), 1));
+                    self.swap(store, held().declared(&self.name, first..next, 1));
                 }
             }
             Todo::Commit => self.swap(store, held().committed(&self.name, 1)),

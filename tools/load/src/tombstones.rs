@@ -39,7 +39,7 @@ impl Tombstones {
     }
 
     /// Notes that all before `position` is fetched, and that the partition ended at `end` at some time.
-    pub fn advance(&mut self, position: Offset, (end, at): (Offset, Timestamp)) {
+    pub fn advance(&mut self, position: Offset, end: Offset, at: Timestamp) {
         let reached = |(end, _): &mut (Offset, Timestamp)| position >= *end;
         self.fetched = self.ahead.take_if(reached).or(self.fetched);
         if position >= end {
@@ -72,9 +72,9 @@ mod tests {
         let mut watch = Tombstones::new(100, offset(0), None, true);
         assert!(!watch.may_have_expired(time(0), time(500)));
         watch.read(offset(0), time(0), true);
-        watch.advance(offset(5), (offset(10), time(50)));
+        watch.advance(offset(5), offset(10), time(50));
         assert!(watch.may_have_expired(time(99), time(100)) && !watch.may_have_expired(time(0), time(99)));
-        watch.advance(offset(12), (offset(20), time(90)));
+        watch.advance(offset(12), offset(20), time(90));
         assert!(watch.may_have_expired(time(0), time(150)) && !watch.may_have_expired(time(0), time(149)));
         assert_eq!((watch.since(offset(9)), watch.since(offset(10))), (None, Some(time(50))));
     }
