@@ -91,6 +91,17 @@ pub fn merge<O: RoleOptions>(
             .findings
             .push(Finding { origin, outcome: Outcome::Error("the file is empty".to_owned()) });
     }
+    apply(&translation, &mut table, &mut origins);
+    let mut options = O::deserialize(Value::Table(table))?;
+    options.common().origins = origins;
+    if translation.option("data-dir").is_none() {
+        options.common().data_dir = own_dir;
+    }
+    Ok((options, translation))
+}
+
+/// Writes the translated settings into the options, and notes where each comes from.
+fn apply(translation: &Translation, table: &mut Table, origins: &mut Origins) {
     let directories = translation.directories.iter().map(|(_, dir)| dir.into());
     origins.kafkas_directories = translation.has_kafkas_file.then(|| directories.collect());
 
@@ -118,12 +129,6 @@ pub fn merge<O: RoleOptions>(
         origins.locations.insert(name, origin.location());
     }
     origins.warnings = translation.warnings();
-    let mut options = O::deserialize(Value::Table(table))?;
-    options.common().origins = origins;
-    if translation.option("data-dir").is_none() {
-        options.common().data_dir = own_dir;
-    }
-    Ok((options, translation))
 }
 
 /// What flags, `LOGGOS_` variables and the TOML file have set.

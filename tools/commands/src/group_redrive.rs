@@ -265,15 +265,9 @@ impl Redrive<'_> {
         self.republished += messages.len();
         self.save(id, gone.map_or(letters[letters.len() - 1].at.next(), |letter| letter.at)).await?;
         let Some(Letter { at, offset, copy, .. }) = gone else { return Ok(()) };
-        Err(Failure::Failed(format!(
-            "record {offset} of {source} no longer exists; {}{}",
-            if copy.is_some() {
-                "return its copy with --republish, or "
-            } else {
-                "skip all such letters with --republish, or "
-            },
-            self.how_to_skip(id, *at)
-        )))
+        let remedy = if copy.is_some() { "return its copy" } else { "skip all such letters" };
+        let advice = format!("{remedy} with --republish, or {}", self.how_to_skip(id, *at));
+        Err(Failure::Failed(format!("record {offset} of {source} no longer exists; {advice}")))
     }
 
     fn how_to_skip(&self, TopicPartition { topic, partition }: &TopicPartition, letter: Offset) -> String {

@@ -118,17 +118,7 @@ impl Topic {
 
     async fn decide(&mut self, pass: &Pass<'_>) -> Result<TopicState, Trouble> {
         let Pass { source, from, to, .. } = *pass;
-        source.spec.selection.target(&self.name).ok_or_else(|| Trouble::NameTooLong(self.name.clone()))?;
-        let (metadata, copy) = (&from.metadata.topics[&self.name], to.metadata.topics.get(&self.target));
-        for known in [Some(metadata), copy].into_iter().flatten() {
-            known.error.ok().map_err(|code| self.failed(ClientError::refused("reading metadata", code)))?;
-        }
-        if self.name == self.target
-            && from.cluster_id == to.cluster_id
-            && from.metadata.brokers == to.metadata.brokers
-        {
-            return Err(Trouble::Itself(self.name.clone()));
-        }
+        let (metadata, copy) = self.metadata(pass)?;
         let (theirs, ours) = (from.origin(&self.name), to.origin(&self.target));
         let returning = theirs.filter(|origin| origin.has_passed(&to.cluster_id));
         if let Some(origin) = returning
@@ -154,11 +144,7 @@ impl Topic {
         let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
         let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
         if was_fenced && mode == Some(ASSIGNED) {
-            for (pair, is_same) in self.compare(pass, &ids, &in_target).await? {
-                let lacks_records = !is_same || pair.in_target.end < pair.in_source.end;
-                self.troubles.extend(lacks_records.then_some(Trouble::Opened(pair.source)));
-            }
-            return Ok(TopicState::Opened);
+            return self.opened(pass, &ids, &in_target).await;
         }
         // Origins expire, so `--reverse` doesn't depend on them.
         if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
@@ -180,11 +166,7 @@ impl Topic {
         let plan = self.plan(pass, (metadata, &configs), replicas(copy), mode == Some(GIVEN));
         let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
         let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
-        self.left_behind.extend(plan.left_behind.iter().cloned());
-        self.troubles.extend(plan.shorter(&in_target).into_iter().map(|(name, value, planned)| {
-            let [name, value, planned] = [name, value, planned].map(str::to_owned);
-            Trouble::KeepsLess { target: self.target.clone(), name, value, planned }
-        }));
+        self.note_shortfalls(&plan, &in_target);
         let rules = rules(pass, &in_target);
         let origin = Origin {
             clusters: theirs.cloned().unwrap_or_default().through(&from.cluster_id, &to.cluster_id),
@@ -202,6 +184,48 @@ impl Topic {
             tombstone_ms: configs.tombstone_ms(),
         });
         Ok(TopicState::Mirroring)
+    }
+
+    /// The metadata of the topic and of its copy, unless they rule mirroring out.
+    fn metadata<'a>(
+        &self,
+        pass: &Pass<'a>,
+    ) -> Result<(&'a TopicMetadata, Option<&'a TopicMetadata>), Trouble> {
+        let Pass { source, from, to, .. } = *pass;
+        source.spec.selection.target(&self.name).ok_or_else(|| Trouble::NameTooLong(self.name.clone()))?;
+        let (metadata, copy) = (&from.metadata.topics[&self.name], to.metadata.topics.get(&self.target));
+        for known in [Some(metadata), copy].into_iter().flatten() {
+            known.error.ok().map_err(|code| self.failed(ClientError::refused("reading metadata", code)))?;
+        }
+        if self.name == self.target
+            && from.cluster_id == to.cluster_id
+            && from.metadata.brokers == to.metadata.brokers
+        {
+            return Err(Trouble::Itself(self.name.clone()));
+        }
+        Ok((metadata, copy))
+    }
+
+    /// Notes the partitions whose copies were opened for producers before they were complete.
+    async fn opened(
+        &mut self,
+        pass: &Pass<'_>,
+        ids: &TopicIds,
+        in_target: &[ConfigValue],
+    ) -> Result<TopicState, Trouble> {
+        for (pair, is_same) in self.compare(pass, ids, in_target).await? {
+            let lacks_records = !is_same || pair.in_target.end < pair.in_source.end;
+            self.troubles.extend(lacks_records.then_some(Trouble::Opened(pair.source)));
+        }
+        Ok(TopicState::Opened)
+    }
+
+    fn note_shortfalls(&mut self, plan: &TopicPlan, in_target: &[ConfigValue]) {
+        self.left_behind.extend(plan.left_behind.iter().cloned());
+        self.troubles.extend(plan.shorter(in_target).into_iter().map(|(name, value, planned)| {
+            let [name, value, planned] = [name, value, planned].map(str::to_owned);
+            Trouble::KeepsLess { target: self.target.clone(), name, value, planned }
+        }));
     }
 
     /// Applies `--on-recreated replace` to a topic whose copy is of another topic by that name.

@@ -155,28 +155,25 @@ fn name(files: &[PathBuf], index: usize) -> String {
     files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
 }
 
+impl Options {
+    /// The topic and the files.
+    fn take_arguments(&mut self) -> Result<(Option<TopicName>, Vec<PathBuf>), Failure> {
+        let files = std::mem::take(&mut self.files);
+        let (None, Some(first)) = (&self.topic, &self.first) else {
+            return Ok((self.topic.take(), self.first.take().into_iter().chain(files).collect()));
+        };
+        let name = first.to_string_lossy();
+        if self.input.is_json() && files.is_empty() && first.is_file() && !has_redirected_stdin() {
+            let advice = "name a topic before it, or send it to stdin for the topics that its lines name";
+            return Err(Failure::Usage(format!("'{name}' is a file, but stands for the topic; {advice}")));
+        }
+        Ok((Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?), files))
+    }
+}
+
 pub async fn run(mut options: Options) -> Result<(), Failure> {
     let started = Instant::now();
-    let (topic, files) = match (options.topic, options.first) {
-        (None, Some(first)) => {
-            let name = first.to_string_lossy();
-            if options.input.is_json()
-                && options.files.is_empty()
-                && first.is_file()
-                && !has_redirected_stdin()
-            {
-                let advice = "name a topic before it, or send it to stdin for the topics that its lines name";
-                return Err(Failure::Usage(format!(
-                    "'{name}' is a file, but stands for the topic; {advice}"
-                )));
-            }
-            (
-                Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?),
-                options.files,
-            )
-        }
-        (topic, first) => (topic, first.into_iter().chain(options.files).collect()),
-    };
+    let (topic, files) = options.take_arguments()?;
     let (is_json, whole) = (options.input.is_json(), options.input.whole_file);
     // An empty line is no JSON.
     options.input.skip_blank_lines |= options.schemas.encodes_values() && !options.input.tombstone;
@@ -189,12 +186,9 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
         config.max_request_bytes = limit as usize;
         config.batch_bytes = config.batch_bytes.min(limit as usize);
     }
-    let (record_limit, raw) = (config.max_request_bytes, options.raw);
-    let framing = Framing {
-        limit: record_limit * if is_json || encoder.is_some() { JSON_EXPANSION } else { 1 },
-        raw,
-        whole,
-    };
+    let record_limit = config.max_request_bytes;
+    let expansion = if is_json || encoder.is_some() { JSON_EXPANSION } else { 1 };
+    let framing = Framing { limit: record_limit * expansion, raw: options.raw, whole };
     let producer = Producer::with_security(config, cluster.security().clone());
     let mut sender = Sender {
         producer: &producer,

@@ -43,7 +43,18 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
         writeln!(out, "Left behind:")?;
         registry.left_behind.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
     }
-    let is_cluster = brokers.iter().chain(controllers).any(|node| *node != me);
+    print_next_steps(&mut out, data_dir, plan, me, written)
+}
+
+fn print_next_steps(
+    out: &mut impl Write,
+    data_dir: &Path,
+    plan: &Plan,
+    me: BrokerId,
+    written: &Written,
+) -> io::Result<()> {
+    let (controllers, findings) = (&plan.metadata.controllers, &written.findings);
+    let is_cluster = plan.brokers().iter().chain(controllers).any(|node| *node != me);
     // KRaft's file names the ensemble's servers.
     let servers = if is_cluster && controllers.is_empty() { " --servers HOST,HOST,HOST" } else { "" };
     writeln!(
