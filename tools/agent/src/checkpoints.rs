@@ -28,7 +28,7 @@ const PREFIX: usize = 9;
 /// The state that one line saves.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State<C = Cursor, A = Archived> {
+pub enum ReadProgress<C = Cursor, A = Archived> {
     /// The files beside a log that need no reading.
     Archive(Vec<A>),
     /// How far a log was read; `None` if it was removed.
@@ -41,7 +41,7 @@ pub enum State<C = Cursor, A = Archived> {
 /// lines.
 type Key = (u8, Arc<str>);
 
-impl<C, A> State<C, A> {
+impl<C, A> ReadProgress<C, A> {
     const fn part(&self) -> u8 {
         match self {
             Self::Archive(_) => 0,
@@ -63,7 +63,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub fn new(version: u64, path: Arc<str>, state: &State) -> Self {
+    pub fn new(version: u64, path: Arc<str>, state: &ReadProgress) -> Self {
         let json =
             serde_json::to_string(&(version, &path, state)).expect("the state has no maps and no floats");
         Self {
@@ -118,14 +118,14 @@ impl Checkpoints {
             if index.lines.binary_search(&number).is_ok() {
                 let unknown =
                     || io::Error::other(format!("line {} of {FILE} is of a newer release", number + 1));
-                match decode::<State>(line).ok_or_else(unknown)? {
-                    (_, path, State::Archive(archive)) => {
+                match decode::<ReadProgress>(line).ok_or_else(unknown)? {
+                    (_, path, ReadProgress::Archive(archive)) => {
                         restored.logs.entry(path).or_default().archive = archive
                     }
-                    (_, path, State::Cursor(cursor)) => {
+                    (_, path, ReadProgress::Cursor(cursor)) => {
                         restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()
                     }
-                    (_, _, State::Scanned) => restored.has_scanned = true,
+                    (_, _, ReadProgress::Scanned) => restored.has_scanned = true,
                 }
             }
             Ok(())
@@ -215,7 +215,7 @@ pub fn last_written(dir: &Path) -> io::Result<SystemTime> {
 fn index(path: &Path) -> io::Result<Index> {
     let (mut index, mut newest) = (Index::default(), BTreeMap::<Key, _>::new());
     for_each_line(path, |number, line| {
-        if let Some((version, path, state)) = decode::<State<IgnoredAny, IgnoredAny>>(line) {
+        if let Some((version, path, state)) = decode::<ReadProgress<IgnoredAny, IgnoredAny>>(line) {
             let entry = (version, number, if state.is_empty() { 0 } else { line.len() as u64 });
             newest
                 .entry((state.part(), path))
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     fn checkpoint(version: u64, path: &str, exists: bool) -> Checkpoint {
-        Checkpoint::new(version, path.into(), &State::Cursor(exists.then(Cursor::default)))
+        Checkpoint::new(version, path.into(), &ReadProgress::Cursor(exists.then(Cursor::default)))
     }
 
     fn paths(dir: &Path) -> Vec<String> {

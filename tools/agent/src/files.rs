@@ -10,7 +10,7 @@ use bytes::Bytes;
 use loggos_runtime::options;
 use tokio::sync::mpsc;
 
-use crate::checkpoints::{Checkpoint, Restored, State, last_written};
+use crate::checkpoints::{Checkpoint, ReadProgress, Restored, last_written};
 use crate::config::Config;
 use crate::directories::nanoseconds;
 use crate::discovery::Discovery;
@@ -153,7 +153,7 @@ impl Follower {
             let is_busy = self.tail.step() || path.is_some();
             self.collect_output()?;
             if self.changed.is_empty() && std::mem::take(&mut self.tail.is_first_scan) {
-                self.checkpoint(Arc::default(), &State::Scanned);
+                self.checkpoint(Arc::default(), &ReadProgress::Scanned);
             }
             if !is_busy && self.run.once {
                 let since = *caught_up_at.get_or_insert(self.started.elapsed());
@@ -212,8 +212,8 @@ impl Follower {
                 Output::Records { path, input, records, bytes } => {
                     self.add_records(&path, &input, records, bytes)
                 }
-                Output::Cursor(path, cursor) => self.checkpoint(path, &State::Cursor(cursor)),
-                Output::Archive(path, archive) => self.checkpoint(path, &State::Archive(archive)),
+                Output::Cursor(path, cursor) => self.checkpoint(path, &ReadProgress::Cursor(cursor)),
+                Output::Archive(path, archive) => self.checkpoint(path, &ReadProgress::Archive(archive)),
                 Output::Unread(path, reason, detail) => {
                     self.status.unread.resolve(&path, Some(reason));
                     self.status.unread.report(&path, reason, &detail);
@@ -271,7 +271,7 @@ impl Follower {
         }));
     }
 
-    fn checkpoint(&mut self, path: Arc<str>, state: &State) {
+    fn checkpoint(&mut self, path: Arc<str>, state: &ReadProgress) {
         self.version += 1;
         let origin = Origin::File(Box::new(Checkpoint::new(self.version, path, state)));
         match self.batch.last_mut() {

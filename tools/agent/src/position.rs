@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoints::{Checkpoint, Checkpoints, Restored, State};
+use crate::checkpoints::{Checkpoint, Checkpoints, ReadProgress, Restored};
 use crate::file_identity::{FileId, FileStat, Fingerprint, Span};
 use crate::item::Origin;
 use crate::pattern::normalize;
@@ -142,10 +142,12 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
     }
     for (path, log) in logs {
         restored.version += 1;
-        for state in [State::Archive(log.archive.clone()), State::Cursor(Some(log.cursor.clone()))] {
+        for state in
+            [ReadProgress::Archive(log.archive.clone()), ReadProgress::Cursor(Some(log.cursor.clone()))]
+        {
             checkpoints.add(Checkpoint::new(restored.version, Arc::clone(&path), &state));
         }
-        checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &State::Scanned));
+        checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &ReadProgress::Scanned));
         restored.has_scanned = true;
         restored.logs.insert(path, log);
     }

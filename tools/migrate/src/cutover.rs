@@ -149,7 +149,7 @@ async fn attempt(
 
     let (records, differing) = migration.compare(direction, &source, &target).await;
     check(differing)?;
-    check(offsets::copy((from, to), &source, &target).await?)?;
+    check(offsets::copy(from, to, &source, &target).await?)?;
     let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
     let absent = checks::absent(topics, &target, to.name);
     let is_config = |finding: &Finding| matches!(finding, Finding::Config { .. });

@@ -223,8 +223,7 @@ impl<'a> Migration<'a> {
                     ) {
                         Ok((here, there)) => {
                             let is_last = range.end == original.end;
-                            let at =
-                                samples::first_difference((&here, &there), copy.start, is_last, tolerance);
+                            let at = samples::first_difference(&here, &there, copy.start, is_last, tolerance);
                             (here.len(), at.map(|at| Finding::Differs(partition.clone(), at)))
                         }
                         // The sample was deleted since the snapshot.

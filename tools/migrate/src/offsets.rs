@@ -18,7 +18,8 @@ use crate::side::{IN_FLIGHT, Side};
 
 /// Returns the groups whose offsets could not be set.
 pub async fn copy(
-    (from, to): (&Side, &Side),
+    from: &Side,
+    to: &Side,
     source: &Snapshot,
     target: &Snapshot,
 ) -> Result<Vec<Finding>, MigrateError> {
@@ -37,14 +38,14 @@ pub async fn copy(
                 .keys()
                 .all(|partition| original.is_some_and(|group| group.offsets.contains_key(partition)))
         {
-            to.retrying(|| follow_deletions((from, to), id, copy)).await?;
+            to.retrying(|| follow_deletions(from, to, id, copy)).await?;
         }
     }
     Ok(active.into_iter().flatten().collect())
 }
 
 /// Deletes the offsets that the source has deleted, unless the group has committed in the target.
-async fn follow_deletions((from, to): (&Side, &Side), id: &GroupId, copy: &Group) -> Result<(), ClientError> {
+async fn follow_deletions(from: &Side, to: &Side, id: &GroupId, copy: &Group) -> Result<(), ClientError> {
     let copied = to.groups.copied(id.as_str()).await?;
     if !copy
         .offsets
@@ -75,7 +76,7 @@ async fn follow_deletions((from, to): (&Side, &Side), id: &GroupId, copy: &Group
 
 /// Before the roles of these topics change: records in `to` which of its offsets `from` has got, so that
 /// a reset since then follows.
-pub async fn turn_around((from, to): (&Side, &Side), target: &Snapshot) -> Result<(), MigrateError> {
+pub async fn turn_around(from: &Side, to: &Side, target: &Snapshot) -> Result<(), MigrateError> {
     let each = stream::iter(&target.groups).map(|(id, group)| async move {
         let mut copied = from.retrying(|| from.groups.copied(id.as_str())).await?;
         copied.retain(|partition, _| group.offsets.contains_key(partition));

@@ -80,7 +80,7 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
     let turning =
         migration.snapshot(&migration.old, &survey.old_topics(|phase| phase == Phase::Promoted)).await?;
-    offsets::turn_around(migration.sides(Direction::Back), &turning).await?;
+    offsets::turn_around(&migration.new, &migration.old, &turning).await?;
     state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
     // Apache Kafka would replace or reject the records' times. The cutover restores these configs.
     for (name, value) in KEEPS_TIMES {
@@ -110,7 +110,7 @@ async fn finish(
     }
     // The mirror has closed them if the old cluster is Loggos too.
     old.set_config(&to_change(&verified.target, topics, APPEND_OFFSETS, OPEN), APPEND_OFFSETS, OPEN).await?;
-    offsets::turn_around((old, new), &verified.source).await?;
+    offsets::turn_around(old, new, &verified.source).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
     let has_fillers = |topic: &Topic| topic.config(APPEND_OFFSETS).is_none() && topic.is_compacted();
     output::section(

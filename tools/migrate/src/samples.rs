@@ -79,7 +79,8 @@ impl Tolerance {
 /// The first offset at which a copy that starts at `copy_start` isn't the original. `is_last` says that the
 /// sample reaches the original's end.
 pub fn first_difference(
-    (original, copy): (&Sample, &Sample),
+    original: &Sample,
+    copy: &Sample,
     copy_start: Offset,
     is_last: bool,
     tolerance: Tolerance,
@@ -119,7 +120,7 @@ mod tests {
     fn only_compaction_and_retention_excuse_a_missing_record() {
         let original = sample(&[(1, "a"), (2, "b")]);
         let compare = |copy: &[_], start, tolerance| {
-            first_difference((&original, &sample(copy)), Offset::new(start), true, tolerance).map(Offset::raw)
+            first_difference(&original, &sample(copy), Offset::new(start), true, tolerance).map(Offset::raw)
         };
         let (strict, compacted) =
             (Tolerance::default(), Tolerance { is_compacted: true, ..Tolerance::default() });

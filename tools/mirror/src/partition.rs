@@ -72,7 +72,8 @@ impl Partition {
         pair: &Pair,
         copying: &Copying,
         identity: Option<Identity>,
-        (stored, now): (Option<Checked>, Timestamp),
+        stored: Option<Checked>,
+        now: Timestamp,
     ) -> PartitionCopy {
         let (end, first) = (pair.in_target.end, pair.in_source.start);
         let is_empty = end == Offset::ZERO;

@@ -163,7 +163,7 @@ impl Topic {
             }
         }
         self.grow(pass, metadata, copy).await?;
-        let plan = self.plan(pass, (metadata, &configs), replicas(copy), mode == Some(GIVEN));
+        let plan = self.plan(pass, metadata, &configs, replicas(copy), mode == Some(GIVEN));
         let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
         let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
         self.note_shortfalls(&plan, &in_target);
@@ -327,7 +327,8 @@ impl Topic {
     fn plan(
         &self,
         pass: &Pass<'_>,
-        (metadata, configs): (&TopicMetadata, &[ConfigValue]),
+        metadata: &TopicMetadata,
+        configs: &[ConfigValue],
         most_replicas: usize,
         is_given: bool,
     ) -> TopicPlan {
@@ -347,7 +348,7 @@ impl Topic {
         metadata: &TopicMetadata,
         configs: &[ConfigValue],
     ) -> Result<(), ClientError> {
-        let plan = self.plan(pass, (metadata, configs), pass.to.metadata.brokers.len(), true);
+        let plan = self.plan(pass, metadata, configs, pass.to.metadata.brokers.len(), true);
         let mut set = plan.configs;
         set.retain(|name, _| configs.iter().any(|config| config.name == *name && !config.is_default));
         let given = BTreeMap::from([(APPEND_OFFSETS.to_owned(), GIVEN.to_owned())]);

@@ -147,6 +147,13 @@ struct Restore {
     history: Arc<History>,
 }
 
+/// A restore whose objects are not checked yet.
+struct Planned {
+    chosen: Summary,
+    plan: Plan,
+    missing: Vec<Missing>,
+}
+
 /// A restore that has changed nothing yet.
 struct Prepared {
     chosen: Summary,
@@ -300,7 +307,7 @@ impl Restore {
             self.begin(Progress { snapshot: chosen.number, scope: options.scope.clone(), missing: stored })
                 .await?;
             self.hand_over(&catalog, true).await?;
-            writer::write(&target.registry, &plan, (heads.nodes, offsets), generation).await?;
+            writer::write(&target.registry, &plan, heads.nodes, offsets, generation).await?;
             let owner = self.newest().await?.cluster_id;
             if self.writes() && owner != target.cluster_id {
                 return Err(RestoreError::TakenOver(owner));
@@ -376,11 +383,8 @@ impl Restore {
     }
 
     /// The old owner neither reads nor collects the parts of a later `generation`.
-    async fn prepare(
-        &self,
-        (chosen, plan, missing): (Summary, Plan, Vec<Missing>),
-        generation: u32,
-    ) -> Result<Prepared, RestoreError> {
+    async fn prepare(&self, planned: Planned, generation: u32) -> Result<Prepared, RestoreError> {
+        let Planned { chosen, plan, missing } = planned;
         let mut heads =
             heads::convert(&self.history, &plan, generation, !self.writes(), !self.options.quick).await?;
         heads.missing.extend(missing);
@@ -431,7 +435,7 @@ impl Restore {
         kept: &[Summary],
         brokers: &Brokers,
         begun: Option<u64>,
-    ) -> Result<(Summary, Plan, Vec<Missing>), RestoreError> {
+    ) -> Result<Planned, RestoreError> {
         let Self { options, target, .. } = self;
         let Choice { summary: chosen, snapshot, nodes, skipped, missing, paused } =
             self.choose(kept, begun).await?;
@@ -460,7 +464,7 @@ impl Restore {
             inherited.map(|one| format!("{}, --at @{}", date(one.time), one.time)),
         );
         target.check_empty(&plan, begun.is_some()).await?;
-        Ok((chosen, plan, missing))
+        Ok(Planned { chosen, plan, missing })
     }
 
     /// Gives the cluster its catalog. While `is_restoring`, it neither takes snapshots nor deletes objects.

@@ -19,7 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub async fn write(
     registry: &Registry,
     plan: &Plan,
-    (heads, offsets): (Nodes, Nodes),
+    heads: Nodes,
+    offsets: Nodes,
     generation: u32,
 ) -> Result<(), RegistryError> {
     let (keep, held) = (|_: &str, _: &[u8], found: &[u8]| found.to_vec(), plan::held_group());

@@ -74,7 +74,7 @@ pub async fn run(
     let portion = config.max_records;
     let consumer = ShareConsumer::with_security(config, names, cluster.security().clone());
     let printed = tokio::select! {
-        printed = queue.print(&consumer, (max.unwrap_or(u64::MAX), portion), ends.as_ref(), output) => printed,
+        printed = queue.print(&consumer, max.unwrap_or(u64::MAX), portion, ends.as_ref(), output) => printed,
         signal = signals::next() => signal.map(drop).map_err(Failure::from),
     };
     let closed = consumer.close().await;
@@ -133,7 +133,8 @@ impl Queue {
     async fn print(
         &self,
         consumer: &ShareConsumer,
-        (mut left, portion): (u64, u32),
+        mut left: u64,
+        portion: u32,
         ends: Option<&BTreeMap<TopicPartition, Offset>>,
         mut output: Output,
     ) -> Result<(), Failure> {

@@ -138,7 +138,7 @@ impl Plan {
                 let remaining = partition.complete_replicas(|broker| !gone.contains(broker));
                 let mut states = Vec::new();
                 for broker in &remaining {
-                    match replica(summary, *broker, (name, topic_id), *id) {
+                    match replica(summary, *broker, name, topic_id, *id) {
                         Some(replica) => states.extend(replica.state.as_ref()),
                         None => absent.entry(*broker).or_default().push(format!("{name}-{id}")),
                     }
@@ -245,7 +245,8 @@ fn checked(resource: ConfigResourceType, key: &str, value: &str) -> Result<Confi
 fn replica<'a>(
     summary: &'a Summary,
     broker: BrokerId,
-    (topic, topic_id): (&TopicName, TopicId),
+    topic: &TopicName,
+    topic_id: TopicId,
     partition: PartitionId,
 ) -> Option<&'a Replica> {
     let replica = summary.nodes.get(&broker)?.replicas.get(topic)?.get(&partition)?;

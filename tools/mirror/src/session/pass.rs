@@ -229,7 +229,7 @@ impl Session<'_> {
             {
                 let target = TopicPartition::new(topic.target.clone(), source_tp.partition);
                 source_tps.push((source_tp.clone(), copying.clone()));
-                checks.push(self.check(from, to, (source_tp.clone(), target), copying));
+                checks.push(self.check(from, to, source_tp.clone(), target, copying));
             }
         }
         let mut checked = concurrently(checks).await;
@@ -260,7 +260,7 @@ impl Session<'_> {
                     let stored =
                         to.origins.get(&pair.target).filter(|(origin, _)| origin.ids == partition.ids);
                     let stored = stored.and_then(|(origin, _)| origin.checked);
-                    fresh.insert(source_tp, partition.resume(&pair, &copying, identity, (stored, now)));
+                    fresh.insert(source_tp, partition.resume(&pair, &copying, identity, stored, now));
                 }
                 Err(trouble) => (partition.trouble, partition.last_stop) = (Some(trouble), None),
             }
@@ -282,7 +282,8 @@ impl Session<'_> {
         &self,
         from: &Survey,
         to: &Survey,
-        (source, target): (TopicPartition, TopicPartition),
+        source: TopicPartition,
+        target: TopicPartition,
         copying: &Copying,
     ) -> Result<Pair, Trouble> {
         let pair = Pair { in_source: from.range(&source)?, in_target: to.range(&target)?, source, target };
