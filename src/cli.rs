@@ -154,7 +154,16 @@ pub enum Exit {
 
 /// All commands and their options.
 pub fn definition() -> clap::Command {
-    Cli::command()
+    without_empty_defaults(Cli::command())
+}
+
+/// An empty default stands for an absent value, so the help doesn't show it.
+fn without_empty_defaults(command: clap::Command) -> clap::Command {
+    let hide = |argument: clap::Arg| match argument.get_default_values() {
+        [default] if default.is_empty() => argument.hide_default_value(true),
+        _ => argument,
+    };
+    command.mut_args(hide).mut_subcommands(without_empty_defaults)
 }
 
 /// Reads the command line, the environment, and the file that they name.
@@ -166,7 +175,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     let is_profile =
         |word: &OsString| word.to_str().is_some_and(|word| word.split('=').next() == Some("--profile"));
     let has_profile = arguments.iter().any(is_profile);
-    let matches = without_unused_variables(Cli::command(), has_profile)
+    let matches = without_unused_variables(definition(), has_profile)
         .try_get_matches_from(arguments)
         .map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;

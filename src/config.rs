@@ -39,56 +39,26 @@ pub struct ServeOptions {
     pub listen: SocketAddr,
 
     /// The HOST:PORT advertised to clients; empty means the listen address
-    #[arg(
-        long,
-        env = "LOGGOS_ADVERTISE",
-        value_name = "HOST:PORT",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_ADVERTISE", value_name = "HOST:PORT", default_value = "")]
     pub advertise: String,
 
     /// The HOST:PORT advertised to other brokers, if it differs from the clients'; empty means the same
-    #[arg(
-        long,
-        env = "LOGGOS_REPLICATION_ADVERTISE",
-        value_name = "HOST:PORT",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_REPLICATION_ADVERTISE", value_name = "HOST:PORT", default_value = "")]
     pub replication_advertise: String,
 
     /// A second HTTP port with only the schema registry and records over HTTP, which --http-listen has too;
     /// empty means none
-    #[arg(
-        long,
-        env = "LOGGOS_API_LISTEN",
-        value_name = "ADDR:PORT",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_API_LISTEN", value_name = "ADDR:PORT", default_value = "")]
     #[serde(default)]
     pub api_listen: String,
 
     /// Run a broker alone, against this ensemble (Loggos' or ZooKeeper's, 3.5 or newer), as
     /// HOST:PORT,…[/chroot]
-    #[arg(
-        long,
-        env = "LOGGOS_COORDINATOR",
-        value_name = "HOST:PORT,…",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…", default_value = "")]
     pub coordinator: String,
 
     /// TLS and login for an external ZooKeeper, in a properties file. Loggos' coordinator needs only --secret
-    #[arg(
-        long,
-        env = "LOGGOS_COORDINATOR_CONFIG",
-        value_name = "FILE",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_COORDINATOR_CONFIG", value_name = "FILE", default_value = "")]
     #[serde(default)]
     pub coordinator_config: String,
 
@@ -97,24 +67,17 @@ pub struct ServeOptions {
     pub broker_id: i32,
 
     /// The id of the cluster, if this combined server founds one; empty means a random id
-    #[arg(long, env = "LOGGOS_CLUSTER_ID", value_name = "ID", default_value = "", hide_default_value = true)]
+    #[arg(long, env = "LOGGOS_CLUSTER_ID", value_name = "ID", default_value = "")]
     #[serde(default)]
     pub cluster_id: String,
 
     /// The rack or zone of this machine: replicas are spread over racks, consumers may read from their own
-    #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "")]
     pub rack: String,
 
     /// The store of tiered topics, the same for all brokers: s3://BUCKET/PREFIX, gs://…, az://… or a
     /// directory. New topics are then tiered by default
-    #[arg(
-        long,
-        env = "LOGGOS_TIER",
-        value_name = "URL",
-        default_value = "",
-        hide_default_value = true,
-        hide_env_values = true
-    )]
+    #[arg(long, env = "LOGGOS_TIER", value_name = "URL", default_value = "", hide_env_values = true)]
     #[serde(default)]
     pub tier: String,
 
@@ -190,14 +153,7 @@ pub struct CommonOptions {
 
     /// A file with the cluster secret, from `loggos secret new` or another server's data directory; it is
     /// copied into a data directory that has none
-    #[arg(
-        long,
-        env = "LOGGOS_SECRET",
-        value_name = "FILE",
-        default_value = "",
-        hide_default_value = true,
-        hide_env_values = true
-    )]
+    #[arg(long, env = "LOGGOS_SECRET", value_name = "FILE", default_value = "", hide_env_values = true)]
     #[serde(default)]
     pub secret: String,
 
@@ -274,13 +230,7 @@ pub struct EnsembleOptions {
 
     /// Where the other servers connect to catch up, which may be --peer-listen; empty takes the port 1000
     /// above that
-    #[arg(
-        long,
-        env = "LOGGOS_BULK_LISTEN",
-        value_name = "ADDR:PORT",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_BULK_LISTEN", value_name = "ADDR:PORT", default_value = "")]
     pub bulk_listen: String,
 
     /// The peer addresses of all servers of a new ensemble, the same list on each machine: the ensemble forms
@@ -290,18 +240,12 @@ pub struct EnsembleOptions {
     pub servers: Vec<String>,
 
     /// Join a running ensemble as a new server, through the server with this peer address
-    #[arg(
-        long,
-        env = "LOGGOS_JOIN",
-        value_name = "HOST[:PORT]",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "LOGGOS_JOIN", value_name = "HOST[:PORT]", default_value = "")]
     pub join: String,
 
     /// The zone of this machine in the ensemble: a lost server is replaced by a spare in the same zone, if
     /// there is one. Empty means the --rack of a combined server
-    #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "")]
     pub zone: String,
 
     /// How often the ensemble's leader sends heartbeats, in milliseconds
@@ -366,7 +310,6 @@ pub struct EnsembleOptions {
         env = "LOGGOS_SUPER_DIGEST",
         value_name = "USER:DIGEST",
         default_value = "",
-        hide_default_value = true,
         hide_env_values = true
     )]
     pub super_digest: String,
