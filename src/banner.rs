@@ -15,9 +15,6 @@ use serde::Serialize;
 use crate::endpoints::shown;
 use crate::error::StartError;
 
-/// The file that records the peer address, if the default port was in use.
-const PEER_FILE: &str = "peer-address";
-
 /// The listeners of a running process.
 #[derive(Serialize)]
 pub struct Addresses {
@@ -51,17 +48,6 @@ impl Addresses {
             .and_then(|()| std::fs::rename(&temporary, &path))
             .map_err(|source| StartError::Write { path, source })
     }
-}
-
-/// The peer address of an earlier start on this directory, if it was not the configured one.
-pub fn saved_peer(dir: &Path) -> Option<SocketAddr> {
-    std::fs::read_to_string(dir.join(PEER_FILE)).ok()?.trim().parse().ok()
-}
-
-/// Records the peer address for the next start, because servers that join will dial it.
-pub fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), StartError> {
-    let path = dir.join(PEER_FILE);
-    std::fs::write(&path, format!("{peer}\n")).map_err(|source| StartError::Write { path, source })
 }
 
 /// The advertised addresses, as one line.

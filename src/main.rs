@@ -6,6 +6,7 @@ mod banner;
 mod cli;
 mod config;
 mod config_check;
+mod coordinator;
 mod endpoints;
 mod error;
 mod foreign_config;

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use loggos_broker::api::LogLevels;
 use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
-use loggos_coordinator::config::descriptor_limit;
-use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::CoordinatorHandle;
 use loggos_embedded::Guard;
 use loggos_import::foreign_data;
 use loggos_protocol::address::host_and_port;
@@ -20,13 +19,14 @@ use loggos_runtime::signals::Shutdown;
 use loggos_runtime::{data_dir, host_address};
 use loggos_runtime::{systemd, telemetry};
 use loggos_trust::Trust;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use crate::banner;
 use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
+use crate::coordinator::{Deployment, coordinator_options, start_coordinator};
 use crate::error::StartError;
 use crate::security_options::{self, Reach};
-use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
+use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
 use crate::{address_space, endpoints, panics, reload};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
@@ -78,12 +78,13 @@ fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
 
 /// Starts the server and runs it until a signal, which may arrive during start-up.
 fn run_until_signal(
-    builder: Builder,
+    mut builder: Builder,
     options: reload::Options,
     started: Instant,
     starting: impl Future<Output = Result<Parts, StartError>>,
 ) -> Result<ExitCode, StartError> {
-    let runtime = runtime(builder)?;
+    raise_descriptor_limit();
+    let runtime = builder.enable_all().build().map_err(StartError::Runtime)?;
     let outcome = runtime.block_on(async {
         let mut shutdown = Shutdown::handle().map_err(StartError::Signals)?;
         options.follow().map_err(StartError::Signals)?;
@@ -133,7 +134,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
             handle.shutdown().await;
             return Err(StartError::WitnessDirectory);
         }
-        Some(supervised(handle, &options.common.data_dir, ensemble, Deployment::Combined, &trust))
+        Some(CoordinatorPart::new(handle, ensemble, Deployment::Combined))
     };
     let broker_options = match coordinator.as_ref().and_then(|part| part.handle.as_ref()) {
         Some(handle) => {
@@ -201,8 +202,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =
             start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust).await?;
-        let coordinator =
-            Some(supervised(coordinator, &common.data_dir, options.ensemble.clone(), part, &trust));
+        let coordinator = Some(CoordinatorPart::new(coordinator, options.ensemble.clone(), part));
         Ok(Parts {
             data_dir: common.data_dir.clone(),
             trust,
@@ -299,22 +299,6 @@ async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Resu
     };
     let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, parts.port.close()).await;
     Ok(code)
-}
-
-/// Wraps a coordination server with the function that restarts it.
-fn supervised(
-    handle: CoordinatorHandle,
-    data_dir: &Path,
-    ensemble: EnsembleOptions,
-    part: Deployment,
-    trust: &Trust,
-) -> CoordinatorPart {
-    let (data_dir, trust) = (data_dir.to_owned(), trust.clone());
-    let start: StartCoordinator = Box::new(move |ensemble| {
-        let (data_dir, trust) = (data_dir.clone(), trust.clone());
-        Box::pin(async move { start_coordinator(&data_dir, &ensemble, part, &trust).await })
-    });
-    CoordinatorPart::new(handle, ensemble, start)
 }
 
 /// Waits until the local ensemble has a leader, and points the broker at all its servers, the local one
@@ -422,104 +406,6 @@ fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, StartEr
     if text.is_empty() { Ok(None) } else { Ok(Some(endpoints::dialable(option, text)?)) }
 }
 
-fn coordinator_options(
-    data_dir: &Path,
-    ensemble: &EnsembleOptions,
-) -> Result<CoordinatorOptions, StartError> {
-    let bulk_listen = match ensemble.bulk_listen.as_str() {
-        "" => None,
-        text => Some(text.parse().map_err(|_| StartError::BulkListen(text.to_owned()))?),
-    };
-    if !loggos_translate::MAX_BUFFER_BYTES.contains(&ensemble.jute_maxbuffer) {
-        return Err(StartError::MaxBuffer(ensemble.jute_maxbuffer));
-    }
-    Ok(CoordinatorOptions {
-        frame_limit: ensemble.jute_maxbuffer,
-        data_dir: data_dir.join("coordinator"),
-        client_listen: ensemble.coordinator_listen,
-        peer_listen: ensemble.peer_listen,
-        bulk_listen,
-        servers: ensemble.server_addresses(),
-        join: ensemble.join_address(),
-        zone: ensemble.zone.clone(),
-        heartbeat: Duration::from_millis(ensemble.heartbeat_ms),
-        lease: Duration::from_millis(ensemble.lease_ms),
-        grow_to: ensemble.grow_to,
-        replace_after: Duration::from_millis(ensemble.replace_after_ms),
-        read_only: ensemble.read_only_mode,
-        reconfig: ensemble.reconfig_enabled,
-        enforce_quota: ensemble.enforce_quota,
-        session_min: Duration::from_millis(ensemble.session_min_ms.into()),
-        session_max: Duration::from_millis(ensemble.session_max_ms.into()),
-        connections_per_address: ensemble.connections_per_address,
-        unused_check: Duration::from_millis(ensemble.unused_check_ms),
-        super_digest: (!ensemble.super_digest.is_empty()).then(|| ensemble.super_digest.clone()),
-        ..CoordinatorOptions::default()
-    })
-}
-
-/// How a coordination server is deployed in its process.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Deployment {
-    Alone,
-    Witness,
-    Combined,
-}
-
-async fn start_coordinator(
-    data_dir: &Path,
-    ensemble: &EnsembleOptions,
-    part: Deployment,
-    trust: &Trust,
-) -> Result<CoordinatorHandle, StartError> {
-    let mut options = CoordinatorOptions {
-        witness: part == Deployment::Witness,
-        ..coordinator_options(data_dir, ensemble)?
-    };
-    if part == Deployment::Combined {
-        // The broker needs most descriptors.
-        options.connections_max = options.connections_max.min(descriptor_limit() / 8);
-    }
-    let default = options.peer_listen;
-    let is_standalone = ensemble.servers.is_empty() && ensemble.join.is_empty();
-    let may_move = is_standalone && default.port() == CoordinatorOptions::default().peer_listen.port();
-    if may_move && let Some(before) = banner::saved_peer(data_dir).filter(|before| is_near(default, *before))
-    {
-        options.peer_listen = before;
-    }
-    let error = match Coordinator::start_with(options.clone(), trust.clone()).await {
-        Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
-        outcome => return Ok(outcome?),
-    };
-    // No peer dials a standalone server, so any port will do. The next start reuses it, for servers that
-    // join.
-    let taken = options.peer_listen;
-    options.peer_listen = free_port_near(default);
-    let handle = Coordinator::start_with(options, trust.clone()).await?;
-    if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
-        handle.shutdown().await;
-        return Err(error.into());
-    }
-    banner::save_peer(data_dir, handle.peer_addr())?;
-    tracing::info!(%taken, instead = %handle.peer_addr(), "another server has the port for peers (--peer-listen)");
-    Ok(handle)
-}
-
-/// How many ports above the default one are tried.
-const FALLBACK_PORTS: u16 = 100;
-
-fn is_near(default: SocketAddr, other: SocketAddr) -> bool {
-    let above = other.port().checked_sub(default.port());
-    default.ip() == other.ip() && above.is_some_and(|above| (1..=FALLBACK_PORTS).contains(&above))
-}
-
-/// A free port not far above the default one.
-fn free_port_near(default: SocketAddr) -> SocketAddr {
-    let ports = default.port() + 1..=default.port() + FALLBACK_PORTS;
-    let mut free = ports.map(|port| SocketAddr::new(default.ip(), port));
-    free.find(|at| std::net::TcpListener::bind(at).is_ok()).unwrap_or(SocketAddr::new(default.ip(), 0))
-}
-
 /// Raises the descriptor limit to the maximum, for the segments of many partitions and for connections.
 fn raise_descriptor_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
@@ -539,9 +425,4 @@ fn thread_pool(threads: usize, is_multi_thread: bool) -> Result<Builder, StartEr
         builder.worker_threads(threads);
     }
     Ok(builder)
-}
-
-fn runtime(mut builder: Builder) -> Result<Runtime, StartError> {
-    raise_descriptor_limit();
-    builder.enable_all().build().map_err(StartError::Runtime)
 }

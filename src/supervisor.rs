@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions, ReplicaSync};
@@ -25,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use crate::banner::Addresses;
 use crate::config::EnsembleOptions;
+use crate::coordinator::{Deployment, start_coordinator};
 use crate::error::StartError;
 use crate::panics;
 
@@ -32,9 +32,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less than this, and is no reason to be unready.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
-
-pub type StartCoordinator =
-    Box<dyn Fn(EnsembleOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, StartError>>>;
 
 /// The restart schedule of a failed part.
 #[derive(Default)]
@@ -80,19 +77,19 @@ pub struct CoordinatorPart {
     /// `None` from a failure of its disk until its next start.
     pub handle: Option<CoordinatorHandle>,
     ensemble: EnsembleOptions,
-    start: StartCoordinator,
+    deployment: Deployment,
     restart: Restart,
 }
 
 impl CoordinatorPart {
     /// Wraps a running server, which keeps its ports across restarts.
-    pub fn new(handle: CoordinatorHandle, mut ensemble: EnsembleOptions, start: StartCoordinator) -> Self {
+    pub fn new(handle: CoordinatorHandle, mut ensemble: EnsembleOptions, deployment: Deployment) -> Self {
         ensemble.peer_listen = handle.peer_addr();
         if handle.takes_clients() {
             ensemble.coordinator_listen = handle.client_addr();
         }
         set_disk_fault_gauge(false);
-        Self { handle: Some(handle), ensemble, start, restart: Restart::default() }
+        Self { handle: Some(handle), ensemble, deployment, restart: Restart::default() }
     }
 }
 
@@ -283,7 +280,8 @@ impl Parts {
             return false;
         }
         tracing::info!("the disk works again; the coordination server recovers its ledger");
-        part.handle = part.restart.started("coordination server", (part.start)(part.ensemble.clone()).await);
+        let started = start_coordinator(&self.data_dir, &part.ensemble, part.deployment, &self.trust).await;
+        part.handle = part.restart.started("coordination server", started);
         set_disk_fault_gauge(part.handle.is_none());
         part.handle.is_some()
     }
