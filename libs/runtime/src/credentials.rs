@@ -1,6 +1,6 @@
 //! A tool's identity: the user of `--client-config`, or else the server whose data directory it can read.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -106,14 +106,7 @@ impl Access {
 
     /// The address of the local server's `kafka`, `coordinator` or `http` port.
     pub fn local_address(&self, port: &str) -> Option<String> {
-        let mut address: SocketAddr = self.addresses[port].as_str()?.parse().ok()?;
-        if address.ip().is_unspecified() {
-            address.set_ip(if address.is_ipv4() {
-                Ipv4Addr::LOCALHOST.into()
-            } else {
-                Ipv6Addr::LOCALHOST.into()
-            });
-        }
-        Some(address.to_string())
+        let address: SocketAddr = self.addresses[port].as_str()?.parse().ok()?;
+        Some(crate::host_address::dialable(address).to_string())
     }
 }

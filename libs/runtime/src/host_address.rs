@@ -8,6 +8,15 @@ pub fn address(ensemble: &str) -> Option<IpAddr> {
     towards(ensemble).or_else(of_default_route)
 }
 
+/// The address at which this machine reaches a listener of its own.
+pub fn dialable(bound: SocketAddr) -> SocketAddr {
+    match bound {
+        _ if !bound.ip().is_unspecified() => bound,
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, bound.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, bound.port()).into(),
+    }
+}
+
 /// The source address of the route to an ensemble; `None` if all its servers are local.
 pub fn towards(ensemble: &str) -> Option<IpAddr> {
     let servers = ensemble.split('/').next().unwrap_or_default();

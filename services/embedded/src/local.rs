@@ -1,7 +1,7 @@
 //! The console and the lag sampler of `loggos serve`. They reach brokers at the replication addresses,
 //! because the advertised ones may not work from inside a container.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
@@ -12,6 +12,7 @@ use loggos_client::{Cluster, ClusterConfig};
 use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, cluster_config, routes};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_runtime::host_address::dialable;
 use loggos_runtime::http::Port;
 use loggos_schema_registry::Store;
 use tokio::task::JoinHandle;
@@ -80,14 +81,6 @@ impl Embedded {
     pub async fn stop(self) {
         self.0.abort();
         let _ = self.0.await;
-    }
-}
-
-fn dialable(bound: SocketAddr) -> SocketAddr {
-    match bound {
-        _ if !bound.ip().is_unspecified() => bound,
-        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, bound.port()).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, bound.port()).into(),
     }
 }
 

@@ -118,21 +118,12 @@ fn dump_batch(
     let mut corruptions = usize::from(crc.is_err());
     if with_records {
         let read = batch.and_then(|batch| records(&batch));
-        match read {
-            Ok(found) => {
-                for record in found {
-                    match record {
-                        Ok(record) => dump_record(&record, out)?,
-                        Err(error) => {
-                            corruptions += 1;
-                            writeln!(out, "  {error}")?;
-                        }
-                    }
-                }
-            }
-            Err(error) => {
-                corruptions += 1;
-                writeln!(out, "  {error}")?;
+        let unreadable = read.as_ref().err().copied();
+        for record in read.into_iter().flatten().chain(unreadable.map(Err)) {
+            corruptions += usize::from(record.is_err());
+            match record {
+                Ok(record) => dump_record(&record, out)?,
+                Err(error) => writeln!(out, "  {error}")?,
             }
         }
     }

@@ -27,14 +27,10 @@ impl Ends {
     }
 
     /// Fails with the first error if no offset was found.
-    pub fn or_error(mut self) -> Result<Self, ClientError> {
-        match self.unknown.pop_first() {
-            Some((_, error)) if self.known.is_empty() => Err(error),
-            Some((partition, error)) => {
-                self.unknown.insert(partition, error);
-                Ok(self)
-            }
-            None => Ok(self),
+    pub fn or_error(self) -> Result<Self, ClientError> {
+        match self.unknown.values().next() {
+            Some(error) if self.known.is_empty() => Err(error.clone()),
+            _ => Ok(self),
         }
     }
 

@@ -77,7 +77,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Add(change) => {
             let status = call(&change.server, "GET", "status").await?;
             let mut voters = voters(&status);
-            voters.extend(change.numbers.iter().map(|number| u64::from(*number)));
+            voters.extend(change.numbers.into_iter().map(u64::from));
             request_change(&change.server, "voters", voters).await
         }
         Command::Replace(Swap { server, old, new }) => {
@@ -86,8 +86,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Recover(options) => super::recover::run(options).await,
         Command::Remove(change) => {
-            request_change(&change.server, "remove", change.numbers.iter().map(|number| u64::from(*number)))
-                .await?;
+            request_change(&change.server, "remove", change.numbers.into_iter().map(u64::from)).await?;
             loggos_runtime::telemetry::complain(
                 "in a secured cluster a removed server still has the secret: stop it, then run `loggos secret replace`",
             );

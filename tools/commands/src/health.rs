@@ -2,12 +2,11 @@
 
 use std::fmt::Display;
 use std::io::Write;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use clap::Args;
 use loggos_runtime::exit::Failure;
-use loggos_runtime::terminal;
+use loggos_runtime::{host_address, terminal};
 use loggos_trust::listen_address;
 use tokio::net::TcpStream;
 
@@ -61,14 +60,5 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
 
 fn dialable(text: &str) -> String {
     let text = text.trim_start_matches("http://").trim_end_matches('/');
-    match listen_address::parse(text) {
-        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => {
-            format!("{}:{}", Ipv4Addr::LOCALHOST, any.port())
-        }
-        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => {
-            format!("[{}]:{}", Ipv6Addr::LOCALHOST, any.port())
-        }
-        Ok(address) => address.to_string(),
-        Err(_) => text.to_owned(),
-    }
+    listen_address::parse(text).map_or(text.to_owned(), |bound| host_address::dialable(bound).to_string())
 }

@@ -90,29 +90,23 @@ fn require_owner(dir: &std::path::Path) -> Result<(), Failure> {
 fn describe(preview: &Preview) -> String {
     let time =
         preview.time.map_or_else(|| "none".to_owned(), |at| humanize::time(at, "%Y-%m-%d %H:%M:%S UTC"));
-    let mut rows = vec![
-        ("cell".to_owned(), preview.ensemble.to_string()),
-        ("this server".to_owned(), preview.server.to_string()),
-        (
-            "last slot".to_owned(),
-            format!("{} ({} not known to be chosen)", preview.slot, preview.unconfirmed),
-        ),
-        ("last zxid".to_owned(), preview.zxid.to_string()),
-        ("last entry".to_owned(), time),
-        ("nodes".to_owned(), preview.nodes.to_string()),
-        ("sessions".to_owned(), preview.sessions.to_string()),
-    ];
+    let mut text = String::new();
+    let mut row = |label: &str, value: &dyn std::fmt::Display| text += &format!("{label:<18}{value}\n");
+    row("cell", &preview.ensemble);
+    row("this server", &preview.server);
+    row("last slot", &format!("{} ({} not known to be chosen)", preview.slot, preview.unconfirmed));
+    row("last zxid", &preview.zxid);
+    row("last entry", &time);
+    row("nodes", &preview.nodes);
+    row("sessions", &preview.sessions);
     if preview.has_lost_votes {
-        rows.push((
-            "corruption".to_owned(),
-            "votes on this disk are lost, so earlier entries may be too".to_owned(),
-        ));
+        row("corruption", &"votes on this disk are lost, so earlier entries may be too");
     }
     for (broker, count) in &preview.in_sync {
-        rows.push((
-            format!("broker {broker}"),
-            format!("in sync for {count} of {} partitions", preview.partitions),
-        ));
+        row(
+            &format!("broker {broker}"),
+            &format!("in sync for {count} of {} partitions", preview.partitions),
+        );
     }
-    rows.iter().map(|(label, value)| format!("{label:<18}{value}\n")).collect()
+    text
 }

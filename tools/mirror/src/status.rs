@@ -1,9 +1,10 @@
 //! Each partition's progress, as JSON at `/status` and as Prometheus metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::report::{Report, TopicState};
@@ -66,7 +67,7 @@ impl Status {
         PROBLEMS.with([("source", source.to_owned())]).set(report.problems().count() as f64);
         let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
         PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
-        let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut sources = self.sources.lock();
         let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
         let shown = &sources[source];
         for gone in before.keys().filter(|partition| !shown.contains_key(*partition)) {
@@ -81,9 +82,7 @@ impl Status {
         while !bar.is_hidden() {
             tokio::time::sleep(DRAW_INTERVAL).await;
             let (mut copied, mut lag) = (0, 0);
-            for (source, partitions) in
-                &*self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-            {
+            for (source, partitions) in &*self.sources.lock() {
                 for (partition, progress) in partitions {
                     let start =
                         starts.entry((source.clone(), partition.clone())).or_insert(progress.mirrored_to);
@@ -97,7 +96,7 @@ impl Status {
     }
 
     pub fn to_json(&self) -> serde_json::Value {
-        let sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let sources = self.sources.lock();
         serde_json::to_value(&*sources).unwrap_or_default()
     }
 }
