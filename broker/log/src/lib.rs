@@ -19,7 +19,7 @@
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
 //! | `direct_read` | the first read of a backlog, around the page cache |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
-//! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
+//! | `transactions`, `producer_store` | markers and committed reads; producer state on disk |
 //! | `producer_limit` | the bound on the producer state of all logs |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
@@ -50,13 +50,13 @@ pub mod import;
 mod index;
 mod integrity;
 mod journal_erasure;
+mod log_core;
 mod open_files;
 mod parallel;
 mod policy;
-mod producer_files;
 mod producer_limit;
+mod producer_store;
 mod producers;
-mod progress;
 mod reader;
 mod recovery;
 mod repair;
@@ -112,10 +112,10 @@ use compaction::Compaction;
 use entry::{Replica, Written};
 use flush::Unflushed;
 use integrity::Integrity;
+use log_core::Core;
 use open_files::OpenFiles;
 use policy::BatchFacts;
-use producer_files::ProducerFiles;
-use progress::Core;
+use producer_store::ProducerFiles;
 use reader::Tail;
 use segment::{Piece, Segment};
 

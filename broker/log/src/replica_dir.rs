@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::LogId;
 use crate::entry::Replica;
-use crate::producer_files::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
+use crate::producer_store::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX};
 
 const REPLICA_FILE: &str = "replica.json";

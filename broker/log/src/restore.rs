@@ -20,7 +20,7 @@ use crate::entry::Change;
 use crate::epochs::Epochs;
 use crate::integrity::{Integrity, log_holes};
 use crate::open_files::OpenFiles;
-use crate::producer_files::{self, ProducerFiles};
+use crate::producer_store::{self, ProducerFiles};
 use crate::producers::{FileId, Producers};
 use crate::segment::{Hole, INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name, is_corruption};
 use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
@@ -434,7 +434,7 @@ impl Recovering {
         self.survey(interval).map_err(&failed)?;
         if self.producers.needs_rebuild() {
             let mut corrupt = Vec::new();
-            self.producers = producer_files::rebuild(&self.segments, start, now, &mut corrupt)?;
+            self.producers = producer_store::rebuild(&self.segments, start, now, &mut corrupt)?;
             self.producers_from = start;
             self.integrity.is_producer_state_partial = !corrupt.is_empty();
             self.integrity.reported.extend(corrupt);

@@ -173,7 +173,7 @@ fn a_crash_at_any_step_of_a_checkpoint_leaves_its_snapshot() {
         let disk = disk.after_crash(at, Faults::default());
         let named = Checkpoint::read(&disk, Path::new("/data")).unwrap().unwrap().logs[0].producer_snapshot;
         assert!(
-            !super::producer_files::load(&disk, &log.dir, named.unwrap()).unwrap().needs_rebuild(),
+            !super::producer_store::load(&disk, &log.dir, named.unwrap()).unwrap().needs_rebuild(),
             "step {at}"
         );
         let (_dir, log) = open(&disk);

@@ -22,7 +22,7 @@ use crate::epochs::Epochs;
 use crate::index::Index;
 use crate::integrity::Integrity;
 use crate::segment::{INDEX_SUFFIX, Indexed, LOG_SUFFIX, file_name};
-use crate::{LogId, TopicConfig, producer_files};
+use crate::{LogId, TopicConfig, producer_store};
 
 /// Kafka's active segment is copied up to this size. Of a larger one, the committed part is linked.
 const ACTIVE_COPIED_MAX: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
@@ -113,7 +113,7 @@ pub(super) fn write(
         torn_bytes: survey.torn_bytes,
     };
     let (producers, producer_snapshot) =
-        producer_files::create(disk, dir, &mut producers).map_err(&failed)?;
+        producer_store::create(disk, dir, &mut producers).map_err(&failed)?;
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
     let record = LogRecord {
         producers_from: None,

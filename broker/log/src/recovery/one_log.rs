@@ -15,7 +15,7 @@ use crate::producers::Producers;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::restore::{Missing, Recovering, open_segments, segments_among};
 use crate::segment::Segment;
-use crate::{LogError, producer_files, replay_fence, swap};
+use crate::{LogError, producer_store, replay_fence, swap};
 
 /// The directory of a replica that no checkpoint describes.
 pub(super) struct Listed {
@@ -65,7 +65,7 @@ pub(super) fn load(
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
     let missing = Missing { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
-        Some(snapshot) => producer_files::load(files.disk().as_ref(), &dir, snapshot)?,
+        Some(snapshot) => producer_store::load(files.disk().as_ref(), &dir, snapshot)?,
         None => Producers::from_inline(record.producers),
     };
     let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
