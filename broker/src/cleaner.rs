@@ -123,7 +123,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     let mut has_backlog = false;
     for (_, partition) in due {
-        while partition.log().awaits_checkpoint() && Instant::now() < deadline {
+        while partition.log().compaction().awaits_checkpoint() && Instant::now() < deadline {
             thread::sleep(CHECKPOINT_POLL);
         }
         has_backlog |= partition.cleaner.clean(CleanerResources {
@@ -139,7 +139,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
 fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     loop {
-        partitions.retain(|partition| match partition.log().erase_deleted(&mut throttle(table)) {
+        partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table)) {
             Ok(is_done) => !is_done,
             // A hole is reported by the repairer.
             Err(LogError::Closed | LogError::Missing { .. }) => false,

@@ -81,7 +81,7 @@ impl Repairer {
             if !partitions.is_empty() {
                 self.table.notify(&partitions);
             }
-            partitions.retain(|partition| !partition.log().holes().is_empty());
+            partitions.retain(|partition| !partition.log().integrity().holes().is_empty());
             CORRUPT_PARTITIONS.set(partitions.len() as f64);
             if !partitions.is_empty() && Instant::now() >= report_at {
                 partitions.iter().for_each(|partition| report(partition));
@@ -91,9 +91,9 @@ impl Repairer {
     }
 
     async fn leave_isr(&self, partitions: &[Arc<Partition>]) {
-        for partition in partitions.iter().filter(|partition| partition.log().needs_survey()) {
+        for partition in partitions.iter().filter(|partition| partition.log().integrity().needs_survey()) {
             let log = Arc::clone(partition.log());
-            if let Ok(Err(error)) = spawn_blocking(move || log.survey()).await {
+            if let Ok(Err(error)) = spawn_blocking(move || log.repairer().survey()).await {
                 tracing::debug!(%error, "can't survey a segment; retrying");
             }
         }
@@ -176,7 +176,7 @@ fn request(partition: &Partition, offset: Offset) -> FetchRequest {
 }
 
 fn report(partition: &Partition) {
-    let holes = partition.log().holes();
+    let holes = partition.log().integrity().holes();
     let offsets: Vec<_> =
         holes.iter().map(|hole| format!("{} to {}", hole.start, hole.end.plus(-1))).collect();
     tracing::error!(

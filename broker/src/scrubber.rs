@@ -94,7 +94,9 @@ impl Scrubber {
             }
             let topic = log.id().topic.clone();
             let scrubbed = spawn_blocking(move || {
-                log.scrub(at, CHUNK_BYTES).and_then(|found| log.survey().map(|()| found))
+                log.repairer()
+                    .scrub(at, CHUNK_BYTES)
+                    .and_then(|found| log.repairer().survey().map(|()| found))
             });
             match scrubbed.await {
                 Ok(Ok(Scrubbed::Intact { next, bytes })) => {

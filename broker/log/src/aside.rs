@@ -14,6 +14,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
 use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name};
+use crate::segment_list::TruncationPoint;
 use crate::{Log, LogError};
 
 /// The subdirectory of the log directory.
@@ -30,16 +31,18 @@ impl Log {
     /// `Full` if there is no space for a copy, and then the rest is still in the log; errors that take the
     /// directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
-        let all = aside_of(&self.dir);
+        let all = aside_of(&self.core.dir);
         let target = all.join(format!("{offset}-{}-{now}", self.log_end()));
         let failed = |error| LogError::io("put records aside in", &target, error);
-        let disk = self.files.disk();
+        let disk = self.core.disk();
         disk.create_dir_all(&target).map_err(failed)?;
         while self.log_end() > offset {
-            self.cancel_cleaning(&mut self.writer.lock())?;
+            self.compaction.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };
-            let (end, segment, position) = self.truncation_point(offset.max(last.base))?;
+            let point = self.segments.truncation_point(offset.max(last.base));
+            let TruncationPoint { end, segment, position } =
+                point.inspect_err(|error| self.integrity.report(error))?;
             if segment != last.base || position >= last.len() {
                 break;
             }
@@ -47,7 +50,7 @@ impl Log {
             self.truncate_to(end)?;
         }
         self.truncate_to(offset)?;
-        if let Err(error) = remove_excess(disk.as_ref(), &all) {
+        if let Err(error) = remove_excess(disk, &all) {
             tracing::debug!(%error, "can't remove older copies of truncated records");
         }
         Ok(disk.real_path(&target).unwrap_or(target))

@@ -98,7 +98,7 @@ impl DirectRead {
         let Self(LogSlice { segment, log, position, len, upto, .. }, reservation) = self;
         let (log, truncations) = (log.upgrade()?, segment.index.lock().truncations);
         // These lookups also cache the pages that those of the fetch need.
-        let first = segment.find_ending_at(position + 1, log.config().index_interval_bytes).ok()??;
+        let first = segment.find_ending_at(position + 1, log.core.index_interval()).ok()??;
         let mut slice = log.read(first.header.base_offset, upto, (len, false)).ok()??;
         if slice.first_len >= LARGE_BATCH_BYTES {
             log.drop_partial_batch(&mut slice);
@@ -113,7 +113,7 @@ impl DirectRead {
         let start = slice.position as usize % DIRECT_ALIGNMENT;
         let mut buffer = Buffer::new((start + slice.len).next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
         let read = file.read_at(&mut buffer, slice.position - start as u64).ok()?;
-        let (epochs, mut next, mut end) = (log.writer.lock().epochs.clone(), slice.base, start);
+        let (epochs, mut next, mut end) = (log.epochs(), slice.base, start);
         for view in batch::scan(buffer.get(start..read.min(start + slice.len))?).map_while(Result::ok) {
             // The ordinary check notes empty batches, of which some clients can't take two in a row.
             let is_usual = view.header.base_offset == next && view.header.record_count > 0;

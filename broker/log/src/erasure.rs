@@ -1,28 +1,20 @@
 //! Erases deleted records from a first segment that starts before the log does.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 
-use crate::compaction::{Output, Swap};
-use crate::reader::scan_error;
+use crate::compaction::Output;
 use crate::segment::{Scanner, Segment};
-use crate::{Log, LogError};
+use crate::segment_list::scan_error;
+use crate::{Cleaner, LogError};
 
 /// The throttle is called once for so many bytes.
 const THROTTLED_BYTES: u64 = 256 << 10;
 
-impl Log {
-    /// The base offset of the first segment, if it may have records from before the log start.
-    pub fn partly_deleted_segment(&self) -> Option<Offset> {
-        let (start, segments) = (self.log_start(), self.segments.read());
-        let first = segments.first().filter(|first| first.len() > 0 && first.base < start)?;
-        (first.erased_before.load(Ordering::Relaxed) < start.raw()).then_some(first.base)
-    }
-
+impl Cleaner<'_> {
     /// Rewrites the first segment without the records before the log start; `throttle` gets the size of each
     /// read. Returns false if it has to be called again after a checkpoint, which it requests. Waits for the
     /// disk.
@@ -30,46 +22,44 @@ impl Log {
     /// # Errors
     /// The disk's, and `Closed` after a truncation. The log stays usable.
     pub fn erase_deleted(&self, throttle: &mut dyn FnMut(usize)) -> Result<bool, LogError> {
-        self.core.check()?;
-        let Some(_rewriting) = self.compaction.rewriting.try_lock() else { return Ok(false) };
-        let (start, interval) = (self.log_start(), self.config().index_interval_bytes);
-        let Some(segment) = self.segments.read().first().cloned() else { return Ok(true) };
+        let log = self.log;
+        log.core.check()?;
+        let Some(_rewriting) = log.compaction.rewriting.try_lock() else { return Ok(false) };
+        let (start, interval) = (log.log_start(), log.core.index_interval());
+        let Some(segment) = log.segments.read().first().cloned() else { return Ok(true) };
         if let Some(hole) = segment.holes().pop() {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
         let first = segment.find_records(segment.base, interval).map_err(|error| scan_error(&segment, error));
         if first
-            .inspect_err(|error| self.report(error))?
+            .inspect_err(|error| log.integrity.report(error))?
             .is_none_or(|first| first.header.base_offset >= start)
         {
             segment.erased_before.store(start.raw(), Ordering::Relaxed);
             return Ok(true);
         }
-        if self.base_after(&segment).is_none() {
-            self.close_active(Offset::new(i64::MAX))?;
+        if log.segments.base_after(&segment).is_none() {
+            log.close_active(Offset::new(i64::MAX))?;
         }
-        let end = self.base_after(&segment).ok_or(LogError::Closed)?;
+        let end = log.segments.base_after(&segment).ok_or(LogError::Closed)?;
         if end <= start {
-            return self.drop_before(start).map(|()| true);
+            return log.segments.drop_before(start).map(|()| true);
         }
-        let truncated_at = match self.allow_swap_before(end) {
+        let truncated_at = match log.compaction.allow_swap_before(end) {
             Err(LogError::Closed) => {
-                self.writer.lock().changes += 1;
-                self.commit.want_checkpoint();
+                log.writer.lock().changes += 1;
+                log.commit.want_checkpoint();
                 return Ok(false);
             }
             allowed => allowed?,
         };
-        let output =
-            self.copy_from(&segment, start..end, throttle).inspect_err(|error| self.report(error))?;
+        let output = self
+            .copy_from(&segment, start..end, throttle)
+            .inspect_err(|error| log.integrity.report(error))?;
         output.segment.erased_before.store(start.raw(), Ordering::Relaxed);
-        let swap = Swap {
-            old: vec![Arc::clone(&segment)],
-            new: Arc::clone(&output.segment),
-            offsets: segment.base..end,
-        };
-        self.commit_swap(&output.path, swap, truncated_at)?;
-        self.writer.lock().changes += 1;
+        let swap = output.swap_for(&segment, end);
+        log.compaction.commit_swap(&output.path, swap, truncated_at)?;
+        log.writer.lock().changes += 1;
         Ok(true)
     }
 
@@ -81,15 +71,11 @@ impl Log {
         throttle: &mut dyn FnMut(usize),
     ) -> Result<Output, LogError> {
         let failed = |error| LogError::io("erase deleted records from", segment.path(), error);
-        let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
-        let mut output = Output::create(self, segment.base).map_err(failed)?;
+        let mut output = Output::create(self.log, segment.base).map_err(failed)?;
         let (mut scanner, mut position, mut next) = (Scanner::new(segment, segment.len()), 0, segment.base);
         while next < kept.end {
-            self.core.check()?;
-            let batch = scanner.batch_at(position).map_err(failed)?;
-            let batch = batch
-                .filter(|batch| segment.follows(next, batch.header.base_offset))
-                .ok_or_else(|| corrupt(position))?;
+            self.log.core.check()?;
+            let batch = scanner.following(position, next, failed)?;
             let header = batch.header;
             if header.next_offset() <= kept.start {
                 output.remove(&header);

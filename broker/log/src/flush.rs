@@ -10,7 +10,6 @@
 //! gaps, and replay never has to scan a segment between two of them.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -19,8 +18,7 @@ use loggos_storage::journal::Lsn;
 
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
-use crate::segment::Segment;
-use crate::{Log, LogError, Recorded, TopicConfig, Writer};
+use crate::{Log, LogError, Recorded, TopicConfig};
 
 /// A log that holds back more than this flushes, whatever its policy says.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -96,6 +94,91 @@ impl Unflushed {
     pub(super) fn reset(&mut self, lsn: Lsn, end: Offset) {
         (self.reset_at, self.gap) = (lsn, self.gap.map(|_| end));
     }
+
+    /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
+    pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig) {
+        let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
+        let is_read = log.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        self.is_direct = !is_read
+            && config.flushes_each_append()
+            && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes));
+    }
+
+    fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
+        let backlog = log.core.journal_backlog.load(Ordering::Relaxed) + self.bytes + more_bytes;
+        self.gap.is_none() && log.commit.may_bypass(backlog, self.reset_at)
+    }
+
+    /// Keeps an appended batch until its flush.
+    pub(super) fn hold(&mut self, written: Written, config: &TopicConfig) {
+        let header = &written.batch.header;
+        if config.never_flushes() {
+            return self.leave_to_checkpoint(header.next_offset());
+        }
+        if self.records == 0 {
+            self.since = (!config.flushes_each_append()).then(Instant::now);
+        }
+        // A batch that compaction has emptied must be flushed too.
+        self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
+        self.bytes += written.batch.len();
+        self.held.push(written);
+    }
+
+    pub(super) fn flush_if_due(&mut self, log: &Log, config: &TopicConfig) {
+        if self.records == 0 {
+            return;
+        }
+        if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
+            self.start_flush(log);
+        } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut self.is_watched, true) {
+            log.commit.watch(log.me.clone());
+        }
+    }
+
+    /// Chooses a route for the held batches, unless they have to wait for earlier ones.
+    fn start_flush(&mut self, log: &Log) {
+        (self.records, self.is_due) = (0, !self.held.is_empty());
+        if self.gap.is_some() {
+            if self.bytes > HELD_BYTES_MAX {
+                self.leave_to_checkpoint(log.log_end());
+            }
+            log.commit.want_checkpoint();
+        } else if self.is_due && self.sync == SegmentSync::Idle {
+            if self.may_bypass(log, 0) && log.commit.syncs().request(&log.me) {
+                self.sync = SegmentSync::Queued;
+            } else {
+                self.journal_held(log);
+            }
+        }
+        self.charge(log);
+    }
+
+    /// Hands the held batches to the journal at once, so that the log's next entry can't overtake them.
+    pub(super) fn journal_held(&mut self, log: &Log) {
+        if self.held.is_empty() {
+            return;
+        }
+        if self.gap.is_some() {
+            self.leave_to_checkpoint(log.log_end());
+            return log.commit.want_checkpoint();
+        }
+        if let Some(active) = log.segments.active()
+            && let Err(error) = active.drain()
+        {
+            log.note_failure(&LogError::io("append to", active.path(), error));
+        }
+        let was_due = self.dirty_bytes >= WRITEBACK_BYTES;
+        self.dirty_bytes += self.bytes;
+        if !was_due && self.dirty_bytes >= WRITEBACK_BYTES {
+            log.commit.want_writeback(log.me.clone());
+        }
+        log.commit.journal_batches(&log.core, self.take());
+    }
+
+    fn charge(&mut self, log: &Log) {
+        let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
+        log.commit.syncs().change_backlog(std::mem::replace(&mut self.charged, bytes), bytes);
+    }
 }
 
 impl Log {
@@ -110,50 +193,9 @@ impl Log {
         self.config().flushes_each_append()
     }
 
-    /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
-    pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &TopicConfig) {
-        let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
-        let is_read = self.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
-        unflushed.is_direct = !is_read
-            && config.flushes_each_append()
-            && (unflushed.sync != SegmentSync::Idle || self.may_bypass(unflushed, bytes));
-    }
-
-    fn may_bypass(&self, unflushed: &Unflushed, more_bytes: usize) -> bool {
-        let backlog = self.core.journal_backlog.load(Ordering::Relaxed) + unflushed.bytes + more_bytes;
-        unflushed.gap.is_none() && self.commit.may_bypass(backlog, unflushed.reset_at)
-    }
-
-    /// Keeps an appended batch until its flush.
-    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &TopicConfig) {
-        let header = &written.batch.header;
-        if config.never_flushes() {
-            return unflushed.leave_to_checkpoint(header.next_offset());
-        }
-        if unflushed.records == 0 {
-            unflushed.since = (!config.flushes_each_append()).then(Instant::now);
-        }
-        // A batch that compaction has emptied must be flushed too.
-        unflushed.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
-        unflushed.bytes += written.batch.len();
-        unflushed.held.push(written);
-    }
-
-    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &TopicConfig) {
-        let unflushed = &mut writer.unflushed;
-        if unflushed.records == 0 {
-            return;
-        }
-        if config.flush_due(unflushed.records, unflushed.waited()) || unflushed.bytes > HELD_BYTES_MAX {
-            self.start_flush(unflushed);
-        } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut unflushed.is_watched, true) {
-            self.commit.watch(self.me.clone());
-        }
-    }
-
     /// Starts flushing everything now.
     pub fn flush(&self) {
-        self.start_flush(&mut self.writer.lock().unflushed);
+        self.writer.lock().unflushed.start_flush(self);
     }
 
     /// Flushes if that is due; returns whether it still waits.
@@ -161,55 +203,10 @@ impl Log {
         let config = self.config();
         let unflushed = &mut self.writer.lock().unflushed;
         if unflushed.records > 0 && config.flush_due(unflushed.records, unflushed.waited()) {
-            self.start_flush(unflushed);
+            unflushed.start_flush(self);
         }
         unflushed.is_watched = unflushed.records > 0;
         unflushed.is_watched
-    }
-
-    /// Chooses a route for the held batches, unless they have to wait for earlier ones.
-    fn start_flush(&self, unflushed: &mut Unflushed) {
-        (unflushed.records, unflushed.is_due) = (0, !unflushed.held.is_empty());
-        if unflushed.gap.is_some() {
-            if unflushed.bytes > HELD_BYTES_MAX {
-                unflushed.leave_to_checkpoint(self.log_end());
-            }
-            self.commit.want_checkpoint();
-        } else if unflushed.is_due && unflushed.sync == SegmentSync::Idle {
-            if self.may_bypass(unflushed, 0) && self.commit.syncs().request(&self.me) {
-                unflushed.sync = SegmentSync::Queued;
-            } else {
-                self.journal_held(unflushed);
-            }
-        }
-        self.charge(unflushed);
-    }
-
-    /// Hands the held batches to the journal at once, so that the log's next entry can't overtake them.
-    pub(super) fn journal_held(&self, unflushed: &mut Unflushed) {
-        if unflushed.held.is_empty() {
-            return;
-        }
-        if unflushed.gap.is_some() {
-            unflushed.leave_to_checkpoint(self.log_end());
-            return self.commit.want_checkpoint();
-        }
-        if let Some(active) = self.active_segment()
-            && let Err(error) = active.drain()
-        {
-            self.note_failure(&LogError::io("append to", active.path(), error));
-        }
-        let was_due = unflushed.dirty_bytes >= WRITEBACK_BYTES;
-        unflushed.dirty_bytes += unflushed.bytes;
-        if !was_due && unflushed.dirty_bytes >= WRITEBACK_BYTES {
-            self.commit.want_writeback(self.me.clone());
-        }
-        self.commit.journal_batches(&self.core, unflushed.take());
-    }
-
-    fn charge(&self, unflushed: &mut Unflushed) {
-        let bytes = if unflushed.sync == SegmentSync::Idle { 0 } else { unflushed.bytes };
-        self.commit.syncs().change_backlog(std::mem::replace(&mut unflushed.charged, bytes), bytes);
     }
 
     /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
@@ -222,7 +219,7 @@ impl Log {
             let first = first.segment;
             unflushed.sync = SegmentSync::Running(unflushed.held.len());
             (unflushed.records, unflushed.is_due) = (0, false);
-            if let Some(active) = self.active_segment().filter(|_| unflushed.is_direct) {
+            if let Some(active) = self.segments.active().filter(|_| unflushed.is_direct) {
                 let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
                 active.reserve_ahead(bytes as u64, self.config().segment_bytes);
             }
@@ -257,13 +254,13 @@ impl Log {
                 self.note_failure(&error);
                 // The journal needs no new space, and a checkpoint restores from it what a full disk has
                 // lost.
-                self.journal_held(unflushed);
+                unflushed.journal_held(self);
             }
         }
         if unflushed.is_due {
-            self.start_flush(unflushed);
+            unflushed.start_flush(self);
         }
-        self.charge(unflushed);
+        unflushed.charge(self);
     }
 
     /// Takes the directory offline, unless only space or descriptors are lacking.
@@ -271,7 +268,7 @@ impl Log {
         self.commit.note(error);
         if error.takes_offline() {
             self.core.fail(error);
-        } else if self.has_lost() {
+        } else if self.segments.has_lost() {
             self.commit.want_checkpoint();
         }
     }
@@ -285,29 +282,15 @@ impl Log {
             unflushed.gap.take_if(|gap| *gap <= recorded.record.end);
         }
         if unflushed.is_due {
-            self.start_flush(unflushed);
+            unflushed.start_flush(self);
         }
-    }
-
-    fn active_segment(&self) -> Option<Arc<Segment>> {
-        self.segments.read().last().cloned()
     }
 
     /// Starts the writeback of what was appended.
     pub(super) fn write_back(&self) {
         self.writer.lock().unflushed.dirty_bytes = 0;
-        for segment in self.dirty_segments() {
+        for segment in self.segments.dirty() {
             segment.write_back();
         }
-    }
-
-    /// Whether a full disk has lost something of it.
-    pub(super) fn has_lost(&self) -> bool {
-        self.failure().is_none() && self.segments.read().iter().any(|segment| segment.lost_from().is_some())
-    }
-
-    /// The segments with bytes that no sync has covered, oldest first.
-    pub(super) fn dirty_segments(&self) -> Vec<Arc<Segment>> {
-        self.segments.read().iter().filter(|segment| segment.is_dirty()).cloned().collect()
     }
 }

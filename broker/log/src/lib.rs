@@ -3,15 +3,16 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `lib` | [`Log`], the writer: append, roll |
-//! | `progress`, `flush` | how far it is flushed, and by which route |
+//! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
+//! | `writer`, `flush` | appends, and the route by which they are flushed |
+//! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
 //! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
 //! | `truncation` | truncation at the end |
-//! | `retention`, `eviction` | expired and deleted records at the start; those that the tier has |
+//! | `retention` | expired and deleted records at the start; those that the tier has |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
-//! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
+//! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `cached_part` | local copies of the tier's parts, which are read like segments |
 //! | `times` | lookups by timestamp |
@@ -43,7 +44,6 @@ mod entry;
 mod epochs;
 mod erasure;
 mod error;
-mod eviction;
 mod file_system_sync;
 mod flush;
 pub mod import;
@@ -66,58 +66,61 @@ mod restore;
 mod retention;
 mod scrub;
 mod segment;
+mod segment_list;
 mod slice_batches;
+mod survey;
 mod swap;
 mod sync_pool;
+mod tail;
 mod times;
 #[cfg(test)]
 mod transaction_tests;
 mod transactions;
 mod truncation;
+mod writer;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
-pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
+pub use compaction::{Cleaned, Cleaner, CleanerResources, CleaningBounds, Compaction};
 pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};
 pub use direct_read::{DirectRead, Prefetched};
 pub use epochs::Epochs;
 pub use error::LogError;
-pub use integrity::Uncertain;
+pub use integrity::LogIntegrity;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
 pub use producer_limit::{ProducerCensus, ProducerGrowth, ReplicaProgress, limit_producers};
+pub use producer_store::ProducerStore;
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,
     ProducerState, Producers, SequenceError, Verdict,
 };
 pub use reader::{LogSlice, ReadAhead};
-pub use repair::Supply;
+pub use repair::{Repairer, Supply};
+pub use retention::Retention;
 pub use scrub::Scrubbed;
+pub use segment_list::Segments;
+pub use survey::Uncertain;
 pub use times::TimedOffset;
 
 use checkpoint::LogRecord;
 use commit::Commit;
-use compaction::Compaction;
-use entry::{Replica, Written};
+use entry::Replica;
 use flush::Unflushed;
-use integrity::Integrity;
 use log_core::Core;
 use open_files::OpenFiles;
-use policy::BatchFacts;
-use producer_store::ProducerFiles;
-use reader::Tail;
-use segment::{Piece, Segment};
+use writer::Writer;
 
 /// Identifies a log: a topic partition, and the incarnation of its replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,42 +176,19 @@ impl Recorded {
     }
 }
 
-/// The end of a log, and what is known of its records.
-struct Writer {
-    epochs: Epochs,
-    unflushed: Unflushed,
-    /// How often anything has changed that a checkpoint holds.
-    changes: u64,
-}
-
+/// Appends, reads and truncates. Each part has its own state and locks. [`Retention`], [`Cleaner`] and
+/// [`Repairer`] are the jobs that change several parts.
 pub struct Log {
     core: Arc<Core>,
-    dir: PathBuf,
-    files: Arc<OpenFiles>,
     commit: Arc<Commit>,
     me: Weak<Self>,
-    config: RwLock<Arc<TopicConfig>>,
     writer: Mutex<Writer>,
-    /// Apart from the writer, so that readers never wait for the disk. Locked last.
-    producers: Mutex<Producers>,
-    /// The producer state lacks the batches before this offset. Changed under the writer's lock.
-    producers_from: AtomicI64,
-    producer_files: Mutex<ProducerFiles>,
-    segments: RwLock<Vec<Arc<Segment>>>,
-    tail: Mutex<Tail>,
+    segments: Arc<Segments>,
+    producers: ProducerStore,
+    compaction: Compaction,
+    integrity: LogIntegrity,
     /// How many more appended bytes go through the page cache for the sake of readers.
     cache_credit: AtomicUsize,
-    compaction: Compaction,
-    integrity: Mutex<Integrity>,
-    /// Held during a survey, so that readers that hit the same corruption share one.
-    surveying: Mutex<()>,
-}
-
-/// Who has sent a batch.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    Producer,
-    Leader,
 }
 
 impl Log {
@@ -220,30 +200,52 @@ impl Log {
         commit: Arc<Commit>,
         config: Arc<TopicConfig>,
     ) -> Arc<Self> {
-        let core = Core::new(id);
-        let writer = Writer {
-            epochs: Epochs::default(),
-            unflushed: Unflushed::new(commit.journal().durable_end()),
-            changes: 0,
-        };
+        let core = Arc::new(Core::new(id, dir, files, config));
+        let segments = Arc::new(Segments::new(&core, &commit));
+        let unflushed = Unflushed::new(commit.journal().durable_end());
         Arc::new_cyclic(|me| Self {
-            core: Arc::new(core),
-            dir,
-            files,
-            commit,
             me: me.clone(),
-            config: RwLock::new(config),
-            writer: Mutex::new(writer),
-            producers: Mutex::default(),
-            producers_from: AtomicI64::new(0),
-            producer_files: Mutex::default(),
-            segments: RwLock::new(Vec::new()),
-            tail: Mutex::new(Tail::default()),
+            writer: Mutex::new(Writer { epochs: Epochs::default(), unflushed, changes: 0 }),
+            producers: ProducerStore::new(&core, &commit),
+            compaction: Compaction::new(&core, &segments),
+            integrity: LogIntegrity::new(&core, &segments, &commit),
             cache_credit: AtomicUsize::new(0),
-            compaction: Compaction::default(),
-            integrity: Mutex::default(),
-            surveying: Mutex::default(),
+            core,
+            commit,
+            segments,
         })
+    }
+
+    #[inline]
+    pub fn segments(&self) -> &Segments {
+        &self.segments
+    }
+
+    #[inline]
+    pub fn compaction(&self) -> &Compaction {
+        &self.compaction
+    }
+
+    #[inline]
+    pub fn integrity(&self) -> &LogIntegrity {
+        &self.integrity
+    }
+
+    #[inline]
+    pub fn producer_store(&self) -> &ProducerStore {
+        &self.producers
+    }
+
+    pub const fn cleaner(&self) -> Cleaner<'_> {
+        Cleaner { log: self }
+    }
+
+    pub const fn retention(&self) -> Retention<'_> {
+        Retention { log: self }
+    }
+
+    pub const fn repairer(&self) -> Repairer<'_> {
+        Repairer { log: self }
     }
 
     #[inline]
@@ -254,7 +256,7 @@ impl Log {
     /// The first offset that can be read.
     #[inline]
     pub fn log_start(&self) -> Offset {
-        Offset::new(self.core.start.load(Ordering::Acquire))
+        self.core.start()
     }
 
     /// The offset that the next record gets.
@@ -266,17 +268,17 @@ impl Log {
     /// Everything before it survives a crash of the machine.
     #[inline]
     pub fn flushed_end(&self) -> Offset {
-        Offset::new(self.core.flushed.load(Ordering::Acquire))
+        self.core.flushed()
     }
 
     /// Bytes of all its segments.
     pub fn size(&self) -> u64 {
-        self.segments.read().iter().map(|segment| segment.len()).sum()
+        self.segments.size()
     }
 
     /// Why it can't be written, if so.
     pub fn failure(&self) -> Option<LogError> {
-        self.core.failed.lock().clone()
+        self.core.failure()
     }
 
     pub fn listen(&self, listener: Arc<dyn LogListener>) {
@@ -285,13 +287,13 @@ impl Log {
 
     #[inline]
     pub fn config(&self) -> Arc<TopicConfig> {
-        Arc::clone(&self.config.read())
+        self.core.config()
     }
 
     /// Sets the configs; they hold from the next append on.
     pub fn set_config(&self, config: impl Into<Arc<TopicConfig>>) {
         let config = config.into();
-        let before = std::mem::replace(&mut *self.config.write(), Arc::clone(&config));
+        let before = self.core.replace_config(Arc::clone(&config));
         let flush_policy =
             |config: &TopicConfig| (config.flush_messages, config.flush_ms, config.loggos_expose);
         if flush_policy(&before) != flush_policy(&config) {
@@ -316,7 +318,7 @@ impl Log {
     /// Whether it takes no appends any more.
     #[inline]
     pub fn is_closed(&self) -> bool {
-        self.core.closed.load(Ordering::Acquire)
+        self.core.is_closed()
     }
 
     /// Notes the epoch of a new leader before its first append.
@@ -376,29 +378,8 @@ impl Log {
             (true, false) => Err(LogError::OffsetNotGiven),
             // A late batch of a mirror must not get into a copy that has been opened.
             (is_copy, true) if !is_copy || given != next => Err(LogError::NotNext { next, given }),
-            _ => self.append_at_end(&mut writer, batch, epoch, &config, now),
+            _ => writer.append_at_end(self, batch, epoch, &config, now),
         }
-    }
-
-    /// Gives a batch its offsets and its leader epoch, and writes it.
-    fn append_at_end(
-        &self,
-        writer: &mut Writer,
-        mut batch: Batch,
-        epoch: LeaderEpoch,
-        config: &TopicConfig,
-        now: Timestamp,
-    ) -> Result<Appended, LogError> {
-        batch.header.base_offset = self.log_end();
-        batch.header.leader_epoch = epoch;
-        self.plan_append(&mut writer.unflushed, batch.len(), config);
-        self.write(writer, &batch, Origin::Producer, config, now)?;
-        self.flush_if_due(writer, config);
-        Ok(Appended {
-            base_offset: batch.header.base_offset,
-            end: batch.header.next_offset(),
-            duplicate: false,
-        })
     }
 
     /// Appends what a leader sent, as it is; batches that the log has already are left out.
@@ -409,157 +390,28 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
-        self.plan_append(&mut writer.unflushed, batches.iter().map(Batch::len).sum(), &config);
-        let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
+        writer.unflushed.plan_append(self, batches.iter().map(Batch::len).sum(), &config);
+        let written = batches.iter().try_for_each(|batch| writer.follow(self, batch, &config, now));
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
-        self.flush_if_due(&mut writer, &config);
+        writer.unflushed.flush_if_due(self, &config);
         written
     }
 
-    /// Writes a batch of the leader's, unless it is here.
-    fn follow(
-        &self,
-        writer: &mut Writer,
-        batch: &Batch,
-        config: &TopicConfig,
-        now: Timestamp,
-    ) -> Result<(), LogError> {
-        let (expected, found) = (self.log_end(), batch.header.base_offset);
-        if batch.header.next_offset() <= expected {
-            return Ok(());
-        }
-        // Replicas merge removed batches differently, and a log can start inside a batch.
-        if found < expected
-            && (batch.header.record_count == 0 || expected == self.log_start())
-            && let Some(rest) = batch.starting_at(expected)
-        {
-            return self.write(writer, &rest, Origin::Leader, config, now);
-        }
-        if found != expected {
-            return Err(LogError::Gap { expected, found });
-        }
-        self.write(writer, batch, Origin::Leader, config, now)
+    /// A copy of the leader epochs, for checks that wait for the disk.
+    fn epochs(&self) -> Epochs {
+        self.writer.lock().epochs.clone()
     }
 
-    fn write(
-        &self,
-        writer: &mut Writer,
-        batch: &Batch,
-        origin: Origin,
-        config: &TopicConfig,
-        now: Timestamp,
-    ) -> Result<(), LogError> {
-        let header = &batch.header;
-        assert_eq!(header.base_offset, self.log_end(), "{}: a batch doesn't continue the log", self.id());
-        // Validation completes a producer's header, but a leader of an older version replicates headers
-        // without the maximum timestamp. Undecodable records have none.
-        let time = if header.has_max_timestamp() || origin == Origin::Producer {
-            header.max_timestamp
-        } else {
-            batch.greatest_time().unwrap_or(Timestamp::NONE)
-        };
-        let last_offset = header.last_offset();
-        let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
-        let failed = |error: &LogError| self.note_failure(error);
-        let segment = self.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
-        let piece =
-            Piece { batch, time, is_direct: writer.unflushed.is_direct, segment_bytes: config.segment_bytes };
-        let appended = segment.append(piece, now, config.index_interval_bytes);
-        let position =
-            appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
-        writer.epochs.appended(header);
-        self.update_producers(batch, now);
-        // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
-        // the ISR empty its log.
-        if header.is_sparse() && origin == Origin::Leader {
-            self.compaction.copied_sparse(header.next_offset());
+    /// Rolls the active segment, and returns the new one's base. Does nothing if the log has grown beyond
+    /// `upto`, which is certain only under the writer's lock.
+    fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
+        let _writer = self.writer.lock();
+        let end = self.log_end();
+        if end > upto {
+            return Ok(None);
         }
-        writer.changes += 1;
-        self.tail.lock().push(header, segment.base, position);
-        let written = Written { segment: segment.base, position, batch: batch.clone(), time };
-        Self::hold(&mut writer.unflushed, written, config);
-        self.core.end.store(header.next_offset().raw(), Ordering::Release);
-        Ok(())
-    }
-
-    /// The segment that a batch goes to: the active one, or a new one.
-    fn segment_for(
-        &self,
-        batch: BatchFacts,
-        base: Offset,
-        config: &TopicConfig,
-    ) -> Result<Arc<Segment>, LogError> {
-        let active = self.segments.read().last().cloned();
-        if let Some(active) = &active
-            && !policy::must_roll(active.facts(), batch, config)
-            && (active.len() > 0 || active.base == base)
-        {
-            return Ok(Arc::clone(active));
-        }
-        if let Some(active) = &active
-            && active.len() > 0
-        {
-            let sealed = self.files.blocking(|| active.seal());
-            sealed.map_err(|error| LogError::io("close", active.path(), error))?;
-        }
-        let made = self.files.blocking(|| Segment::create(&self.files, &self.dir, base));
-        let segment = Arc::new(made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?);
-        let mut segments = self.segments.write();
-        if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
-            let _ = empty.remove();
-        }
-        segments.retain(|known| known.base != base);
-        segments.push(Arc::clone(&segment));
-        Ok(segment)
-    }
-
-    /// This log's checkpoint record; the caller must sync everything before its end.
-    fn record(&self) -> Recorded {
-        let writer = self.writer.lock();
-        let segments = self.segments.read();
-        let active = segments.last();
-        let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
-        let id = &self.core.id;
-        let (producers, producer_snapshot) = self.producer_files.lock().record(&mut self.producers.lock());
-        let record = LogRecord {
-            topic: id.topic.as_str().to_owned(),
-            topic_id: id.topic_id.to_string(),
-            partition: id.partition,
-            incarnation: id.incarnation,
-            start: self.log_start(),
-            end: self.log_end(),
-            since: self.commit.journal().durable_end(),
-            active: active.map_or(self.log_end(), |active| active.base),
-            active_len: active.map_or(0, |active| active.len()),
-            compaction: self.compaction.progress(),
-            times: facts
-                .iter()
-                .map(|facts| {
-                    (facts.base, facts.first_timestamp, facts.max_timestamp.unwrap_or(Timestamp::NONE))
-                })
-                .collect(),
-            untimed: Some(
-                facts.iter().filter(|facts| facts.max_timestamp.is_none()).map(|facts| facts.base).collect(),
-            ),
-            lengths: facts.iter().map(|facts| facts.len).collect(),
-            epochs: writer.epochs.pairs().to_vec(),
-            exact_epochs_from: Some(writer.epochs.exact_from()),
-            integrity: self.integrity.lock().clone(),
-            producers,
-            producer_snapshot,
-            producers_from: self.producers_from(),
-        };
-        assert!(
-            record.start <= record.end && record.active <= record.end,
-            "{}: the log start or the active segment is after the log end",
-            self.id()
-        );
-        Recorded { record, changes: writer.changes }
-    }
-
-    /// Rejects all later writes.
-    fn close(&self) {
-        self.core.closed.store(true, Ordering::Release);
+        self.segments.roll()?;
+        Ok(Some(end))
     }
 }
 

@@ -1,31 +1,41 @@
-//! A log's offsets and health: the part of it that the journal's thread and readers reach without a lock on
-//! the writer.
+//! A log's identity, configs, offsets and health, which its parts, its readers and the journal's thread reach
+//! without a lock on the writer.
 
+use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use loggos_protocol::ids::Offset;
-use parking_lot::Mutex;
+use loggos_storage::disk::Disk;
+use parking_lot::{Mutex, RwLock};
 
-use crate::{LogError, LogId, LogListener};
+use crate::open_files::OpenFiles;
+use crate::{LogError, LogId, LogListener, TopicConfig};
 
-/// The part of a log that the journal's callbacks need.
+/// The log start is at most the flushed end, and that is at most the log end.
 pub(super) struct Core {
     pub(super) id: LogId,
-    pub(super) start: AtomicI64,
-    pub(super) end: AtomicI64,
-    pub(super) flushed: AtomicI64,
+    pub(super) dir: PathBuf,
+    pub(super) files: Arc<OpenFiles>,
+    config: RwLock<Arc<TopicConfig>>,
+    start: AtomicI64,
+    end: AtomicI64,
+    flushed: AtomicI64,
     /// Bytes of its batches that wait for the journal's write.
     pub(super) journal_backlog: AtomicUsize,
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
-    pub(super) failed: Mutex<Option<LogError>>,
-    pub(super) closed: AtomicBool,
+    failed: Mutex<Option<LogError>>,
+    closed: AtomicBool,
 }
 
 impl Core {
-    pub(super) fn new(id: LogId) -> Self {
+    pub(super) fn new(id: LogId, dir: PathBuf, files: Arc<OpenFiles>, config: Arc<TopicConfig>) -> Self {
         Self {
             id,
+            dir,
+            files,
+            config: RwLock::new(config),
             start: AtomicI64::new(0),
             end: AtomicI64::new(0),
             flushed: AtomicI64::new(0),
@@ -36,9 +46,63 @@ impl Core {
         }
     }
 
+    pub(super) fn disk(&self) -> &dyn Disk {
+        self.files.disk().as_ref()
+    }
+
+    #[inline]
+    pub(super) fn config(&self) -> Arc<TopicConfig> {
+        Arc::clone(&self.config.read())
+    }
+
+    pub(super) fn replace_config(&self, config: Arc<TopicConfig>) -> Arc<TopicConfig> {
+        std::mem::replace(&mut self.config.write(), config)
+    }
+
+    pub(super) fn index_interval(&self) -> u64 {
+        self.config.read().index_interval_bytes
+    }
+
+    #[inline]
+    pub(super) fn start(&self) -> Offset {
+        Offset::new(self.start.load(Ordering::Acquire))
+    }
+
+    #[inline]
+    pub(super) fn flushed(&self) -> Offset {
+        Offset::new(self.flushed.load(Ordering::Acquire))
+    }
+
     #[inline]
     pub(super) fn end(&self) -> Offset {
         Offset::new(self.end.load(Ordering::Acquire))
+    }
+
+    /// The log has exactly `offsets`, and all of them are flushed.
+    pub(super) fn reset(&self, offsets: Range<Offset>) {
+        self.start.store(offsets.start.raw(), Ordering::Release);
+        self.end.store(offsets.end.raw(), Ordering::Release);
+        self.flushed.store(offsets.end.raw(), Ordering::Release);
+    }
+
+    pub(super) fn appended(&self, end: Offset) {
+        self.end.store(end.raw(), Ordering::Release);
+    }
+
+    pub(super) fn move_start(&self, start: Offset) {
+        // The log start never overtakes the flushed end.
+        self.advance(start);
+        self.start.store(start.raw(), Ordering::Release);
+    }
+
+    /// Precedes a truncation to `end`.
+    pub(super) fn lower_start(&self, end: Offset) {
+        self.start.fetch_min(end.raw(), Ordering::AcqRel);
+    }
+
+    pub(super) fn truncated(&self, end: Offset) {
+        self.end.store(end.raw(), Ordering::Release);
+        self.flushed.fetch_min(end.raw(), Ordering::AcqRel);
     }
 
     /// Everything before `end` is flushed.
@@ -60,10 +124,21 @@ impl Core {
         }
     }
 
+    pub(super) fn failure(&self) -> Option<LogError> {
+        self.failed.lock().clone()
+    }
+
+    /// Rejects all later writes.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
     pub(super) fn check(&self) -> Result<(), LogError> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(LogError::Closed);
-        }
-        self.failed.lock().clone().map_or(Ok(()), Err)
+        if self.is_closed() { Err(LogError::Closed) } else { self.failure().map_or(Ok(()), Err) }
     }
 }

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::{Log, ProducerState};
@@ -42,7 +41,7 @@ impl ProducerGrowth {
         self.added.store(0, Ordering::SeqCst);
     }
 
-    fn add(&self) {
+    pub(super) fn add(&self) {
         if self.added.fetch_add(1, Ordering::SeqCst) + 1 >= self.awaited.load(Ordering::SeqCst) {
             self.waker.wake();
         }
@@ -130,17 +129,6 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         census.evicted += evicted;
     }
     ProducerCensus { remaining: remaining.saturating_sub(census.evicted), ..census }
-}
-
-impl Log {
-    pub(super) fn update_producers(&self, batch: &Batch, now: Timestamp) {
-        let mut producers = self.producers.lock();
-        let before = producers.count();
-        producers.appended(batch, now);
-        if producers.count() > before {
-            self.commit.producer_growth.add();
-        }
-    }
 }
 
 #[cfg(test)]

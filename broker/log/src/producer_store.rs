@@ -1,21 +1,27 @@
-//! The files of a log's producer state: `<number>.producers`, a snapshot, and `<number>.aborted`, parts of
+//! A log's producer state and its files: `<number>.producers`, a snapshot, and `<number>.aborted`, parts of
 //! the aborted index.
 //!
-//! They are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot names the
-//! index files. A file is durable before the checkpoint that needs it, and is removed after a checkpoint that
-//! does not. If one is lost, the state is rebuilt from the segments.
+//! Files are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot names
+//! the index files. A file is durable before the checkpoint that needs it, and is removed after a checkpoint
+//! that does not. If one is lost, the state is rebuilt from the segments.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
+use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
+use parking_lot::{Mutex, MutexGuard};
 
-use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, Producers};
+use crate::commit::Commit;
+use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, ProducerState, Producers};
 use crate::segment::{Segment, is_corruption};
-use crate::{Log, LogError, Writer};
+use crate::{Core, LogError};
 
 pub(super) const SNAPSHOT_SUFFIX: &str = ".producers";
 pub(super) const ABORTED_SUFFIX: &str = ".aborted";
@@ -25,7 +31,7 @@ type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
 
 /// A log's files as of the running checkpoint, or else the last one.
 #[derive(Default)]
-pub(super) struct ProducerFiles {
+struct ProducerFiles {
     last_number: u64,
     snapshot: Option<FileId>,
     /// The snapshot's content until it is durable.
@@ -34,11 +40,11 @@ pub(super) struct ProducerFiles {
     aborted: Vec<FileId>,
     /// The start of the aborted index in the snapshot, and in the last completed checkpoint.
     aborted_start: Offset,
-    pub durable_aborted_start: Offset,
+    durable_aborted_start: Offset,
 }
 
 impl ProducerFiles {
-    pub(super) fn new(snapshot: Option<FileId>) -> Self {
+    fn new(snapshot: Option<FileId>) -> Self {
         Self { last_number: snapshot.map_or(0, |file| file.number), snapshot, ..Self::default() }
     }
 
@@ -47,7 +53,7 @@ impl ProducerFiles {
         FileId { number: self.last_number, crc: crc32fast::hash(content) }
     }
 
-    pub(super) fn record(&mut self, producers: &mut Producers) -> Stored {
+    fn record(&mut self, producers: &mut Producers) -> Stored {
         let index = producers.aborted_index();
         (self.aborted, self.aborted_start) = (index.files.iter().map(|file| file.id).collect(), index.start);
         let inline = producers.to_inline();
@@ -61,7 +67,7 @@ impl ProducerFiles {
     }
 
     /// Notes that other markers may come to lie at the offsets from `end` on.
-    pub(super) fn truncate(&mut self, end: Offset) {
+    fn truncate(&mut self, end: Offset) {
         self.aborted_start = self.aborted_start.min(end);
         self.durable_aborted_start = self.durable_aborted_start.min(end);
     }
@@ -75,71 +81,195 @@ impl ProducerFiles {
     }
 }
 
-impl Log {
-    /// Before a checkpoint: replaces lost index files, and moves aborted transactions from memory to files.
-    pub(super) fn maintain_aborted_index(&self, now: Timestamp) {
-        if self.failure().is_none() && self.producers.lock().needs_rebuild() {
-            // A failure closes the log and is logged.
-            let _ = self.rebuild_producers(&mut self.writer.lock(), now);
+/// Apart from the writer, so that readers never wait for the disk.
+pub struct ProducerStore {
+    core: Arc<Core>,
+    commit: Arc<Commit>,
+    /// Locked last.
+    state: Mutex<Producers>,
+    /// The state lacks the batches before this offset. Changed under the writer's lock.
+    from: AtomicI64,
+    files: Mutex<ProducerFiles>,
+}
+
+impl ProducerStore {
+    pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
+        let (state, from, files) = Default::default();
+        Self { core: Arc::clone(core), commit: Arc::clone(commit), state, from, files }
+    }
+
+    pub(super) fn restore(&self, producers: Producers, from: Offset, snapshot: Option<FileId>) {
+        self.replace(producers, from);
+        *self.files.lock() = ProducerFiles::new(snapshot);
+    }
+
+    #[inline]
+    pub(super) fn lock(&self) -> MutexGuard<'_, Producers> {
+        self.state.lock()
+    }
+
+    pub(super) fn record(&self) -> Stored {
+        self.files.lock().record(&mut self.lock())
+    }
+
+    pub(super) fn truncate(&self, end: Offset) {
+        self.files.lock().truncate(end);
+        self.lock().truncate(end);
+    }
+
+    pub(super) fn restart_at(&self, offset: Offset) {
+        self.files.lock().truncate(offset);
+        self.replace(Producers::default(), offset);
+    }
+
+    /// Completes the state by `other`, from before `end`; false if that doesn't reach to where it began.
+    pub(super) fn inherit(&self, other: &Producers, end: Offset) -> bool {
+        let Some(from) = self.producers_from().filter(|from| *from <= end) else { return false };
+        self.lock().inherit(other, from);
+        self.from.store(0, Ordering::Release);
+        true
+    }
+
+    pub(super) fn appended(&self, batch: &Batch, now: Timestamp) {
+        let mut producers = self.lock();
+        let before = producers.count();
+        producers.appended(batch, now);
+        if producers.count() > before {
+            self.commit.producer_growth.add();
         }
-        self.producers.lock().remove_aborted_before(self.log_start());
+    }
+
+    pub(super) fn replace(&self, producers: Producers, from: Offset) {
+        self.from.store(from.raw(), Ordering::Release);
+        *self.lock() = producers;
+    }
+
+    /// The offset at which the producer state began, if it lacks earlier batches: this replica never had
+    /// them, or has rebuilt the state without them.
+    #[inline]
+    pub fn producers_from(&self) -> Option<Offset> {
+        Some(Offset::new(self.from.load(Ordering::Acquire))).filter(|from| *from > Offset::ZERO)
+    }
+
+    /// What the batches before `end` have left of the producer state, for the tier; `None` if nothing.
+    pub fn copy_producers_before(&self, end: Offset) -> Option<Vec<u8>> {
+        self.lock().copy_before(end)
+    }
+
+    pub fn producer_states(&self) -> Vec<(ProducerId, ProducerState)> {
+        self.lock().states().map(|(id, state)| (*id, state.clone())).collect()
+    }
+
+    /// See [`Producers::replicated`].
+    #[inline]
+    pub fn replicated(&self, high_watermark: Offset) {
+        self.lock().replicated(high_watermark);
+    }
+
+    /// See [`Producers::last_stable_offset`]; never before the log start.
+    #[inline]
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        self.lock().last_stable_offset(high_watermark).max(self.core.start())
+    }
+
+    /// The aborted transactions that overlap `range`, in the order of their markers.
+    ///
+    /// # Errors
+    /// `Io` if a file of the index can't be read.
+    pub fn aborted_transactions(&self, range: Range<Offset>) -> Result<Vec<AbortedTransaction>, LogError> {
+        let producers = self.lock();
+        let index = producers.aborted_index();
+        let (start, files): (_, Vec<_>) = (index.start, index.files_in(&range).collect());
+        let recent = producers.aborted(range.clone());
+        drop(producers);
+        let mut found = Vec::new();
+        for file in files {
+            let entries = self.read_aborted_file(file)?.into_iter();
+            found.extend(entries.filter(|entry| entry.last_offset >= start && entry.overlaps(&range)));
+        }
+        found.extend(recent);
+        Ok(found)
+    }
+
+    /// The last offsets of each producer's last batch and last marker, from which a new replica learns its
+    /// state.
+    pub fn last_batches(&self) -> BTreeSet<Offset> {
+        let offsets = |state: &ProducerState| {
+            [
+                state.batches.back().map(|batch| batch.last_offset),
+                state.last_marker.map(|marker| marker.offset),
+            ]
+        };
+        self.lock().states().flat_map(|(_, state)| offsets(state)).flatten().collect()
+    }
+
+    /// The abort markers before this offset have no index entry, even after a crash. An entry without its
+    /// marker would make consumers drop the producer's later transactions.
+    pub fn abort_markers_removable_before(&self) -> Offset {
+        self.files.lock().durable_aborted_start
+    }
+
+    /// Before a checkpoint: moves aborted transactions from memory to files.
+    pub(super) fn maintain_aborted_index(&self) {
+        self.lock().remove_aborted_before(self.core.start());
         loop {
-            let Some(entries) = self.producers.lock().aborted_to_spill().map(<[_]>::to_vec) else { return };
+            let Some(entries) = self.lock().aborted_to_spill().map(<[_]>::to_vec) else { return };
             let content = producers::encode_aborted(&entries);
-            let id = self.producer_files.lock().next_id(&content);
+            let id = self.files.lock().next_id(&content);
             if let Err(error) = self.write_file(&file_name(id, ABORTED_SUFFIX), &content) {
-                tracing::warn!(%error, log = %self.id(), "can't write the index of aborted transactions; keeping it in memory");
+                tracing::warn!(%error, log = %self.core.id, "can't write the index of aborted transactions; keeping it in memory");
                 return;
             }
-            self.producers.lock().spilled(&entries, id);
+            self.lock().spilled(&entries, id);
         }
     }
 
     /// Makes the snapshot of the running checkpoint durable, with the names of its index files.
-    pub(super) fn write_producer_snapshot(&self) -> io::Result<()> {
-        let Some((id, content)) = self.unwritten_producer_snapshot() else { return Ok(()) };
+    pub(super) fn write_snapshot(&self) -> io::Result<()> {
+        let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         self.write_file(&file_name(id, SNAPSHOT_SUFFIX), &content)?;
-        self.files.disk().sync_dir(&self.dir)?;
-        self.producer_snapshot_synced();
+        self.core.disk().sync_dir(&self.core.dir)?;
+        self.snapshot_synced();
         Ok(())
     }
 
-    pub(super) fn unwritten_producer_snapshot(&self) -> Option<(FileId, Bytes)> {
-        let files = self.producer_files.lock();
+    pub(super) fn unwritten_snapshot(&self) -> Option<(FileId, Bytes)> {
+        let files = self.files.lock();
         files.snapshot.zip(files.unwritten.clone())
     }
 
     /// Writes that snapshot for a sync of the file system, after which it counts as synced.
-    pub(super) fn write_producer_snapshot_unsynced(&self) -> io::Result<()> {
-        let Some((id, content)) = self.unwritten_producer_snapshot() else { return Ok(()) };
+    pub(super) fn write_snapshot_unsynced(&self) -> io::Result<()> {
+        let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-        let file = self.files.disk().open(&self.dir.join(file_name(id, SNAPSHOT_SUFFIX)), mode)?;
+        let file = self.core.disk().open(&self.core.dir.join(file_name(id, SNAPSHOT_SUFFIX)), mode)?;
         file.write_all_at(&[IoSlice::new(&content)], 0)
     }
 
-    pub(super) fn producer_snapshot_synced(&self) {
-        self.producer_files.lock().unwritten = None;
+    pub(super) fn snapshot_synced(&self) {
+        self.files.lock().unwritten = None;
     }
 
     /// After a checkpoint: removes the files that it does not need. A later one retries what fails.
-    pub(super) fn release_producer_files(&self) {
-        let mut files = self.producer_files.lock();
+    pub(super) fn release_files(&self) {
+        let mut files = self.files.lock();
         files.durable_aborted_start = files.aborted_start;
         if files.last_number > 0 {
-            let disk = self.files.disk();
-            for entry in disk.list(&self.dir).iter().flatten().filter(|entry| files.is_obsolete(&entry.name))
+            let disk = self.core.disk();
+            for entry in
+                disk.list(&self.core.dir).iter().flatten().filter(|entry| files.is_obsolete(&entry.name))
             {
-                let _ = disk.remove_file(&self.dir.join(&entry.name));
+                let _ = disk.remove_file(&self.core.dir.join(&entry.name));
             }
         }
     }
 
     /// Reads a file of the aborted index. The next checkpoint replaces a lost one.
     pub(super) fn read_aborted_file(&self, id: FileId) -> Result<Vec<AbortedTransaction>, LogError> {
-        let path = self.dir.join(file_name(id, ABORTED_SUFFIX));
-        let content = read_file(self.files.disk().as_ref(), &path, id)?;
+        let path = self.core.dir.join(file_name(id, ABORTED_SUFFIX));
+        let content = read_file(self.core.disk(), &path, id)?;
         content.as_deref().and_then(producers::decode_aborted).ok_or_else(|| {
-            let mut producers = self.producers.lock();
+            let mut producers = self.lock();
             if producers.aborted_index().files.iter().any(|file| file.id == id) {
                 producers.invalidate();
                 self.commit.want_checkpoint();
@@ -148,23 +278,8 @@ impl Log {
         })
     }
 
-    /// Rebuilds the producer state from the segments. The log fails if the disk does.
-    pub(super) fn rebuild_producers(&self, writer: &mut Writer, now: Timestamp) -> Result<(), LogError> {
-        let segments = self.segments.read().clone();
-        let mut corrupt = Vec::new();
-        let rebuilt = rebuild(&segments, self.log_start(), now, &mut corrupt);
-        self.replace_producers(rebuilt.inspect_err(|error| self.core.fail(error))?, self.log_start());
-        let mut integrity = self.integrity.lock();
-        integrity.is_producer_state_partial = !corrupt.is_empty();
-        integrity.reported.extend(corrupt);
-        drop(integrity);
-        self.request_repair();
-        writer.changes += 1;
-        Ok(())
-    }
-
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        let (disk, path) = (self.files.disk(), self.dir.join(name));
+        let (disk, path) = (self.core.disk(), self.core.dir.join(name));
         let file = disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let written = file.write_all_at(&[IoSlice::new(content)], 0).and_then(|()| file.sync_data());
         if written.is_err() {

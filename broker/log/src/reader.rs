@@ -4,87 +4,24 @@
 //! Bytes from before this start, those written by direct I/O, and those that have left the page cache are
 //! checked at their next read: corrupt data is reported and never sent.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::fetch_response::Records;
 use loggos_storage::disk::DiskFile;
 
 use crate::checksums::{Checked, Checksums};
 use crate::segment::Segment;
-use crate::segment::{BatchPosition, EmptyPairs, is_corruption};
+use crate::segment::{BatchPosition, EmptyPairs};
+use crate::segment_list::corrupt;
+use crate::tail::BatchLocation;
 use crate::{CachedPart, Log, LogError};
 
-/// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
-const TAIL_BATCHES: usize = 128;
 /// With batches of this size, sending a partial one costs more than the lookup that avoids it.
 pub(super) const LARGE_BATCH_BYTES: u64 = 64 << 10;
-
-/// The positions of the last batches.
-#[derive(Debug, Default)]
-pub(super) struct Tail {
-    batches: VecDeque<BatchLocation>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct BatchLocation {
-    base: Offset,
-    next: Offset,
-    segment: Offset,
-    position: u64,
-    len: u64,
-    is_sparse: bool,
-}
-
-impl BatchLocation {
-    const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
-        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
-        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
-    }
-}
-
-impl Tail {
-    pub(super) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
-        if self.batches.len() == TAIL_BATCHES {
-            self.batches.pop_front();
-        }
-        self.batches.push_back(BatchLocation::new(header, segment, position));
-    }
-
-    pub(super) fn remove_before(&mut self, offset: Offset) {
-        self.batches.retain(|batch| batch.base >= offset);
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.batches.clear();
-    }
-
-    /// The batch with the record at `offset`, or the first one after it.
-    fn find(&self, offset: Offset) -> Option<BatchLocation> {
-        self.batches.front().filter(|first| first.base <= offset)?;
-        let at = self.batches.partition_point(|batch| batch.next <= offset);
-        self.batches.get(at).copied()
-    }
-
-    /// Where in segment `base` the bytes before `upto` end, if the tail knows.
-    fn limit(&self, segment: Offset, upto: Offset) -> Option<u64> {
-        self.batches.front().filter(|first| first.base <= upto)?;
-        let at = self.batches.partition_point(|batch| batch.base < upto);
-        match self.batches.get(at) {
-            Some(batch) if batch.segment == segment => Some(batch.position),
-            // The segment ends before `upto`: at the end of its last batch.
-            _ => {
-                let last = self.batches.range(..at).rev().find(|batch| batch.segment == segment)?;
-                Some(last.position + last.len)
-            }
-        }
-    }
-}
 
 /// A range of a segment file that starts with a batch. Its last batch may be partial.
 #[derive(Clone, Debug)]
@@ -121,7 +58,7 @@ impl ReadAhead {
         let LogSlice { segment, log, position, len, .. } = self.0;
         let Some(log) = log.upgrade() else { return };
         let from = segment.unchecked.lock().first_from(position).unwrap_or(position);
-        if let Ok(Some(last)) = segment.find_ending_at(from, log.config().index_interval_bytes) {
+        if let Ok(Some(last)) = segment.find_ending_at(from, log.core.index_interval()) {
             let from = last.header.next_offset().max(log.log_start());
             if let Ok(Some(mut slice)) = log.read(from, log.flushed_end(), (len, true)) {
                 let _ = slice.verify();
@@ -259,14 +196,14 @@ impl LogSlice {
     /// Checks as [`LogSlice::check`] does, and returns the offset after the last intact batch.
     pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
         let log = self.log.upgrade().ok_or(LogError::Closed)?;
-        let epochs = log.writer.lock().epochs.clone();
+        let epochs = log.epochs();
         let range = self.position..self.position + self.len as u64;
         let mut checksums = Checksums::new(self.file.as_ref(), self.segment.path(), range);
         let (mut intact, mut next) = (0, self.base);
         let mut empty_pairs = EmptyPairs::default();
         let is_corrupt = loop {
             let checked = checksums.next_batch().map_err(|error| LogError::io("read", self.path(), error));
-            match checked.inspect_err(|error| log.report(error))? {
+            match checked.inspect_err(|error| log.integrity.report(error))? {
                 Checked::Intact(header)
                     if epochs.admits(&header) && self.segment.follows(next, header.base_offset) =>
                 {
@@ -282,7 +219,7 @@ impl LogSlice {
         if is_corrupt || intact == 0 {
             self.segment.unchecked.lock().invalidate(end, self.position + self.len as u64);
             let error = corrupt(&self.segment, end);
-            log.report(&error);
+            log.integrity.report(&error);
             if intact == 0 {
                 return Err(error);
             }
@@ -323,7 +260,7 @@ impl Log {
     pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
         let end = slice.position + slice.len as u64;
         if slice.has_more
-            && let Ok(Some(last)) = slice.segment.find_ending_at(end, self.config().index_interval_bytes)
+            && let Ok(Some(last)) = slice.segment.find_ending_at(end, self.core.index_interval())
             && last.end() > end
             && last.position > slice.position
         {
@@ -337,7 +274,7 @@ impl Log {
             return Some(slice.upto);
         }
         let end = slice.position + slice.len as u64;
-        let last = slice.segment.find_ending_at(end, self.config().index_interval_bytes).ok()??;
+        let last = slice.segment.find_ending_at(end, self.core.index_interval()).ok()??;
         (last.end() == end).then(|| last.header.next_offset())
     }
 
@@ -352,7 +289,7 @@ impl Log {
         limit: (usize, bool),
     ) -> Result<Option<LogSlice>, LogError> {
         let limit = ReadLimit { upto, max_bytes: limit.0, at_least_one: limit.1 };
-        self.slice(from, limit).inspect_err(|error| self.report(error))
+        self.slice(from, limit).inspect_err(|error| self.integrity.report(error))
     }
 
     fn slice(&self, from: Offset, limit: ReadLimit) -> Result<Option<LogSlice>, LogError> {
@@ -364,14 +301,14 @@ impl Log {
         if from >= upto || (limit.max_bytes == 0 && !limit.at_least_one) {
             return Ok(None);
         }
-        let Some((segment, first)) = self.locate(from)? else { return Ok(None) };
+        let Some((segment, first)) = self.segments.locate(from)? else { return Ok(None) };
         let BatchLocation { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
             return Ok(None);
         }
-        let next = self.base_after(&segment);
+        let next = self.segments.base_after(&segment);
         let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
-        let readable = self.end_of_readable(&segment, next, upto)?;
+        let readable = self.segments.end_of_readable(&segment, next, upto)?;
         let end = hole.map_or(readable, |hole| hole.min(readable));
         let available = end.saturating_sub(position).min(limit.max_bytes as u64);
         let len = if available >= first_len {
@@ -413,7 +350,8 @@ impl Log {
     ) -> Result<Option<LogSlice>, LogError> {
         let mut found = self.read(from, upto, limit)?;
         if found.as_ref().is_some_and(|slice| slice.starts_sparse)
-            && let next = self.next_with_records(from).inspect_err(|error| self.report(error))?
+            && let next =
+                self.segments.next_with_records(from).inspect_err(|error| self.integrity.report(error))?
             && let Some(next) = next.filter(|next| *next < upto)
         {
             found = self.read(next, upto, limit)?;
@@ -421,97 +359,15 @@ impl Log {
         Ok(found)
     }
 
-    /// The first offset from `from` on whose batch has such a record, or is missing.
-    fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
-        let interval = self.config().index_interval_bytes;
-        loop {
-            let (segment, next) = {
-                let segments = self.segments.read();
-                let at = segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
-                (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
-            };
-            let Some(segment) = segment else { return Ok(None) };
-            let failed = |error| scan_error(&segment, error);
-            let records =
-                segment.find_records(from, interval).map_err(failed)?.map(|found| found.header.base_offset);
-            let holes = segment.holes().into_iter().map(|hole| hole.offsets);
-            let hole = holes.filter(|hole| !hole.is_empty() && hole.end > from).map(|hole| hole.start);
-            match (hole.chain(records).min(), next) {
-                (Some(found), _) => return Ok(Some(found.max(from))),
-                (None, Some(next)) if segment.ends_at(next, interval).map_err(failed)? => from = next,
-                (None, Some(_)) => return Err(corrupt(&segment, segment.len())),
-                (None, None) => return Ok(None),
-            }
-        }
-    }
-
-    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log
-    /// end.
-    fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchLocation)>, LogError> {
-        // Read first: everything before it is in the segments.
-        let end = self.log_end();
-        // Locked first: compaction replaces a segment and its entries in the tail together.
+    /// The bytes from the batch with `offset` to the log end. May wait for the disk.
+    ///
+    /// # Errors
+    /// As [`Log::read`].
+    pub fn bytes_from(&self, offset: Offset) -> Result<u64, LogError> {
+        let Some(slice) = self.read(offset, self.log_end(), (1, true))? else { return Ok(0) };
         let segments = self.segments.read();
-        if let Some(batch) = self.tail.lock().find(offset) {
-            let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
-            return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
-        }
         let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
-        let Some(segment) = segments.get(at).filter(|_| offset < end).cloned() else { return Ok(None) };
-        drop(segments);
-        if let Some(hole) = segment.holes.lock().iter().find(|hole| hole.offsets.contains(&offset)) {
-            return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
-        }
-        let found = segment.find(offset, segment.len(), self.config().index_interval_bytes);
-        match found.map_err(|error| scan_error(&segment, error))? {
-            Some(located) if located.header.base_offset <= offset => {
-                let batch = BatchLocation::new(&located.header, segment.base, located.position);
-                Ok(Some((segment, batch)))
-            }
-            // A truncation or retention came between.
-            _ if offset >= self.log_end() || offset < self.log_start() => Ok(None),
-            _ => Err(corrupt(&segment, segment.len())),
-        }
+        let bytes: u64 = segments[at..].iter().map(|segment| segment.len()).sum();
+        Ok(bytes.saturating_sub(slice.position()))
     }
-
-    pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
-        let segments = self.segments.read();
-        let at = segments.partition_point(|other| other.base <= segment.base);
-        segments.get(at).map(|next| next.base)
-    }
-
-    /// Where in `segment`, whose successor begins at `next`, the bytes before `upto` end.
-    fn end_of_readable(
-        &self,
-        segment: &Segment,
-        next: Option<Offset>,
-        upto: Offset,
-    ) -> Result<u64, LogError> {
-        let len = segment.len();
-        if next.is_some_and(|next| next <= upto) {
-            return Ok(len);
-        }
-        if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
-            return Ok(limit);
-        }
-        let interval = self.config().index_interval_bytes;
-        let first_beyond = segment.find(upto, len, interval).map_err(|error| scan_error(segment, error))?;
-        Ok(first_beyond.map_or(len, |located| located.position))
-    }
-}
-
-/// Classifies an error from reading a segment's headers.
-pub(super) fn scan_error(segment: &Segment, error: io::Error) -> LogError {
-    if is_corruption(&error) {
-        tracing::debug!(%error, path = %segment.path().display(), "can't walk a segment");
-        return corrupt(segment, 0);
-    }
-    LogError::io("read", segment.path(), error)
-}
-
-/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the
-/// journal.
-fn corrupt(segment: &Segment, position: u64) -> LogError {
-    let path = segment.path().to_owned();
-    if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }
 }

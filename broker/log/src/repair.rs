@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::compaction::{Output, Swap};
+use crate::compaction::Output;
 use crate::segment::{Hole, Scanner, Segment};
 use crate::{Log, LogDir, LogError, aside};
 
@@ -17,20 +17,25 @@ const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
 /// Where a batch's header has its magic.
 const MAGIC_POSITION: usize = 16;
 
-/// Returns batches from the start of a range on, as [`Log::matching_prefix`] or [`Log::placeholders`] give
-/// them; none if there are none to be had.
+/// Returns batches from the start of a range on, as [`Repairer::matching_prefix`] or
+/// [`Repairer::placeholders`] give them; none if there are none to be had.
 pub type Supply<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
-impl Log {
+/// Finds a log's corruption and repairs it.
+pub struct Repairer<'a> {
+    pub(super) log: &'a Log,
+}
+
+impl Repairer<'_> {
     /// Fills the holes as far as `supply` can; returns whether a segment was rewritten. Appends and reads
     /// continue meanwhile. Waits for the disk.
     ///
     /// # Errors
     /// The disk's, and `Closed` after a truncation. The log stays usable.
     pub fn repair(&self, dir: &LogDir, now: Timestamp, supply: &mut Supply<'_>) -> Result<bool, LogError> {
-        self.core.check()?;
+        self.log.core.check()?;
         let mut has_rewritten = false;
-        for segment in self.segments_with_holes() {
+        for segment in self.log.integrity.segments_with_holes() {
             // A segment is rewritten only if that gains something.
             for hole in segment.holes() {
                 let missing = self.missing(&hole);
@@ -38,7 +43,8 @@ impl Log {
                     || self.restamped(&segment, &hole).is_some()
                     || !supply(missing).is_empty()
                 {
-                    self.rewrite(dir, &segment, now, supply).inspect_err(|error| self.report(error))?;
+                    self.rewrite(dir, &segment, now, supply)
+                        .inspect_err(|error| self.log.integrity.report(error))?;
                     has_rewritten = true;
                     break;
                 }
@@ -49,27 +55,29 @@ impl Log {
     }
 
     fn missing(&self, hole: &Hole) -> Range<Offset> {
-        hole.offsets.start.max(self.log_start()).min(hole.offsets.end)..hole.offsets.end
+        hole.offsets.start.max(self.log.log_start()).min(hole.offsets.end)..hole.offsets.end
     }
 
     /// The longest prefix of another replica's `batches` that is certainly what this log had at `missing`.
     pub fn matching_prefix(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
         // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one
         // has deleted.
-        if self.is_compacted() {
-            if self.has_cleaned_from(missing.start) || self.has_removed_from(missing.start) {
+        if self.log.compaction.is_compacted() {
+            if self.log.compaction.has_cleaned_from(missing.start)
+                || self.log.compaction.has_removed_from(missing.start)
+            {
                 return Vec::new();
             }
             batches.truncate(batches.iter().take_while(|batch| !batch.header.is_sparse()).count());
         }
         if let Some(first) = batches.first_mut()
             && first.header.base_offset < missing.start
-            && (first.header.record_count == 0 || missing.start == self.log_start())
+            && (first.header.record_count == 0 || missing.start == self.log.log_start())
             && let Some(rest) = first.starting_at(missing.start)
         {
             *first = rest;
         }
-        let (epochs, mut expected) = (self.writer.lock().epochs.clone(), missing.start);
+        let (epochs, mut expected) = (self.log.epochs(), missing.start);
         let fits = |Batch { header, .. }: &Batch| {
             std::mem::replace(&mut expected, header.next_offset()) == header.base_offset
                 && header.next_offset() <= missing.end
@@ -80,15 +88,15 @@ impl Log {
 
     /// Batches without records for the start of `missing`, which discard its records for good.
     pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
-        let epochs = self.writer.lock().epochs.clone();
+        let epochs = self.log.epochs();
         let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);
         // Without its marker, an aborted transaction would hide or join its producer's next one.
-        let Ok(aborted) = self.aborted_transactions(missing.clone()) else { return Vec::new() };
+        let Ok(aborted) = self.log.producers.aborted_transactions(missing.clone()) else { return Vec::new() };
         let abort = aborted.iter().find(|aborted| missing.contains(&aborted.last_offset));
         if let Some(abort) = abort.filter(|abort| abort.last_offset == missing.start) {
             let producer_id = abort.producer_id;
             let producer_epoch =
-                self.producers().state(producer_id).map(|state| state.epoch).unwrap_or_default();
+                self.log.producers().state(producer_id).map(|state| state.epoch).unwrap_or_default();
             let marker = Marker { producer_id, producer_epoch, committed: false, coordinator_epoch: 0 };
             let mut batch = marker.to_batch(now);
             (batch.header.base_offset, batch.header.leader_epoch) = (missing.start, epoch);
@@ -114,7 +122,7 @@ impl Log {
             .copy_from_slice(&(len as i32 - LENGTH_PREFIX as i32).to_be_bytes());
         head[MAGIC_POSITION] = MAGIC as u8;
         let header = BatchHeader { base_offset: hole.offsets.start, ..BatchHeader::decode(&head).ok()? };
-        let header = BatchHeader { leader_epoch: self.epoch_of(header.last_offset())?, ..header };
+        let header = BatchHeader { leader_epoch: self.log.epoch_of(header.last_offset())?, ..header };
         (header.next_offset() == hole.offsets.end).then_some(())?;
         let batch = Batch { header, payload: scanner.bytes(payload_at, len as usize - HEADER_LEN).ok()?? };
         batch.check_crc().is_ok().then_some(batch)
@@ -127,26 +135,24 @@ impl Log {
         now: Timestamp,
         supply: &mut Supply<'_>,
     ) -> Result<(), LogError> {
-        self.cancel_cleaning(&mut self.writer.lock())?;
-        let _rewriting = self.compaction.rewriting.lock();
-        if self.base_after(segment).is_none() {
-            self.close_active(Offset::new(i64::MAX))?;
+        let log = self.log;
+        log.compaction.cancel_cleaning(&mut log.writer.lock())?;
+        let _rewriting = log.compaction.rewriting.lock();
+        if log.segments.base_after(segment).is_none() {
+            log.close_active(Offset::new(i64::MAX))?;
         }
         dir.checkpoint()?;
-        let mut end = self.base_after(segment).ok_or(LogError::Closed)?;
-        let truncated_at = self.allow_swap_before(end)?;
-        let config = self.config();
+        let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
+        let truncated_at = log.compaction.allow_swap_before(end)?;
+        let config = log.config();
         let failed = |error| LogError::io("repair", segment.path(), error);
-        let mut output = Output::create(self, segment.base).map_err(failed)?;
+        let mut output = Output::create(log, segment.base).map_err(failed)?;
         let (mut scanner, mut position, mut expected) =
             (Scanner::new(segment, segment.len()), 0, segment.base);
         let mut holes = segment.holes().into_iter().peekable();
         while expected < end || holes.peek().is_some() {
             let Some(hole) = holes.next_if(|hole| hole.bytes.start == position) else {
-                let batch = scanner.batch_at(position).map_err(failed)?;
-                let batch = batch.filter(|batch| segment.follows(expected, batch.header.base_offset));
-                let batch =
-                    batch.ok_or_else(|| LogError::Corrupt { path: segment.path().to_owned(), position })?;
+                let batch = scanner.following(position, expected, failed)?;
                 output.keep(&batch).map_err(failed)?;
                 (position, expected) = (position + batch.len() as u64, batch.header.next_offset());
                 continue;
@@ -169,53 +175,34 @@ impl Log {
                     output.leave_hole(missing.clone());
                     break;
                 }
-                for batch in batches {
-                    assert_eq!(
-                        batch.header.base_offset,
-                        missing.start,
-                        "{}: a repair leaves a gap",
-                        self.id()
-                    );
-                    output.keep(&batch).map_err(failed)?;
-                    has_records &= batch.header.record_count > 0;
-                    missing.start = batch.header.next_offset();
-                }
-                assert!(missing.start <= missing.end, "{}: a repair overwrites intact offsets", self.id());
+                has_records &= batches.iter().all(|batch| batch.header.record_count > 0);
+                output.fill(&mut missing, &batches).map_err(failed)?;
             }
             if !has_records || !missing.is_empty() {
-                aside::keep_hole(&self.dir, segment, &hole, now)?;
+                aside::keep_hole(&log.core.dir, segment, &hole, now)?;
             }
             (position, expected) = (hole.bytes.end, hole.offsets.end);
         }
         output.finish(segment.facts().changed.max(segment.facts().begun)).map_err(failed)?;
-        let swap = Swap {
-            old: vec![Arc::clone(segment)],
-            new: Arc::clone(&output.segment),
-            offsets: segment.base..end,
-        };
-        self.commit_swap(&output.path, swap, truncated_at)?;
-        self.writer.lock().changes += 1;
-        self.commit.want_checkpoint();
+        let swap = output.swap_for(segment, end);
+        log.compaction.commit_swap(&output.path, swap, truncated_at)?;
+        log.writer.lock().changes += 1;
+        log.commit.want_checkpoint();
         Ok(())
     }
 
     /// Creates an empty segment for the end of a hole.
     fn insert_segment(&self, missing: Range<Offset>, truncated_at: u64) -> Result<(), LogError> {
-        let _files = self.lock_segment_files()?;
-        self.check_not_truncated(truncated_at)?;
-        if missing.start <= self.log_start() {
+        let _files = self.log.segments.lock_files()?;
+        self.log.compaction.check_not_truncated(truncated_at)?;
+        if missing.start <= self.log.log_start() {
             return Err(LogError::Closed);
         }
-        let made = Segment::create(&self.files, &self.dir, missing.start);
-        let segment = made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?;
-        segment.holes.lock().push(Hole { offsets: missing.clone(), bytes: 0..0 });
-        let mut segments = self.segments.write();
-        let at = segments.partition_point(|other| other.base < missing.start);
-        segments.insert(at, Arc::new(segment));
-        let mut integrity = self.integrity.lock();
-        integrity.with_holes.insert(missing.start);
-        // Its predecessor's hole ends earlier now, should the swap fail.
-        integrity.reported.insert(segments[at - 1].base);
-        Ok(())
+        self.log.segments.insert_hole(missing.clone(), |previous| {
+            let mut integrity = self.log.integrity.lock();
+            integrity.with_holes.insert(missing.start);
+            // Its predecessor's hole ends earlier now, should the swap fail.
+            integrity.reported.insert(previous);
+        })
     }
 }

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use crate::entry::Change;
 use crate::epochs::Epochs;
 use crate::integrity::{Integrity, log_holes};
 use crate::open_files::OpenFiles;
-use crate::producer_store::{self, ProducerFiles};
+use crate::producer_store;
 use crate::producers::{FileId, Producers};
 use crate::segment::{Hole, INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name, is_corruption};
 use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
@@ -560,14 +559,11 @@ impl Recovering {
         let log =
             Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;
-        log.request_repair();
-        *log.segments.write() = self.segments;
-        log.replace_producers(self.producers, self.producers_from);
-        *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);
+        log.integrity.request_repair();
+        log.segments.restore(self.segments);
+        log.producers.restore(self.producers, self.producers_from, self.producer_snapshot);
         log.compaction.restore(self.compaction);
-        log.core.start.store(self.start.raw(), Ordering::Release);
-        log.core.end.store(self.end.raw(), Ordering::Release);
-        log.core.flushed.store(self.end.raw(), Ordering::Release);
+        log.core.reset(self.start..self.end);
         {
             let mut writer = log.writer.lock();
             writer.epochs = self.epochs;

@@ -3,7 +3,6 @@
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::sync::Arc;
 
 use loggos_protocol::batch::{self, BatchHeader};
 use loggos_protocol::error::BatchError;
@@ -11,7 +10,7 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::buffer::Buffer;
 use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
 
-use crate::{Log, LogError, LogSlice};
+use crate::{LogError, LogSlice, Repairer};
 
 /// A larger batch is checked through the page cache, in steps, because its length may be corrupt.
 const BATCH_BYTES_MAX: u64 = 8 << 20;
@@ -26,20 +25,21 @@ pub enum Scrubbed {
     },
     /// There is nothing more that is flushed.
     End,
-    /// The batch that contains this offset is corrupt or missing. After [`Log::survey`] it is skipped.
+    /// The batch that contains this offset is corrupt or missing. After [`Repairer::survey`] it is skipped.
     Corrupt(Offset),
 }
 
-impl Log {
+impl Repairer<'_> {
     /// Reads up to `max_bytes` of flushed batches from `from` on, one at least, and checks them. Waits for
     /// the disk.
     ///
     /// # Errors
     /// The disk's, and `OutOfRange`.
     pub fn scrub(&self, from: Offset, max_bytes: usize) -> Result<Scrubbed, LogError> {
-        let from = from.max(self.log_start());
+        let from = from.max(self.log.log_start());
         let checked = self
-            .read(from, self.flushed_end(), (max_bytes, true))
+            .log
+            .read(from, self.log.flushed_end(), (max_bytes, true))
             .and_then(|slice| slice.map_or(Ok(Scrubbed::End), |slice| self.scrub_slice(slice)));
         match checked {
             Err(LogError::Missing { next, .. }) => Ok(Scrubbed::Intact { next, bytes: 0 }),
@@ -72,7 +72,7 @@ impl Log {
 
     /// The offset after the intact batches with which the `stored` bytes of a slice begin, and their length.
     fn intact_prefix(&self, slice: &LogSlice, stored: &[u8]) -> (Offset, usize) {
-        let (epochs, mut next, mut bytes) = (self.writer.lock().epochs.clone(), slice.base, 0);
+        let (epochs, mut next, mut bytes) = (self.log.epochs(), slice.base, 0);
         for view in batch::scan(stored).map_while(Result::ok) {
             let fits = slice.segment.follows(next, view.header.base_offset) && epochs.admits(&view.header);
             if !fits || view.check_crc().is_err() {
@@ -87,13 +87,13 @@ impl Log {
     fn rewrite_from_cache(&self, slice: &LogSlice, position: u64) -> Result<(), LogError> {
         let (segment, path) = (&slice.segment, slice.path());
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
-        let locks = (self.writer.lock(), self.lock_segment_files()?);
-        self.core.check()?;
+        let locks = (self.log.writer.lock(), self.log.segments.lock_files()?);
+        self.log.core.check()?;
         // A direct write may be in flight to the last page, and a replaced segment's path names another file.
         let synced = segment.synced_len();
         let limit = if segment.is_dirty() { synced - synced % slice.file.page_bytes() } else { synced };
         let len = limit.min(slice.position + slice.len as u64).saturating_sub(position) as usize;
-        if len == 0 || !self.segments.read().iter().any(|listed| Arc::ptr_eq(listed, segment)) {
+        if len == 0 || !self.log.segments.contains(segment) {
             return Ok(());
         }
         let cached = LogSlice { position, len, ..slice.clone() }.read().map_err(failed)?;
@@ -103,7 +103,7 @@ impl Log {
         drop(locks);
         file.sync_data().map_err(failed)?;
         tracing::warn!(
-            log = %self.id(), path = %path.display(), position,
+            log = %self.log.id(), path = %path.display(), position,
             "a batch was corrupt on the disk, and is rewritten from the page cache; check the disk"
         );
         Ok(())
@@ -137,6 +137,7 @@ fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::sync::Arc;
 
     use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
     use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp, TopicId};
@@ -163,7 +164,7 @@ mod tests {
         let pass = || {
             let mut at = Offset::ZERO;
             loop {
-                match log.scrub(at, 1 << 20).expect("read") {
+                match log.repairer().scrub(at, 1 << 20).expect("read") {
                     Scrubbed::Intact { next, .. } => at = next,
                     last => break last,
                 }

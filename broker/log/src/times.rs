@@ -8,10 +8,10 @@ use std::sync::Arc;
 use loggos_protocol::batch::TimestampType;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::reader::scan_error;
+use crate::LogError;
 use crate::segment::BatchPosition;
 use crate::segment::Segment;
-use crate::{Log, LogError};
+use crate::segment_list::{Segments, scan_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOffset {
@@ -21,13 +21,13 @@ pub struct TimedOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl Log {
+impl Segments {
     /// The first record at or after `time` that lies before `upto`. Waits for the disk.
     ///
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn offset_at(&self, time: Timestamp, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (interval, start) = (self.config().index_interval_bytes, self.log_start());
+        let (interval, start) = (self.core.index_interval(), self.core.start());
         for segment in self.timed_segments(interval) {
             if segment.facts().max_timestamp.is_some_and(|max| max < time) {
                 continue;
@@ -53,7 +53,7 @@ impl Log {
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn latest_by_time(&self, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (interval, start) = (self.config().index_interval_bytes, self.log_start());
+        let (interval, start) = (self.core.index_interval(), self.core.start());
         let mut greatest = Timestamp::NONE;
         for segment in self.timed_segments(interval).iter().rev() {
             if segment.base < upto && segment.facts().max_timestamp.is_none_or(|max| max > greatest) {
@@ -67,12 +67,12 @@ impl Log {
     /// Learns the times of segments that an older version wrote, and that retention has to know. Waits for
     /// the disk.
     pub fn learn_times(&self) {
-        self.timed_segments(self.config().index_interval_bytes);
+        self.timed_segments(self.core.index_interval());
     }
 
     /// The segments, their times known.
     fn timed_segments(&self, interval: u64) -> Vec<Arc<Segment>> {
-        let segments: Vec<Arc<Segment>> = self.segments.read().clone();
+        let segments: Vec<Arc<Segment>> = self.read().clone();
         segments.iter().for_each(|segment| segment.learn_times(interval));
         segments
     }

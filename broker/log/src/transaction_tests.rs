@@ -82,8 +82,8 @@ fn scan(log: &Log, high_watermark: Offset) -> (Offset, Vec<AbortedTransaction>) 
 
 fn check(log: &Log, high_watermark: Offset, random: &mut StdRng) {
     let (stable, mut aborted) = scan(log, high_watermark);
-    assert_eq!(log.last_stable_offset(high_watermark), stable);
-    assert_eq!(log.aborted_transactions(Offset::ZERO..log.log_end()).unwrap(), aborted);
+    assert_eq!(log.producers.last_stable_offset(high_watermark), stable);
+    assert_eq!(log.producers.aborted_transactions(Offset::ZERO..log.log_end()).unwrap(), aborted);
     let from = Offset::new(random.random_range(0..=stable.raw()));
     let (slice, returned) = log.read_committed(from, stable, (random.random_range(0..600), true)).unwrap();
     let Some(slice) = slice else { return assert_eq!(from, stable) };
@@ -132,7 +132,7 @@ fn abort(log: &Log, count: usize) {
         produce(log, ProducerId::new(1)).unwrap();
         end(log, ProducerId::new(1), false).unwrap();
     }
-    log.replicated(log.log_end());
+    log.producers.replicated(log.log_end());
 }
 
 #[test]
@@ -167,17 +167,17 @@ fn a_crash_at_any_step_of_a_checkpoint_leaves_its_snapshot() {
         let (disk, dir, log) = with_aborts(5);
         abort(&log, 4);
         produce(&log, ProducerId::new(2)).unwrap();
-        let states = log.producer_states();
+        let states = log.producers.producer_states();
         disk.set_faults(Faults { crash_at: Some(disk.steps() + at), ..Faults::default() });
         let is_complete = dir.checkpoint().is_ok() && !disk.has_crashed();
         let disk = disk.after_crash(at, Faults::default());
         let named = Checkpoint::read(&disk, Path::new("/data")).unwrap().unwrap().logs[0].producer_snapshot;
         assert!(
-            !super::producer_store::load(&disk, &log.dir, named.unwrap()).unwrap().needs_rebuild(),
+            !super::producer_store::load(&disk, &log.core.dir, named.unwrap()).unwrap().needs_rebuild(),
             "step {at}"
         );
         let (_dir, log) = open(&disk);
-        assert_eq!(log.producer_states(), states);
+        assert_eq!(log.producers.producer_states(), states);
         check(&log, log.log_end(), &mut StdRng::seed_from_u64(at));
         if is_complete && at > 0 {
             break;
@@ -204,13 +204,16 @@ fn corrupt_files_are_rebuilt_from_the_segments() {
 fn index_entries_go_with_their_records() {
     let (disk, dir, log) = with_aborts(9);
     log.remove_aborted_before(Offset::new(10));
-    assert_eq!(log.abort_markers_removable_before(), Offset::ZERO);
+    assert_eq!(log.producers.abort_markers_removable_before(), Offset::ZERO);
     dir.checkpoint().unwrap();
-    assert_eq!((log.abort_markers_removable_before().raw(), files(&disk, ".aborted").len()), (10, 1));
+    assert_eq!(
+        (log.producers.abort_markers_removable_before().raw(), files(&disk, ".aborted").len()),
+        (10, 1)
+    );
     let disk = disk.after_crash(0, Faults::default());
     let (dir, log) = open(&disk);
-    assert_eq!(log.aborted_transactions(Offset::ZERO..log.log_end()).unwrap().len(), 4);
-    log.delete_records_before(log.log_end()).unwrap();
+    assert_eq!(log.producers.aborted_transactions(Offset::ZERO..log.log_end()).unwrap().len(), 4);
+    log.retention().delete_records_before(log.log_end()).unwrap();
     dir.checkpoint().unwrap();
     assert!(files(&disk, ".aborted").is_empty());
 }

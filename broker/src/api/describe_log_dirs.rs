@@ -76,7 +76,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
 fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
     let mut missing = Vec::new();
     for partition in context.table.all() {
-        let holes = partition.log().holes().into_iter();
+        let holes = partition.log().integrity().holes().into_iter();
         missing
             .extend(holes.map(|hole| MissingOffsets::new(partition.topic().clone(), partition.id(), hole)));
     }

@@ -445,10 +445,10 @@ async fn verify_slice(
 ) -> Result<(), Outcome> {
     let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
     let Some(partition) = &cached.partition else { return Ok(()) };
-    if !result.error.is_none() && partition.log().needs_survey() {
+    if !result.error.is_none() && partition.log().integrity().needs_survey() {
         // The batch may be intact, after corruption that its lookup could not pass.
         let log = Arc::clone(partition.log());
-        let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
+        let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await.map_err(interrupted)?;
         (*result, *transactions) = read(context, cached, (1, true), limits).result;
     }
     let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };

@@ -69,7 +69,7 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
 fn delete_before(starts: Vec<(Arc<Partition>, Offset)>) {
     for (partition, start) in starts {
         let log = partition.log();
-        if let Err(error) = log.delete_records_before(start.min(log.log_end())) {
+        if let Err(error) = log.retention().delete_records_before(start.min(log.log_end())) {
             tracing::debug!(log = %log.id(), %error, "can't delete what the leader has deleted; retrying");
         }
     }

@@ -31,7 +31,8 @@ impl NextRecords {
     pub(super) fn find(&self, partition: &Partition, from: Offset) -> NextRecord {
         let (log, end) = (partition.log(), partition.high_watermark());
         let from = from.max(log.log_start());
-        let is_lasting = from < end && !log.config().cleanup_policy.compact && !log.needs_repair();
+        let is_lasting =
+            from < end && !log.config().cleanup_policy.compact && !log.integrity().needs_repair();
         let epoch = log.epoch_of(from).filter(|_| is_lasting);
         let position = epoch.map(|epoch| (partition.topic_id(), partition.id(), epoch, from));
         if let Some(timestamp) = position.and_then(|position| self.recall(position)) {
@@ -85,8 +86,11 @@ fn search(log: &Log, mut from: Offset, end: Offset) -> Option<(NextRecord, bool)
 }
 
 fn is_aborted(log: &Log, header: &BatchHeader) -> bool {
-    let overlapping =
-        || log.aborted_transactions(header.base_offset..header.next_offset()).unwrap_or_default();
+    let overlapping = || {
+        log.producer_store()
+            .aborted_transactions(header.base_offset..header.next_offset())
+            .unwrap_or_default()
+    };
     header.is_transactional() && overlapping().iter().any(|aborted| aborted.producer_id == header.producer_id)
 }
 

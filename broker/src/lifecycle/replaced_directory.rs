@@ -30,7 +30,10 @@ pub struct Distrusted {
 impl Distrusted {
     /// Those of a directory that has just been recovered.
     pub fn at_start(dir: &LogDir) -> Self {
-        Self { is_all: dir.is_suspect(), ..Self::of(dir.logs().iter().filter(|log| log.is_corrupt())) }
+        Self {
+            is_all: dir.is_suspect(),
+            ..Self::of(dir.logs().iter().filter(|log| log.integrity().is_corrupt()))
+        }
     }
 
     pub fn of<'a>(logs: impl Iterator<Item = &'a Arc<Log>>) -> Self {

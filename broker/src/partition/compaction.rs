@@ -71,7 +71,7 @@ impl Cleaner {
     /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
     /// One that began empty with this leader has none of the records that those applied to.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
-        if !self.log.has_removed_from(by.end) {
+        if !self.log.compaction().has_removed_from(by.end) {
             return false;
         }
         let (role, mut cleaner) = (self.replica.role(), self.state.lock());
@@ -85,18 +85,18 @@ impl Cleaner {
         }
         // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a
         // rollback.
-        !role.is_electable(by.broker) || self.log.has_cleaned_from(by.end)
+        !role.is_electable(by.broker) || self.log.compaction().has_cleaned_from(by.end)
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.
     pub fn status(&self) -> Option<CompactionStatus> {
-        let (status, bounds) = (self.log.compaction_status()?, self.cleaning_bounds());
+        let (status, bounds) = (self.log.compaction().status()?, self.cleaning_bounds());
         let stable = self.replica.last_stable_offset();
         let cleaner = self.state.lock();
         let state = match cleaner.activity {
             Some(activity) => activity,
             None if cleaner.failure.is_some() => "failed",
-            None if bounds.stable < self.log.active_base().min(stable) => {
+            None if bounds.stable < self.log.segments().active_base().min(stable) => {
                 "waiting for the upload to the tier"
             }
             None if !bounds.fully_replicated => "keeping tombstones for a replica that is out of sync",
@@ -121,7 +121,7 @@ impl Cleaner {
             return None;
         }
         drop(cleaner);
-        match self.log.prepare_cleaning(self.cleaning_bounds()) {
+        match self.log.cleaner().prepare_cleaning(self.cleaning_bounds()) {
             Ok(Some(urgency)) => return Some(urgency),
             Ok(None) | Err(LogError::Closed) => self.state.lock().failure = None,
             Err(error) => self.cleaning_failed(error.to_string()),
@@ -136,7 +136,7 @@ impl Cleaner {
         self.state.lock().activity = None;
         match outcome {
             Ok(Ok(Some(has_backlog))) => return has_backlog,
-            Ok(Ok(None)) if self.log.awaits_checkpoint() => {
+            Ok(Ok(None)) if self.log.compaction().awaits_checkpoint() => {
                 self.cleaning_failed("no checkpoint was written; the disk may be full".to_owned());
             }
             Ok(Ok(None)) => {}
@@ -148,7 +148,9 @@ impl Cleaner {
 
     fn run_pass(&self, resources: CleanerResources<'_>) -> Result<Option<bool>, LogError> {
         let began = Instant::now();
-        let Some(cleaned) = self.log.clean(self.cleaning_bounds(), resources)? else { return Ok(None) };
+        let Some(cleaned) = self.log.cleaner().clean(self.cleaning_bounds(), resources)? else {
+            return Ok(None);
+        };
         self.state.lock().failure = None;
         let (bytes_before, bytes_after) = (cleaned.bytes_before, cleaned.bytes_after);
         let (elapsed_ms, offset_map_full) = (began.elapsed().as_millis() as u64, cleaned.has_backlog());
@@ -168,6 +170,6 @@ impl Cleaner {
     /// Whether the cleaner is at work, and when its last completed pass began.
     pub(super) fn last_pass(&self) -> (bool, Option<Timestamp>) {
         let is_cleaning = self.state.lock().activity == Some(CLEANING);
-        (is_cleaning, self.log.compaction_status().and_then(|status| status.last_cleaned))
+        (is_cleaning, self.log.compaction().status().and_then(|status| status.last_cleaned))
     }
 }

@@ -103,7 +103,7 @@ impl FollowerLog {
                 }
                 self.replica.put_aside(offset)?;
                 self.log.truncate_to(offset)?;
-                if self.log.is_truncated_into_cleaned() {
+                if self.log.compaction().is_truncated_into_cleaned() {
                     tracing::warn!(%topic, %partition, %offset, "the truncated records had replaced earlier ones; copying the compacted log anew");
                     self.log.restart_at(self.log.log_start())?;
                 }
@@ -137,8 +137,8 @@ impl FollowerLog {
     pub fn follow_high_watermark(&self, high_watermark: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         self.replica.progress.change(|replication| replication.follow_high_watermark(high_watermark));
-        self.log.replicated(self.replica.high_watermark());
-        self.log.leader_cleans_before(high_watermark);
+        self.log.producer_store().replicated(self.replica.high_watermark());
+        self.log.compaction().leader_cleans_before(high_watermark);
         Ok(())
     }
 
@@ -159,7 +159,7 @@ impl FollowerLog {
     pub(super) fn may_fetch_in(&self, epoch: LeaderEpoch) -> bool {
         // A repair that is under way must not truncate once the leader counts on this replica.
         let _turn = self.replica.turn.read();
-        let may_fetch = !self.log.is_corrupt() || self.replica.is_in_sync();
+        let may_fetch = !self.log.integrity().is_corrupt() || self.replica.is_in_sync();
         if may_fetch {
             self.fetched_in.fetch_max(epoch.raw(), Ordering::AcqRel);
         }
@@ -175,7 +175,7 @@ impl FollowerLog {
     /// Drops what the leader has deleted, and the part of a suspect log that leader epochs can't compare with
     /// the leader's.
     pub(super) fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
-        let uncertain = self.log.uncertain(leader_start);
+        let uncertain = self.log.repairer().uncertain(leader_start);
         match uncertain {
             Uncertain::Nothing => {}
             Uncertain::From(offset) => self.copy_again_from(offset, epoch)?,
@@ -186,8 +186,8 @@ impl FollowerLog {
                 self.replica.after_truncation();
             }
         }
-        self.log.trust();
-        self.log.delete_records_before(leader_start.min(self.log.log_end()))?;
+        self.log.repairer().trust();
+        self.log.retention().delete_records_before(leader_start.min(self.log.log_end()))?;
         Ok(uncertain != Uncertain::Nothing)
     }
 
@@ -198,7 +198,7 @@ impl FollowerLog {
             return Err(LogError::Closed);
         }
         // The leader may have removed tombstones and markers that apply to the earlier records.
-        let first = if self.log.is_compacted() { self.log.log_start() } else { offset };
+        let first = if self.log.compaction().is_compacted() { self.log.log_start() } else { offset };
         let (LogId { topic, partition, .. }, next) = (self.log.id(), self.log.log_end());
         let moved = self.log.move_aside(first, clock::now());
         self.replica.after_truncation();

@@ -40,7 +40,7 @@ impl Partition {
     /// Whether this replica is corrupt, and could still be elected. A leader without followers in sync stays,
     /// and is repaired from those that are behind.
     pub fn must_leave(&self) -> bool {
-        self.log.is_corrupt()
+        self.log.integrity().is_corrupt()
             && self.follower.is_candidate()
             && !(self.leads() && self.replica.role().isr.len() == 1)
     }
@@ -57,11 +57,11 @@ impl Partition {
         let (role, mut has_changed) = (self.replica.role(), false);
         has_changed |= self.remote.evict_holes()?;
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.follower.is_candidate();
-        if role.leader == me && self.log.is_suspect() {
+        if role.leader == me && self.log.integrity().is_suspect() {
             let (topic, partition, end) = (self.topic(), self.id(), self.log.log_end());
             tracing::warn!(%topic, %partition, %end, "no other replica can confirm the end of a log that was recovered from corruption; leading with it");
-            self.log.trust();
-        } else if follows && self.log.is_corrupt() {
+            self.log.repairer().trust();
+        } else if follows && self.log.integrity().is_corrupt() {
             // The response to an offset that is out of range names the log start.
             let leader = fetch(role.leader, Offset::new(i64::MAX));
             if leader.is_complete() {
@@ -73,13 +73,14 @@ impl Partition {
         let accepts_loss =
             role.leader == me && role.isr.len() == 1 && self.config().unclean_leader_election_enable;
         let mut unconfirmed = None;
-        has_changed |= self.log.repair(dir, clock::now(), &mut |missing| {
+        has_changed |= self.log.repairer().repair(dir, clock::now(), &mut |missing| {
             let mut is_lost = true;
             for &source in &sources {
                 let supplied = fetch(source, missing.start);
                 let batches = batch::validate(supplied.records.clone(), &Limits::replicated());
                 let is_complete = supplied.is_complete() && batches.is_ok();
-                let batches = self.log.matching_prefix(missing.clone(), batches.unwrap_or_default());
+                let batches =
+                    self.log.repairer().matching_prefix(missing.clone(), batches.unwrap_or_default());
                 if !batches.is_empty() {
                     return batches;
                 }
@@ -91,12 +92,12 @@ impl Partition {
             }
             if is_lost && accepts_loss { self.give_up(missing) } else { Vec::new() }
         })?;
-        let holes = self.log.holes();
+        let holes = self.log.integrity().holes();
         if let Some(hole) =
             holes.iter().find(|hole| follows && unconfirmed.is_some_and(|at| hole.contains(&at)))
         {
             self.follower.copy_again_from(hole.start, role.leader_epoch)?;
-            self.log.repair(dir, clock::now(), &mut |_| Vec::new())?;
+            self.log.repairer().repair(dir, clock::now(), &mut |_| Vec::new())?;
             has_changed = true;
         }
         Ok(has_changed)
@@ -105,6 +106,6 @@ impl Partition {
     fn give_up(&self, missing: Range<Offset>) -> Vec<Batch> {
         let (topic, partition, first, next) = (self.topic(), self.id(), missing.start, missing.end);
         tracing::error!(%topic, %partition, %first, %next, "data loss: no replica has these offsets, and unclean.leader.election.enable gives them up");
-        self.log.placeholders(missing, clock::now())
+        self.log.repairer().placeholders(missing, clock::now())
     }
 }

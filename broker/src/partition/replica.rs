@@ -166,7 +166,7 @@ impl Replica {
 
     /// `read_committed` consumers see only the offsets before it.
     pub fn last_stable_offset(&self) -> Offset {
-        self.log.last_stable_offset(self.high_watermark())
+        self.log.producer_store().last_stable_offset(self.high_watermark())
     }
 
     /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already.

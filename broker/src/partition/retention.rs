@@ -52,7 +52,7 @@ impl Retention {
     /// Deletes the local records before that offset, and returns the local start. Waits for the disk.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let offset = self.deletion_point(offset)?;
-        let start = self.log.delete_records_before(offset).map_err(|error| code_of(&error))?;
+        let start = self.log.retention().delete_records_before(offset).map_err(|error| code_of(&error))?;
         self.replica.progress.waiters.moved();
         Ok(start)
     }
@@ -74,12 +74,15 @@ impl Retention {
         let may_be_tiered =
             || self.remote.is_tiered() || (self.remote.has_head() && self.remote.head().is_none());
         let expired = if !self.replica.leads() || may_be_tiered() {
-            self.log.remove_deleted_active().map(|()| 0)
+            self.log.retention().remove_deleted_active().map(|()| 0)
         } else {
             self.expired_segments(now, &|_| ()).and_then(|start| {
                 let Some(start) = start else { return Ok(0) };
                 let before = self.log.size();
-                self.log.delete_records_before(start).map(|_| before.saturating_sub(self.log.size()))
+                self.log
+                    .retention()
+                    .delete_records_before(start)
+                    .map(|_| before.saturating_sub(self.log.size()))
             })
         };
         match expired {
@@ -155,7 +158,7 @@ impl Retention {
     ) -> Result<Option<Offset>, LogError> {
         let expire = |mut config: TopicConfig, upto| {
             adapt(&mut config);
-            self.log.expired_before(upto, &config, now)
+            self.log.retention().expired_before(upto, &config, now)
         };
         let own = || TopicConfig::clone(&self.replica.config());
         let Some(due) = expire(own(), self.replica.high_watermark())? else { return Ok(None) };

@@ -73,8 +73,8 @@ impl World {
             if partition.leads() && clock::confirmed().is_none() {
                 self.count("expiry suspended");
             }
-            partition.log().learn_times();
-            partition.log().expire_producers(loggos_broker::partition::retention::expiry_time());
+            partition.log().segments().learn_times();
+            partition.log().retention().expire_producers(loggos_broker::partition::retention::expiry_time());
             partition.retention.expire();
             let (start, history) =
                 (partition.log().log_start(), self.histories.get_mut(&partition.id()).unwrap());

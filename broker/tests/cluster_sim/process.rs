@@ -329,7 +329,7 @@ impl World {
                 self.compact(&table, &partition);
             }
             if partition.remote.partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
-                let _ = partition.log().erase_deleted(&mut |_| {});
+                let _ = partition.log().cleaner().erase_deleted(&mut |_| {});
             }
             if self.faults.corrupted == Some(broker) && self.rng.random_bool(0.05) {
                 scrub(&partition);
@@ -357,10 +357,10 @@ impl World {
     /// As a round of `Repairer::run`.
     fn repair(&mut self, broker: BrokerId, partition: &Arc<Partition>) {
         let (id, log, table) = (partition.id(), partition.log(), Arc::clone(&self.process(broker).table));
-        if !log.needs_repair() || log.failure().is_some() {
+        if !log.integrity().needs_repair() || log.failure().is_some() {
             return;
         }
-        let _ = log.survey();
+        let _ = log.repairer().survey();
         let view = Arc::clone(&self.registry.view);
         if partition.must_leave()
             && self.bug != Some(Bug::TrustsCorruptLogs)
@@ -372,7 +372,7 @@ impl World {
             let state = NewState { topic: name, topic_id: TOPIC_ID, partition: id, state, version };
             self.request(broker, Some(Write::State(Due { state, checks: Vec::new() }, None)));
         }
-        let holes = log.holes();
+        let holes = log.integrity().holes();
         let repaired = partition
             .repair(broker, table.dir(), &mut |source, offset| self.supply((broker, source), id, offset));
         self.trace(format_args!("broker {broker} repairs {log:?}, holes {holes:?}: {repaired:?}"));
@@ -395,7 +395,7 @@ impl World {
 fn scrub(partition: &Partition) {
     let mut from = partition.log().log_start();
     loop {
-        match partition.log().scrub(from, 1 << 20) {
+        match partition.log().repairer().scrub(from, 1 << 20) {
             Ok(Scrubbed::Intact { next, .. }) if next > from => from = next,
             _ => return,
         }

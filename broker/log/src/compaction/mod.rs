@@ -8,7 +8,7 @@
 //! | `filter` | what remains of a batch (pure) |
 //! | `pass`, `output` | reading the old segments, writing the new ones |
 //!
-//! A cleaning is [`Log::prepare_cleaning`], a checkpoint and [`Log::clean`]. Appends and reads
+//! A cleaning is [`Cleaner::prepare_cleaning`], a checkpoint and [`Cleaner::clean`]. Appends and reads
 //! continue throughout. One cleaning runs at a time.
 
 mod filter;
@@ -17,17 +17,16 @@ mod output;
 mod pass;
 mod plan;
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_storage::journal::Lsn;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
-use crate::segment::Segment;
-use crate::{Log, LogError, Recorded, TopicConfig, Writer, replay_fence, swap};
+use crate::segment_list::{Segments, Swap};
+use crate::{Core, Log, LogError, Recorded, TopicConfig, Writer, replay_fence};
 pub(super) use output::Output;
 use pass::Pass;
 pub use plan::CleaningBounds;
@@ -61,18 +60,17 @@ impl Cleaned {
     }
 }
 
-/// A log's compaction state. Lock order: `rewriting`, the log's writer, `swap`, the log's segments, `state`.
-#[derive(Default)]
-pub(super) struct Compaction {
+/// A log's compaction state. Lock order: `rewriting`, the log's writer, the log's segments, `state`.
+pub struct Compaction {
+    core: Arc<Core>,
+    segments: Arc<Segments>,
     /// Held by a pass or a repair, which write the same temporary files.
-    pub rewriting: Mutex<()>,
-    state: Mutex<State>,
-    /// Locked while segment files are replaced. Holds a swap that is committed but failed to complete.
-    swap: Mutex<Option<Swap>>,
+    pub(super) rewriting: Mutex<()>,
+    state: Mutex<CleaningState>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct State {
+struct CleaningState {
     progress: Progress,
     checkpointed: Checkpointed,
     /// The writer's change count at the last truncation, which invalidates earlier passes and checkpoints.
@@ -95,14 +93,12 @@ struct Checkpointed {
     progress: Progress,
 }
 
-/// Consecutive segments and their replacement.
-pub(super) struct Swap {
-    pub old: Vec<Arc<Segment>>,
-    pub new: Arc<Segment>,
-    pub offsets: Range<Offset>,
-}
-
 impl Compaction {
+    pub(super) fn new(core: &Arc<Core>, segments: &Arc<Segments>) -> Self {
+        let (rewriting, state) = Default::default();
+        Self { core: Arc::clone(core), segments: Arc::clone(segments), rewriting, state }
+    }
+
     pub(super) fn progress(&self) -> Progress {
         self.state.lock().progress
     }
@@ -135,24 +131,22 @@ impl Compaction {
             };
         }
     }
-}
 
-impl Log {
     fn planner(&self) -> Option<Planner> {
-        let config = self.config();
+        let config = self.core.config();
         if !config.cleanup_policy.compact {
             return None;
         }
-        let segments = self.segments.read().iter().map(|segment| segment.facts()).collect();
-        Some(Planner { segments, progress: self.compaction.progress(), config: TopicConfig::clone(&config) })
+        let segments = self.segments.facts();
+        Some(Planner { segments, progress: self.progress(), config: TopicConfig::clone(&config) })
     }
 
     /// How far the log is compacted; `None` if its policy has no `compact`.
-    pub fn compaction_status(&self) -> Option<CompactionStatus> {
+    pub fn status(&self) -> Option<CompactionStatus> {
         let planner = self.planner()?;
         Some(CompactionStatus {
-            first_dirty: planner.progress.first_dirty.max(self.log_start()),
-            bytes: self.size(),
+            first_dirty: planner.progress.first_dirty.max(self.core.start()),
+            bytes: self.segments.size(),
             dirty_bytes: planner.dirty_bytes(),
             dirty_since: planner.dirty_since(),
             last_cleaned: planner.progress.last_cleaned,
@@ -162,8 +156,8 @@ impl Log {
 
     /// Whether the log is or was compacted, so that its replicas can differ.
     pub fn is_compacted(&self) -> bool {
-        let progress = self.compaction.progress();
-        self.config().cleanup_policy.compact
+        let progress = self.progress();
+        self.core.config().cleanup_policy.compact
             || progress.last_cleaned.is_some()
             || progress.cleaned_before > Offset::ZERO
     }
@@ -171,62 +165,114 @@ impl Log {
     /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues
     /// from this log.
     pub fn has_removed_from(&self, offset: Offset) -> bool {
-        offset < self.compaction.progress().removed_before && self.is_compacted()
+        offset < self.progress().removed_before && self.is_compacted()
     }
 
     /// Whether a cleaner may have passed `offset`, which shows that the record there was committed.
     pub fn has_cleaned_from(&self, offset: Offset) -> bool {
-        offset < self.compaction.progress().cleaned_before
+        offset < self.progress().cleaned_before
     }
 
     /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be
     /// copied again.
     pub fn is_truncated_into_cleaned(&self) -> bool {
-        let end = self.log_end();
-        self.log_start() < end && self.has_cleaned_from(end)
+        let end = self.core.end();
+        self.core.start() < end && self.has_cleaned_from(end)
     }
 
     /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
     pub fn leader_cleans_before(&self, high_watermark: Offset) {
-        if !self.config().cleanup_policy.compact {
+        if !self.core.config().cleanup_policy.compact {
             return;
         }
-        let mut state = self.compaction.state.lock();
+        let mut state = self.state.lock();
         if std::mem::take(&mut state.has_copied_sparse) {
             state.leader_cleaned_before = high_watermark;
         }
-        let copied = state.leader_cleaned_before.min(self.log_end());
+        let copied = state.leader_cleaned_before.min(self.core.end());
         state.progress.cleaned_before = state.progress.cleaned_before.max(copied);
     }
 
+    /// Whether the checkpoint that [`Cleaner::prepare_cleaning`] requested is still to come.
+    pub fn awaits_checkpoint(&self) -> bool {
+        let state = self.state.lock();
+        state.checkpointed.changes < state.requested_at && !self.core.is_closed()
+    }
+
+    /// Fails if a pass that began after the truncation `truncated_at` must stop.
+    fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
+        self.check_not_truncated(truncated_at)?;
+        if self.core.config().cleanup_policy.compact { Ok(()) } else { Err(LogError::Closed) }
+    }
+
+    /// Fails if the log was closed, or truncated after the truncation `truncated_at`.
+    pub(super) fn check_not_truncated(&self, truncated_at: u64) -> Result<(), LogError> {
+        self.core.check()?;
+        if self.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
+    }
+
+    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a
+    /// swap.
+    pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
+        let CleaningState { checkpointed, truncated_at, .. } = *self.state.lock();
+        if checkpointed.sealed_before < end {
+            return Err(LogError::Closed);
+        }
+        replay_fence::write(self.core.disk(), &self.core.dir, checkpointed.journal)
+            .map_err(|error| LogError::io("write the replay fence in", &self.core.dir, error))?;
+        Ok(truncated_at)
+    }
+
+    /// Cancels the current pass before a truncation. No segment is replaced until a checkpoint has followed.
+    pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
+        let _files = self.segments.lock_files()?;
+        writer.changes += 1;
+        let mut state = self.state.lock();
+        (state.truncated_at, state.checkpointed) = (writer.changes, Checkpointed::default());
+        Ok(())
+    }
+
+    /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
+    pub(super) fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
+        let mut pending = self.segments.lock_files()?;
+        self.check_not_truncated(truncated_at)?;
+        self.segments.replace(&mut pending, cleaned, swap)
+    }
+}
+
+/// Rewrites a log's closed segments without their obsolete or deleted records.
+pub struct Cleaner<'a> {
+    pub(super) log: &'a Log,
+}
+
+impl Cleaner<'_> {
     /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it
     /// and returns its urgency; higher is more urgent. Waits for the disk.
     pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
-        self.core.check()?;
-        drop(self.lock_segment_files()?);
-        if self.planner().is_some_and(|planner| planner.must_roll(self.config().segment_ms, bounds.now)) {
-            self.close_active(UNLIMITED)?;
+        let log = self.log;
+        log.core.check()?;
+        drop(log.segments.lock_files()?);
+        if log
+            .compaction
+            .planner()
+            .is_some_and(|planner| planner.must_roll(log.config().segment_ms, bounds.now))
+        {
+            log.close_active(UNLIMITED)?;
         }
-        let Some(plan) = self.planner().and_then(|planner| planner.plan(bounds, UNLIMITED)) else {
+        let Some(plan) = log.compaction.planner().and_then(|planner| planner.plan(bounds, UNLIMITED)) else {
             return Ok(None);
         };
-        let mut writer = self.writer.lock();
+        let mut writer = log.writer.lock();
         writer.changes += 1;
-        let mut state = self.compaction.state.lock();
+        let mut state = log.compaction.state.lock();
         state.requested_at = writer.changes;
         let progress = &mut state.progress;
-        progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(self.log_end()));
+        progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(log.log_end()));
         if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
             progress.removed_before = progress.removed_before.max(progress.first_dirty);
         }
-        self.commit.want_checkpoint();
+        log.commit.want_checkpoint();
         Ok(Some(plan.urgency))
-    }
-
-    /// Whether the checkpoint that [`Log::prepare_cleaning`] requested is still to come.
-    pub fn awaits_checkpoint(&self) -> bool {
-        let state = self.compaction.state.lock();
-        state.checkpointed.changes < state.requested_at && !self.is_closed()
     }
 
     /// Runs a pass. Returns `None` if none is due, or if a truncation, retention or a new policy cancelled
@@ -239,114 +285,39 @@ impl Log {
         bounds: CleaningBounds,
         resources: CleanerResources<'_>,
     ) -> Result<Option<Cleaned>, LogError> {
-        let Some(_rewriting) = self.compaction.rewriting.try_lock() else { return Ok(None) };
-        if let Some(hole) = self.holes().first() {
+        let log = self.log;
+        let Some(_rewriting) = log.compaction.rewriting.try_lock() else { return Ok(None) };
+        if let Some(hole) = log.integrity.holes().first() {
             return Err(LogError::Missing { first: hole.start, next: hole.end });
         }
-        drop(self.lock_segment_files()?);
-        let (state, start) = (*self.compaction.state.lock(), self.log_start());
-        let Some(planner) = self.planner() else { return Ok(None) };
+        drop(log.segments.lock_files()?);
+        let (state, start) = (*log.compaction.state.lock(), log.log_start());
+        let Some(planner) = log.compaction.planner() else { return Ok(None) };
         let Checkpointed { sealed_before, progress, .. } = state.checkpointed;
         let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
             return Ok(None);
         };
-        let mut pass = Pass { log: self, state, config: planner.config, bounds, resources };
+        let mut pass = Pass { log, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
             // The files were truncated or removed during the pass.
-            Err(_) if self.check_cleanable(state.truncated_at).is_err() => Ok(None),
-            Err(LogError::Io { .. }) if self.log_start() != start => Ok(None),
+            Err(_) if log.compaction.check_cleanable(state.truncated_at).is_err() => Ok(None),
+            Err(LogError::Io { .. }) if log.log_start() != start => Ok(None),
             outcome => outcome
                 .inspect(|cleaned| self.record_pass(cleaned.progress, state.truncated_at))
-                .inspect_err(|error| self.report(error))
+                .inspect_err(|error| log.integrity.report(error))
                 .map(Some),
         }
     }
 
     /// Records a pass, and drops the aborted transactions that it removed from the index.
     fn record_pass(&self, progress: Progress, truncated_at: u64) {
-        let mut writer = self.writer.lock();
-        if self.check_cleanable(truncated_at).is_ok() {
-            self.producers.lock().remove_aborted_before(progress.first_dirty);
-            let Progress { cleaned_before, removed_before, .. } = self.compaction.progress();
-            self.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
+        let mut writer = self.log.writer.lock();
+        if self.log.compaction.check_cleanable(truncated_at).is_ok() {
+            self.log.producers.lock().remove_aborted_before(progress.first_dirty);
+            let Progress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
+            self.log.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;
         }
-    }
-
-    /// Fails if a pass that began after the truncation `truncated_at` must stop.
-    fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
-        self.check_not_truncated(truncated_at)?;
-        if self.config().cleanup_policy.compact { Ok(()) } else { Err(LogError::Closed) }
-    }
-
-    /// Fails if the log was closed, or truncated after the truncation `truncated_at`.
-    pub(super) fn check_not_truncated(&self, truncated_at: u64) -> Result<(), LogError> {
-        self.core.check()?;
-        if self.compaction.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
-    }
-
-    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a
-    /// swap.
-    pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
-        let State { checkpointed, truncated_at, .. } = *self.compaction.state.lock();
-        if checkpointed.sealed_before < end {
-            return Err(LogError::Closed);
-        }
-        replay_fence::write(self.files.disk().as_ref(), &self.dir, checkpointed.journal)
-            .map_err(|error| LogError::io("write the replay fence in", &self.dir, error))?;
-        Ok(truncated_at)
-    }
-
-    /// Cancels the current pass before a truncation. No segment is replaced until a checkpoint has followed.
-    pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
-        let _files = self.lock_segment_files()?;
-        writer.changes += 1;
-        let mut state = self.compaction.state.lock();
-        (state.truncated_at, state.checkpointed) = (writer.changes, Checkpointed::default());
-        Ok(())
-    }
-
-    /// Waits for a swap in progress, completes one that failed, and blocks new ones while the guard lives.
-    pub(super) fn lock_segment_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
-        let mut pending = self.compaction.swap.lock();
-        if let Some(swap) = pending.as_ref().filter(|_| !self.is_closed()) {
-            self.complete_swap(swap)?;
-            *pending = None;
-        }
-        Ok(pending)
-    }
-
-    /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
-    pub(super) fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
-        let failed = |error| LogError::io("replace segments by", cleaned, error);
-        let mut pending = self.lock_segment_files()?;
-        self.check_not_truncated(truncated_at)?;
-        if !self.segments.read().iter().any(|segment| Arc::ptr_eq(segment, &swap.old[0])) {
-            return Err(LogError::Closed);
-        }
-        let retired = swap.old.iter().try_for_each(|segment| segment.retire());
-        let name = swap::path(&self.dir, &swap.offsets);
-        if let Err(error) = retired.and_then(|()| self.files.disk().rename(cleaned, &name)) {
-            swap.old.iter().for_each(|segment| segment.reinstate());
-            return Err(failed(error));
-        }
-        self.complete_swap(pending.insert(swap))?;
-        *pending = None;
-        Ok(())
-    }
-
-    fn complete_swap(&self, swap: &Swap) -> Result<(), LogError> {
-        swap::complete(self.files.disk().as_ref(), &self.dir, &swap.offsets)
-            .map_err(|error| LogError::io("replace segments in", &self.dir, error))?;
-        if let Err(error) = swap.new.seal() {
-            tracing::warn!(%error, log = %self.id(), "can't write a cleaned segment's index; keeping it in memory");
-        }
-        let mut segments = self.segments.write();
-        let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
-        segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
-        self.tail.lock().remove_before(swap.offsets.end);
-        self.commit.erasure.request();
-        Ok(())
     }
 }

@@ -13,6 +13,7 @@ use loggos_storage::disk::{DiskFile, OpenMode};
 use crate::Log;
 use crate::policy::SegmentFacts;
 use crate::segment::{BatchPosition, Hole, Segment, file_name};
+use crate::segment_list::Swap;
 use crate::swap::CLEANED_SUFFIX;
 
 /// Bytes that are written at once, which bounds the delay of the journal's writes.
@@ -34,16 +35,32 @@ pub(crate) struct Output {
 impl Output {
     pub(crate) fn create(log: &Log, base: Offset) -> io::Result<Self> {
         let (path, index_interval) =
-            (log.dir.join(file_name(base, CLEANED_SUFFIX)), log.config().index_interval_bytes);
+            (log.core.dir.join(file_name(base, CLEANED_SUFFIX)), log.core.index_interval());
         let file =
-            log.files.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let segment = Arc::new(Segment::bare(&log.files, &log.dir, base, 0));
+            log.core.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let segment = Arc::new(Segment::bare(&log.core.files, &log.core.dir, base, 0));
         segment.allow_gaps_before(log.log_start());
         Ok(Self { path, segment, file, index_interval, written: 0, buffer: Vec::new(), removed: None })
     }
 
     pub(crate) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64
+    }
+
+    /// The swap in which it replaces `old` alone, up to the offset `end`.
+    pub(crate) fn swap_for(&self, old: &Arc<Segment>, end: Offset) -> Swap {
+        Swap { old: vec![Arc::clone(old)], new: Arc::clone(&self.segment), offsets: old.base..end }
+    }
+
+    /// Writes batches for the start of `missing`, and takes their offsets off it.
+    pub(crate) fn fill(&mut self, missing: &mut Range<Offset>, batches: &[Batch]) -> io::Result<()> {
+        for batch in batches {
+            assert_eq!(batch.header.base_offset, missing.start, "a repair leaves no gap");
+            self.keep(batch)?;
+            missing.start = batch.header.next_offset();
+        }
+        assert!(missing.start <= missing.end, "a repair overwrites no intact offset");
+        Ok(())
     }
 
     /// Leaves out offsets that a repair could not fill.

@@ -15,10 +15,10 @@ use super::filter::{Expiry, Filter, Invisible, Verdict};
 use super::offset_map::OffsetMap;
 use super::output::Output;
 use super::plan::{self, CleaningBounds, Progress};
-use super::{Cleaned, CleanerResources, State, Swap};
+use super::{Cleaned, CleanerResources, CleaningState};
 use crate::TopicConfig;
-use crate::reader::scan_error;
 use crate::segment::Segment;
+use crate::segment_list::{Swap, scan_error};
 use crate::{Log, LogError};
 
 /// Bytes that are read at once.
@@ -37,7 +37,7 @@ type Visitor<'a> = dyn FnMut(&Batch) -> Result<ControlFlow<()>, LogError> + 'a;
 pub(super) struct Pass<'a, 'r> {
     pub log: &'a Log,
     /// The log's state when the pass began.
-    pub state: State,
+    pub state: CleaningState,
     pub config: TopicConfig,
     pub bounds: CleaningBounds,
     pub resources: CleanerResources<'r>,
@@ -49,8 +49,8 @@ impl Pass<'_, '_> {
         let (log, before) = (self.log, self.state.progress);
         let invisible = self.invisible(planned)?;
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
-        let mut filter = Filter::new(map.finish(), invisible, log.last_batches(), self.expiry());
-        log.allow_swap_before(upto)?;
+        let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
+        log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let (mut rest, mut bytes_after) = (&sources[..], 0);
         while !rest.is_empty() {
@@ -69,7 +69,7 @@ impl Pass<'_, '_> {
 
     fn invisible(&self, upto: Offset) -> Result<Invisible, LogError> {
         let log_start = self.log.log_start();
-        let aborted = self.log.aborted_transactions(log_start..upto)?.into_iter();
+        let aborted = self.log.producers.aborted_transactions(log_start..upto)?.into_iter();
         let aborted = aborted.map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
         // Index entries go when the log start passes them, so the start is read after them.
         Ok(Invisible { log_start: self.log.log_start(), aborted })
@@ -78,8 +78,11 @@ impl Pass<'_, '_> {
     fn expiry(&self) -> Expiry {
         // An abort marker must outlive its entry in the aborted index, which is gone for good only with a
         // checkpoint.
-        let checkpointed =
-            self.log.abort_markers_removable_before().min(self.state.checkpointed.progress.removed_before);
+        let checkpointed = self
+            .log
+            .producers
+            .abort_markers_removable_before()
+            .min(self.state.checkpointed.progress.removed_before);
         Expiry {
             now: self.bounds.now,
             delete_retention_ms: self.config.delete_retention_ms,
@@ -133,7 +136,7 @@ impl Pass<'_, '_> {
         upto: Offset,
     ) -> Result<u64, LogError> {
         let (log, config, base) = (self.log, self.log.config(), sources[0].segment.base);
-        let failed = |error| LogError::io("write a cleaned segment in", &log.dir, error);
+        let failed = |error| LogError::io("write a cleaned segment in", &log.core.dir, error);
         let mut output = Output::create(log, base).map_err(failed)?;
         let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
         let mut changed = Timestamp::NONE;
@@ -155,8 +158,8 @@ impl Pass<'_, '_> {
         }
         *sources = &sources[swap.old.len()..];
         output.finish(changed).map_err(failed)?;
-        log.check_cleanable(self.state.truncated_at)?;
-        log.commit_swap(&output.path, swap, self.state.truncated_at)?;
+        log.compaction.check_cleanable(self.state.truncated_at)?;
+        log.compaction.commit_swap(&output.path, swap, self.state.truncated_at)?;
         Ok(output.segment.len())
     }
 
@@ -166,7 +169,7 @@ impl Pass<'_, '_> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
         let (mut buffer, mut position, mut next) = (BytesMut::new(), 0, segment.base);
-        let epochs = self.log.writer.lock().epochs.clone();
+        let epochs = self.log.epochs();
         while position < segment.len() {
             self.fill(&mut buffer, segment, position, HEADER_LEN)?;
             let header = BatchHeader::decode(&buffer).map_err(|_| corrupt(position))?;
@@ -199,7 +202,7 @@ impl Pass<'_, '_> {
         if buffered >= needed {
             return Ok(());
         }
-        self.log.check_cleanable(self.state.truncated_at)?;
+        self.log.compaction.check_cleanable(self.state.truncated_at)?;
         if needed > left {
             return Err(LogError::Corrupt { path: segment.path().to_owned(), position });
         }

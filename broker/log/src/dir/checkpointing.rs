@@ -32,7 +32,13 @@ impl Inner {
         // Serialized, so that an older checkpoint can't replace one for which the journal was released.
         let _checkpointing = self.checkpointing.lock();
         let logs: Vec<_> = self.logs.read().values().cloned().collect();
-        logs.iter().for_each(|log| log.maintain_aborted_index((self.clock)()));
+        for log in &logs {
+            if log.failure().is_none() && log.producers.lock().needs_rebuild() {
+                // This replaces lost files. A failure closes the log and is logged.
+                let _ = log.writer.lock().rebuild_producers(log, (self.clock)());
+            }
+            log.producers.maintain_aborted_index();
+        }
         // The order matters: everything before `lsn` is in the segments when they are synced.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
@@ -46,7 +52,7 @@ impl Inner {
     pub(super) fn capture(&self) -> Vec<Changed> {
         let recorded = self.recorded.lock();
         let changed = |log: &Arc<Log>| {
-            let (now, replica) = (log.record(), log.id().replica());
+            let (now, replica) = (log.writer.lock().record(log), log.id().replica());
             let known = recorded.get(&replica).map(Recorded::version);
             let is_new = known.is_none() && !self.untouched.contains(&replica);
             (known != Some(now.version())).then(|| Changed { log: Arc::clone(log), now, is_new })
@@ -94,7 +100,7 @@ impl Inner {
         self.commit.journal().release_before(lsn);
         for Changed { log, now, .. } in changed {
             log.checkpointed(&now);
-            log.release_producer_files();
+            log.producers.release_files();
             log.compaction.checkpointed(&now);
             // Only now: after a failed write, the next checkpoint must treat these logs as changed.
             let mut recorded = self.recorded.lock();
@@ -110,9 +116,9 @@ impl Inner {
     fn sync_all(&self, changed: &[Changed]) -> Result<(), LogError> {
         let is_due = |Changed { log, is_new, .. }: &&Changed| {
             *is_new
-                || !log.dirty_segments().is_empty()
-                || log.has_lost()
-                || log.unwritten_producer_snapshot().is_some()
+                || !log.segments.dirty().is_empty()
+                || log.segments.has_lost()
+                || log.producers.unwritten_snapshot().is_some()
         };
         let mut due: Vec<_> = changed.iter().filter(is_due).collect();
         if let Some(file_system) = &self.files.file_system {
@@ -121,7 +127,7 @@ impl Inner {
             }
             // What is lost must be known before it is written again.
             due.iter()
-                .flat_map(|one| one.log.dirty_segments())
+                .flat_map(|one| one.log.segments.dirty())
                 .for_each(|segment| segment.sync_while_closed());
             if file_system.has_failed() {
                 // A file stays open from its rewrite to its sync.
@@ -145,7 +151,7 @@ impl Inner {
 
     /// Whether all logs are durable in their segments.
     pub(super) fn is_synced(&self) -> bool {
-        self.logs.read().values().all(|log| log.dirty_segments().is_empty())
+        self.logs.read().values().all(|log| log.segments.dirty().is_empty())
     }
 
     /// Whether the journal is half full, an append waits for space in it, or much has bypassed it.
@@ -163,17 +169,17 @@ impl Inner {
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {
         let is_named = for_each_dirty(log, Segment::sync)?.contains(&true);
-        if let Err(error) = log.write_producer_snapshot()
+        if let Err(error) = log.producers.write_snapshot()
             && !needs_no_sync(log, &error)
         {
-            return Err(LogError::io("write producer state in", &log.dir, error));
+            return Err(LogError::io("write producer state in", &log.core.dir, error));
         }
         if is_new
             && !is_named
-            && let Err(error) = self.disk.sync_dir(&log.dir)
+            && let Err(error) = self.disk.sync_dir(&log.core.dir)
             && !needs_no_sync(log, &error)
         {
-            return Err(LogError::io("sync", &log.dir, error));
+            return Err(LogError::io("sync", &log.core.dir, error));
         }
         Ok(())
     }
@@ -182,12 +188,12 @@ impl Inner {
 /// Syncs logs with one sync of their file system. Returns the others, whose own syncs report any error.
 fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec<&'a Changed> {
     let begin = |log: &Log| {
-        let segments = log.dirty_segments();
-        (!segments.is_empty() || file_system.covers(&log.dir)).then_some(())?;
+        let segments = log.segments.dirty();
+        (!segments.is_empty() || file_system.covers(&log.core.dir)).then_some(())?;
         let begun =
             segments.into_iter().map(|segment| Some((segment.begin_shared_sync(file_system)?, segment)));
         let begun: Vec<_> = begun.collect::<Option<_>>()?;
-        log.write_producer_snapshot_unsynced().ok().map(|()| begun)
+        log.producers.write_snapshot_unsynced().ok().map(|()| begun)
     };
     let begun: Vec<_> = due.iter().map(|one| begin(&one.log)).collect();
     if !file_system.complete(file_system.next()) {
@@ -196,7 +202,7 @@ fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec
     let mut rest = Vec::new();
     for (one, begun) in due.into_iter().zip(begun) {
         if begun.is_some_and(|begun| begun.iter().all(|(before, segment)| segment.end_shared_sync(*before))) {
-            one.log.producer_snapshot_synced();
+            one.log.producers.snapshot_synced();
         } else {
             rest.push(one);
         }
@@ -213,7 +219,7 @@ fn needs_no_sync(log: &Log, error: &io::Error) -> bool {
 /// Applies `part` to each dirty segment.
 fn for_each_dirty<T>(log: &Log, part: impl Fn(&Segment) -> io::Result<T>) -> Result<Vec<T>, LogError> {
     let mut done = Vec::new();
-    for segment in log.dirty_segments() {
+    for segment in log.segments.dirty() {
         match part(&segment) {
             Err(error) if needs_no_sync(log, &error) => break,
             Err(error) => return Err(LogError::io("sync", segment.path(), error)),

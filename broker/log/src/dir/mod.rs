@@ -321,7 +321,7 @@ impl LogDir {
         }
         for log in self.logs() {
             log.flush();
-            log.close();
+            log.core.close();
         }
         self.inner.commit.close();
         if let Err(error) = self.inner.checkpoint() {
@@ -440,7 +440,7 @@ mod tests {
             dir.logs().iter().map(|log| (log.id().to_string(), log.log_end().raw())).collect();
         ends.sort();
         assert_eq!(ends, [("a-0".to_owned(), 1), ("b-0".to_owned(), 2), ("c-0".to_owned(), 3)]);
-        assert!(dir.logs().iter().all(|log| !log.dir.ends_with("a-0.copy")));
+        assert!(dir.logs().iter().all(|log| !log.core.dir.ends_with("a-0.copy")));
     }
 
     #[test]

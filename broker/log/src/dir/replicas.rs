@@ -85,11 +85,11 @@ impl LogDir {
     /// An error that takes the directory offline. The logs are closed then.
     pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let inner = &self.inner;
-        logs.iter().for_each(|log| log.close());
+        logs.iter().for_each(|log| log.core.close());
         for logs in logs.chunks(DELETED_AT_ONCE) {
             let _structure = inner.structure.lock();
             // A swap in progress must not continue in the directory of a new topic of this name.
-            logs.iter().try_for_each(|log| log.lock_segment_files().map(drop))?;
+            logs.iter().try_for_each(|log| log.segments.lock_files().map(drop))?;
             inner
                 .commit
                 .changes(logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect())?;
@@ -98,13 +98,13 @@ impl LogDir {
             for log in logs {
                 inner.logs.write().remove(&log.id().replica());
                 inner.recorded.lock().remove(&log.id().replica());
-                match replica_dir::mark_deleted(inner.disk.as_ref(), &log.dir) {
+                match replica_dir::mark_deleted(inner.disk.as_ref(), &log.core.dir) {
                     Ok(path) => renamed.extend(path),
                     Err(error) => {
                         let (topic, partition, dir) =
-                            (&log.id().topic, log.id().partition, log.dir.display());
+                            (&log.id().topic, log.id().partition, log.core.dir.display());
                         tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
-                        inner.remover.failed.lock().push(log.dir.clone());
+                        inner.remover.failed.lock().push(log.core.dir.clone());
                     }
                 }
             }
@@ -141,7 +141,7 @@ impl Inner {
         let _structure = self.structure.lock();
         self.remover.failed.lock().retain(|path| {
             // A new topic of the name may lie there by now.
-            let in_use = self.logs.read().values().any(|log| log.dir == *path);
+            let in_use = self.logs.read().values().any(|log| log.core.dir == *path);
             !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
         });
     }

@@ -26,7 +26,7 @@ impl Inner {
     /// # Errors
     /// `Full` while there is no space yet, and errors that take the directory offline.
     pub(super) fn refill<'a>(&self, logs: impl Iterator<Item = &'a Arc<Log>>) -> Result<(), LogError> {
-        let logs: Vec<&Arc<Log>> = logs.filter(|log| log.has_lost()).collect();
+        let logs: Vec<&Arc<Log>> = logs.filter(|log| log.segments.has_lost()).collect();
         if logs.is_empty() {
             return Ok(());
         }
@@ -37,7 +37,7 @@ impl Inner {
         // Nothing is appended or truncated meanwhile, so the journal is complete.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
-            log.journal_held(&mut writer.unflushed);
+            writer.unflushed.journal_held(log);
         }
         self.commit.changes(Vec::new())?;
         let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
@@ -56,7 +56,7 @@ impl Inner {
                 // Neither the journal nor the page cache has it.
                 Ok(Some(position)) => {
                     let path = segment.path().to_owned();
-                    log.report(&LogError::Corrupt { path, position });
+                    log.integrity.report(&LogError::Corrupt { path, position });
                 }
                 Err(error) => return Err(LogError::io("write again", segment.path(), error)),
             }

@@ -28,12 +28,12 @@ impl LogDir {
         let dir = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
         let ready = self.checkpoint().map_err(io::Error::other).and_then(|()| disk.create_dir_all(&dir));
-        let target = |log: &Log| dir.join(log.dir.file_name().unwrap_or_default());
+        let target = |log: &Log| dir.join(log.core.dir.file_name().unwrap_or_default());
         let mut failure = ready.err();
         let is_ready = failure.is_none();
-        strays.iter().for_each(|log| log.close());
+        strays.iter().for_each(|log| log.core.close());
         let mut rename =
-            |log: &Log| disk.rename(&log.dir, &target(log)).map_err(|error| failure = Some(error));
+            |log: &Log| disk.rename(&log.core.dir, &target(log)).map_err(|error| failure = Some(error));
         let mut moved: Vec<_> = strays.extract_if(.., |log| is_ready && rename(log).is_ok()).collect();
         if !moved.is_empty()
             && let Err(error) =

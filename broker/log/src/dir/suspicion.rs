@@ -41,8 +41,8 @@ impl LogDir {
     pub fn logs_to_repair(&self) -> Vec<Arc<Log>> {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
-        let logs: Vec<_> = logs.filter(|log| log.needs_repair()).collect();
-        logs.iter().for_each(|log| log.request_repair());
+        let logs: Vec<_> = logs.filter(|log| log.integrity.needs_repair()).collect();
+        logs.iter().for_each(|log| log.integrity.request_repair());
         logs
     }
 

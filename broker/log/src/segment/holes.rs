@@ -13,6 +13,7 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::disk::read_lossy;
 
 use super::Segment;
+use crate::LogError;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -125,6 +126,18 @@ impl<'a> Scanner<'a> {
         let bytes = self.bytes(position, header.total_len())?;
         let batch = bytes.map(|bytes| Batch { header, payload: bytes.slice(HEADER_LEN..) });
         Ok(batch.filter(|batch| batch.check_crc().is_ok()))
+    }
+
+    /// The batch at `position`, which is corrupt unless it continues the segment at `expected`.
+    pub(crate) fn following(
+        &mut self,
+        position: u64,
+        expected: Offset,
+        failed: impl Fn(io::Error) -> LogError,
+    ) -> Result<Batch, LogError> {
+        let (segment, batch) = (self.segment, self.batch_at(position).map_err(failed)?);
+        let batch = batch.filter(|batch| segment.follows(expected, batch.header.base_offset));
+        batch.ok_or_else(|| LogError::Corrupt { path: segment.path().to_owned(), position })
     }
 
     /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within

@@ -58,14 +58,14 @@ fn compare(log: &Log, times: &[i64]) {
     let all = || times.iter().enumerate().skip(start);
     for requested in times.iter().flat_map(|time| [time - 1, *time, time + 1]) {
         let expected = all().find(|(_, time)| **time >= requested).map(|(at, time)| (at as i64, *time));
-        let found = log.offset_at(Timestamp::new(requested), ALL).expect("searched");
+        let found = log.segments().offset_at(Timestamp::new(requested), ALL).expect("searched");
         let found = found.map(|found| (found.offset.raw(), found.timestamp.raw()));
         assert_eq!(found, expected, "the first at or after {requested}, from {start} on");
     }
     for upto in start..=times.len() {
         let greatest = times[start..upto].iter().max();
         let expected = greatest.and_then(|max| all().find(|(_, time)| *time == max)).map(|(at, _)| at as i64);
-        let found = log.latest_by_time(Offset::new(upto as i64)).expect("searched");
+        let found = log.segments().latest_by_time(Offset::new(upto as i64)).expect("searched");
         assert_eq!(
             found.map(|found| found.offset.raw()),
             expected,
@@ -91,7 +91,7 @@ fn headers_without_a_greatest_time_hide_no_record_and_make_no_segments() {
     compare(&log, &times);
     // Deleted up to the middle of a batch, what is left of it may be older than what went.
     for start in 1..12 {
-        log.delete_records_before(Offset::new(start)).expect("deleted");
+        log.retention().delete_records_before(Offset::new(start)).expect("deleted");
         compare(&log, &times);
     }
     drop((log, dir));
@@ -121,7 +121,7 @@ fn segments_closed_since_the_last_checkpoint_keep_their_times_over_a_crash() {
     }
     let (_dir, log) = open(&disk.after_crash(1, Faults::default()));
     log.set_config(TopicConfig { retention_ms: Some(100), segment_bytes: 300, ..TopicConfig::default() });
-    log.expire(ALL, Timestamp::new(1250)).expect("expired");
+    log.retention().expire(ALL, Timestamp::new(1250)).expect("expired");
     let start = log.log_start().raw();
     assert!((10..=15).contains(&start), "older than 1150 are 15 records, but the log begins at {start}");
 }
@@ -191,8 +191,8 @@ fn what_an_older_version_wrote_is_found_by_time_and_expires() {
     }
     let (_dir, log) = open(&disk);
     log.set_config(TopicConfig { retention_ms: Some(100), ..TopicConfig::default() });
-    log.learn_times();
-    log.expire(ALL, Timestamp::new(9000)).expect("expired");
+    log.segments().learn_times();
+    log.retention().expire(ALL, Timestamp::new(9000)).expect("expired");
     assert_eq!(log.log_start(), log.log_end(), "all of it is old");
 }
 
@@ -205,11 +205,11 @@ fn records_without_any_time_share_a_segment_and_expire_with_their_file() {
         append(&log, old(Compression::Gzip, &[-1, -1]));
     }
     assert_eq!(segments(&disk), 1);
-    assert_eq!(log.offset_at(Timestamp::new(0), ALL).expect("searched"), None);
-    assert_eq!(log.latest_by_time(ALL).expect("searched"), None);
+    assert_eq!(log.segments().offset_at(Timestamp::new(0), ALL).expect("searched"), None);
+    assert_eq!(log.segments().latest_by_time(ALL).expect("searched"), None);
     let after = |ms| Timestamp::new(NOW.raw() + ms);
-    log.expire(ALL, after(1000)).expect("looked at");
+    log.retention().expire(ALL, after(1000)).expect("looked at");
     assert_eq!(log.log_start(), Offset::ZERO);
-    log.expire(ALL, after(1001)).expect("expired");
+    log.retention().expire(ALL, after(1001)).expect("expired");
     assert_eq!(log.log_start(), Offset::new(10));
 }

@@ -175,7 +175,7 @@ impl Appender {
         if !self.replica.has_enough_in_sync() {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
-        self.log.replicated(self.replica.high_watermark());
+        self.log.producer_store().replicated(self.replica.high_watermark());
         let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
         self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);

@@ -22,7 +22,7 @@ impl RemoteLog {
         let upto =
             if is_short && !self.replica.leads() { self.followed_tiered_end() } else { self.evictable_end() };
         let upto = self.repair_start().map_or(upto, |start| start.min(upto));
-        self.move_local_start(|| self.log.evict(upto, retention, now))
+        self.move_local_start(|| self.log.retention().evict(upto, retention, now))
     }
 
     /// Keeps the active segment small beside a disk of `disk_bytes`, since only closed ones are evicted.
@@ -34,7 +34,11 @@ impl RemoteLog {
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
-        self.log.evict(Offset::ZERO, LocalRetention { ms: None, bytes: Some(disk_bytes / 2) }, now)
+        self.log.retention().evict(
+            Offset::ZERO,
+            LocalRetention { ms: None, bytes: Some(disk_bytes / 2) },
+            now,
+        )
     }
 
     /// The offset before which the tier has a follower's records. Evicting others would hide a divergence.
@@ -59,9 +63,9 @@ impl RemoteLog {
     /// whether there were any.
     pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
         let upto = self.evictable_end();
-        let hole = self.log.holes().into_iter().rfind(|hole| hole.start < upto);
-        let Some(hole) = hole.filter(|_| !self.log.is_compacted()) else { return Ok(false) };
-        self.move_local_start(|| self.log.delete_records_before(hole.end.min(upto))).map(|_| true)
+        let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
+        let Some(hole) = hole.filter(|_| !self.log.compaction().is_compacted()) else { return Ok(false) };
+        self.move_local_start(|| self.log.retention().delete_records_before(hole.end.min(upto))).map(|_| true)
     }
 
     fn evictable_end(&self) -> Offset {
@@ -78,7 +82,7 @@ impl RemoteLog {
         let start =
             self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.replica.high_watermark()));
         if start > self.log.log_start() {
-            self.move_local_start(|| self.log.delete_records_before(start)).map(drop)
+            self.move_local_start(|| self.log.retention().delete_records_before(start)).map(drop)
         } else {
             Ok(())
         }
@@ -89,7 +93,7 @@ impl RemoteLog {
         let is_deleted = |base: &Offset| {
             !self.is_tiered() || self.head().is_some_and(|head| head.root.is_none() || head.start > *base)
         };
-        self.log.partly_deleted_segment().filter(is_deleted)
+        self.log.segments().partly_deleted_segment().filter(is_deleted)
     }
 
     /// `head` without its history. Nothing is evicted below `head` from now on, as the commit may succeed.

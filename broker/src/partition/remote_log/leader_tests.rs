@@ -91,7 +91,12 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
         let is_visible = |offset: Offset| {
             let slice = leader.log().read(offset, offset.next(), (1, true)).unwrap().unwrap();
             batch::BatchHeader::decode(&slice.read().unwrap()).unwrap().record_count == 1
-                && leader.log().aborted_transactions(offset..offset.next()).unwrap().is_empty()
+                && leader
+                    .log()
+                    .producer_store()
+                    .aborted_transactions(offset..offset.next())
+                    .unwrap()
+                    .is_empty()
         };
         assert_eq!([0, 1].map(Offset::new).map(is_visible), outcomes);
     }

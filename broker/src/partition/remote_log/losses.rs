@@ -69,14 +69,14 @@ impl RemoteLog {
     /// Whether the tier has all its corrupt offsets, but evicting those would take the only copy of others.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
         let (Some(start), Some(head)) = (self.repair_start(), self.head()) else { return false };
-        let (holes, losses) = (self.log.holes(), self.losses());
+        let (holes, losses) = (self.log.integrity().holes(), self.losses());
         let are_tiered = holes.iter().all(|hole| {
             hole.end <= head.end
                 && losses.iter().all(|loss| loss.offsets.end <= hole.start || hole.end <= loss.offsets.start)
         });
         are_tiered
             && holes.last().is_some_and(|last| start < last.start)
-            && !self.log.is_compacted()
+            && !self.log.compaction().is_compacted()
             && !self.replica.config().remote_log_copy_disable
     }
 
@@ -85,7 +85,7 @@ impl RemoteLog {
         let local_start = self.log.log_start();
         let loss = self.losses().into_iter().find(|loss| loss.offsets.end > local_start)?;
         let start = loss.offsets.start.max(local_start);
-        if self.replica.config().cleanup_policy.compact || self.log.has_cleaned_from(start) {
+        if self.replica.config().cleanup_policy.compact || self.log.compaction().has_cleaned_from(start) {
             // Earlier parts may have records whose tombstones the cleaner has removed.
             self.head().map(|head| head.start).filter(|start| *start >= local_start)
         } else {

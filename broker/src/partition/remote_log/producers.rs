@@ -36,7 +36,7 @@ impl RemoteLog {
     }
 
     fn head_with_lacking_producers(&self) -> Option<Head> {
-        let from = self.log.producers_from()?;
+        let from = self.log.producer_store().producers_from()?;
         self.head().filter(|head| head.end >= from)
     }
 

@@ -88,7 +88,7 @@ impl Settler {
         for marker in markers {
             self.log.append_marker(&marker, MarkerSource::Administrator, self.epoch, now)?;
         }
-        self.log.delete_records_before(self.head.start)?;
+        self.log.retention().delete_records_before(self.head.start)?;
         self.follow_log();
         self.serve();
         Ok(Settling::Done)

@@ -132,7 +132,9 @@ impl Attempt<'_> {
             led.added.push(packer.push(&batches, start..next)?);
         }
         // The cleaner follows the tiered end, and may keep only a record that a restore truncates.
-        if self.remote.head().is_some_and(|latest| latest.end > first) && log.has_cleaned_from(first) {
+        if self.remote.head().is_some_and(|latest| latest.end > first)
+            && log.compaction().has_cleaned_from(first)
+        {
             return Err(LogError::Closed.into());
         }
         let last_epoch = log.epoch_of(next.plus(-1)).unwrap_or(LeaderEpoch::NONE);

@@ -100,7 +100,7 @@ impl RemoteLog {
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
         let waited = clock::moment().since(since);
         // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
-        let is_awaited = from < self.log.active_base() && waited >= WAIT_MIN_MS;
+        let is_awaited = from < self.log.segments().active_base() && waited >= WAIT_MIN_MS;
         let due = if self.lacks_tombstones_for(&head, epoch) || self.repair_start().is_some() {
             Some(UploadKind::Rewrite)
         } else if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
@@ -119,8 +119,8 @@ impl RemoteLog {
         let is_whole = head.root.is_some() && self.log.log_start() == head.start;
         is_whole
             && head.stamp.leader_epoch != epoch
-            && self.log.has_removed_from(head.end)
-            && self.log.has_cleaned_from(head.end)
+            && self.log.compaction().has_removed_from(head.end)
+            && self.log.compaction().has_cleaned_from(head.end)
     }
 
     /// Whether the cleaner has made the log half as large as its parts, or has removed records that
@@ -129,7 +129,7 @@ impl RemoteLog {
         let config = self.replica.config();
         let is_whole =
             config.cleanup_policy.compact && head.root.is_some() && self.log.log_start() == head.start;
-        if !is_whole || self.log.compaction_status().is_none_or(|status| status.last_cleaned.is_none()) {
+        if !is_whole || self.log.compaction().status().is_none_or(|status| status.last_cleaned.is_none()) {
             return Ok(false);
         }
         let local = self.log.size().saturating_sub(self.log.bytes_from(head.end)?);
@@ -192,7 +192,7 @@ impl Upload {
             kind,
             base,
             builder,
-            fallback: (is_rewrite && !log.is_compacted()).then(|| history.retrying()),
+            fallback: (is_rewrite && !log.compaction().is_compacted()).then(|| history.retrying()),
             start: head.end,
             upto,
             last_cleaned: cleaner.last_pass().1,
@@ -221,7 +221,10 @@ impl Upload {
         if first >= self.upto {
             return Ok(None);
         }
-        let hole = self.fallback.as_ref().and_then(|_| log.holes().into_iter().find(|hole| hole.end > first));
+        let hole = self
+            .fallback
+            .as_ref()
+            .and_then(|_| log.integrity().holes().into_iter().find(|hole| hole.end > first));
         let upto = hole.map_or(self.upto, |hole| hole.start.min(self.upto));
         if let Some(history) = self.fallback.as_ref().filter(|_| upto <= first) {
             let parts = history.parts_from(&self.base, first, 1)?;
@@ -232,7 +235,7 @@ impl Upload {
                 .take_while(|view| view.header.next_offset() <= first)
                 .map(|view| view.bytes.len())
                 .sum();
-            let producers = log.copy_producers_before(part.end);
+            let producers = log.producer_store().copy_producers_before(part.end);
             let built =
                 self.builder.push(body.batches[before..].to_vec(), body.aborted, producers, random, now);
             return built.map(Some).ok_or(TieringError::Unreadable(first));
@@ -258,12 +261,12 @@ impl Upload {
         {
             return Ok(None);
         }
-        let aborted = log.aborted_transactions(first..next)?;
+        let aborted = log.producer_store().aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
         if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
-        let producers = log.copy_producers_before(next);
+        let producers = log.producer_store().copy_producers_before(next);
         let built = self.builder.push(std::mem::take(batches), aborted, producers, random, now);
         built.map(Some).ok_or(TieringError::Unreadable(first))
     }

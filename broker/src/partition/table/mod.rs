@@ -252,9 +252,11 @@ impl Table {
         self.dir.expire_strays(expiry_time());
         let mut blocked = Vec::new();
         for partition in self.all() {
-            partition.log().learn_times();
+            partition.log().segments().learn_times();
             partition.retention.expire();
-            blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
+            blocked.extend(
+                partition.log().retention().retention_blocked_by(horizon).map(|time| (partition, time)),
+            );
         }
         self.log_starts.notify_one();
         if let Some((first, time)) = blocked.first() {
@@ -267,6 +269,6 @@ impl Table {
     }
 
     pub fn expire_producers(&self) {
-        self.all().iter().for_each(|partition| partition.log().expire_producers(expiry_time()));
+        self.all().iter().for_each(|partition| partition.log().retention().expire_producers(expiry_time()));
     }
 }

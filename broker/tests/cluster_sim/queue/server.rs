@@ -129,7 +129,7 @@ impl Queue {
         partition
             .retention
             .set_holds(Vec::from_iter((self.is_held && self.bug != Some(Bug::IgnoresHolds)).then_some(hold)));
-        partition.log().learn_times();
+        partition.log().segments().learn_times();
         partition.retention.expire();
         let after = partition.log_start();
         ensure!(HeldRecordsStay, !self.is_held || after <= before.max(start), "{after} is beyond {start}");

@@ -77,7 +77,7 @@ impl World {
 
     /// Aborts the transactions that an unclean election has left open.
     pub(super) fn end_orphans(&self, partition: &Partition) {
-        for (id, state) in partition.log().producer_states() {
+        for (id, state) in partition.log().producer_store().producer_states() {
             let is_running = self.producers.iter().any(|producer| producer.id == id);
             if self.scenario == Scenario::Unclean && state.transaction.is_some() && !is_running {
                 let _ = partition.appender.end_orphan(id, &state, false);

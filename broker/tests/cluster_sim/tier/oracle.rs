@@ -178,7 +178,7 @@ impl World {
     /// 5: a leader knows the last batch of each producer, even if it has never had it.
     pub(super) fn retry_late(&mut self, partition: &Partition) {
         let history = &self.histories[&partition.id()];
-        if !self.is_current_leader(partition) || partition.log().needs_repair() {
+        if !self.is_current_leader(partition) || partition.log().integrity().needs_repair() {
             return;
         }
         let mut is_evicted = false;

@@ -59,7 +59,7 @@ fn records(log: &Log) -> Vec<Batch> {
 fn check(kafka: &Kafka, start: Offset) -> Imported {
     let imported = run(&kafka.disk).unwrap();
     let (dir, log) = open(&kafka.disk.after_crash(1, Faults::default()));
-    assert!(!dir.is_suspect() && !log.needs_repair());
+    assert!(!dir.is_suspect() && !log.integrity.needs_repair());
     assert_eq!(
         [imported.start, log.log_start(), imported.end, log.log_end()],
         [start, start, kafka.end, kafka.end]
@@ -68,17 +68,17 @@ fn check(kafka: &Kafka, start: Offset) -> Imported {
         kafka.batches.iter().filter(|batch| batch.header.next_offset() > start).cloned().collect();
     assert!(records(&log) == expected);
     assert_eq!(
-        log.aborted_transactions(start..kafka.end).unwrap(),
+        log.producers.aborted_transactions(start..kafka.end).unwrap(),
         kafka.producers.aborted(start..kafka.end)
     );
     let stable = kafka.producers.clone().last_stable_offset(kafka.end);
-    assert_eq!(log.last_stable_offset(kafka.end), stable.max(start));
+    assert_eq!(log.producers.last_stable_offset(kafka.end), stable.max(start));
     assert_eq!(
         imported.open_transactions.iter().map(|open| open.first_offset).min().unwrap_or(kafka.end),
         stable
     );
     assert_eq!(imported.last_epoch, expected.last().map(|last| last.header.leader_epoch));
-    if log.is_compacted() {
+    if log.compaction.is_compacted() {
         let active = log.segments.read().last().map(|active| active.base);
         assert!(log.compaction.progress().first_dirty == kafka.bases[2] && active >= Some(kafka.bases[2]));
     }
@@ -148,7 +148,7 @@ fn a_clean_import_leaves_corruption_to_the_first_fetch() {
         .rot(&path(Offset::ZERO, ".log"), kafka.batches[..5].iter().map(Batch::len).sum::<usize>() + 16);
     assert_eq!(run(&kafka.disk).unwrap().copied_bytes, 0);
     let (_dir, log) = open(&kafka.disk);
-    assert!(!log.needs_repair() && matches!(read(&log), Err(LogError::Corrupt { .. })));
+    assert!(!log.integrity.needs_repair() && matches!(read(&log), Err(LogError::Corrupt { .. })));
 }
 
 #[test]
@@ -271,33 +271,33 @@ fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result
         2 => log.truncate_to(kafka.bases[1])?,
         3 => log.restart_at(kafka.end.plus(5))?,
         4 => {
-            log.delete_records_before(inside)?;
+            log.retention().delete_records_before(inside)?;
             dir.checkpoint()?;
-            log.erase_deleted(&mut |_| {})?;
+            log.cleaner().erase_deleted(&mut |_| {})?;
             dir.erase_journal()?;
         }
         5 => {
             log.set_config(TopicConfig { retention_bytes: Some(1), ..TopicConfig::default() });
-            log.expire(kafka.end, NOW)?;
+            log.retention().expire(kafka.end, NOW)?;
         }
         6 => {
             let cleanup_policy = CleanupPolicy { compact: true, delete: false };
             log.set_config(TopicConfig { cleanup_policy, ..TopicConfig::default() });
             let bounds = CleaningBounds {
-                stable: log.last_stable_offset(kafka.end),
+                stable: log.producers.last_stable_offset(kafka.end),
                 fully_replicated: true,
                 now: NOW,
             };
-            log.prepare_cleaning(bounds)?;
+            log.cleaner().prepare_cleaning(bounds)?;
             dir.checkpoint()?;
             let resources =
                 CleanerResources { offset_map_bytes: 4096, hash_secret: [7; 16], throttle: &mut |_| {} };
-            log.clean(bounds, resources)?;
+            log.cleaner().clean(bounds, resources)?;
         }
         7 => {
-            log.scrub(Offset::ZERO, 1 << 20)?;
-            log.survey()?;
-            log.repair(dir, NOW, &mut |missing| log.placeholders(missing, NOW))?;
+            log.repairer().scrub(Offset::ZERO, 1 << 20)?;
+            log.repairer().survey()?;
+            log.repairer().repair(dir, NOW, &mut |missing| log.repairer().placeholders(missing, NOW))?;
         }
         _ => dir.delete(&dir.logs())?,
     }
@@ -344,7 +344,7 @@ fn no_change_and_no_recovery_touches_the_originals() {
                 let (_dir, log) = open(&disk);
                 assert!(!is_done || log.log_end() == end, "kind {kind}, step {step}");
                 assert!(
-                    (kind == 7 && !is_done) || (read(&log).is_ok() && !log.needs_repair()),
+                    (kind == 7 && !is_done) || (read(&log).is_ok() && !log.integrity.needs_repair()),
                     "kind {kind}, step {step}"
                 );
                 assert!(
@@ -397,8 +397,8 @@ fn kafka_may_start_again_on_its_files() {
         for _ in 0..2 {
             kafka.disk = kafka.disk.after_kill();
             let (_dir, log) = open(&kafka.disk);
-            assert!(records(&log) == all && log.holes().is_empty(), "round {round}");
-            assert!(loses_checkpoint || !log.needs_repair());
+            assert!(records(&log) == all && log.integrity.holes().is_empty(), "round {round}");
+            assert!(loses_checkpoint || !log.integrity.needs_repair());
         }
     }
 }
@@ -423,7 +423,10 @@ fn a_divergent_replica_converges() {
             follower.truncate_to(end).unwrap();
             follower.append_as_follower(&read(&leader).unwrap(), NOW).unwrap();
             assert_eq!(records(&follower).pop(), records(&leader).pop());
-            assert_eq!(follower.last_stable_offset(agreed), leader.last_stable_offset(agreed));
+            assert_eq!(
+                follower.producers.last_stable_offset(agreed),
+                leader.producers.last_stable_offset(agreed)
+            );
         }
     }
 }

@@ -123,7 +123,10 @@ fn corruption_of_a_flushed_batch_is_not_taken_for_a_torn_tail() {
     world.disk.rot(Path::new(SEGMENT), 5000);
     let world = world.after_crash(0);
     assert_eq!(world.log.log_end().raw(), LARGE as i64);
-    assert_eq!(world.log.scrub(Offset::ZERO, 1 << 20).expect("scanned"), Scrubbed::Corrupt(Offset::ZERO));
+    assert_eq!(
+        world.log.repairer().scrub(Offset::ZERO, 1 << 20).expect("scanned"),
+        Scrubbed::Corrupt(Offset::ZERO)
+    );
 }
 
 #[test]
@@ -132,7 +135,10 @@ fn a_segment_that_lost_a_flushed_batch_is_reported() {
     assert!(world.produce(0, LARGE));
     let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
     file.set_len(4096).and_then(|()| file.sync_data()).expect("truncated");
-    assert_eq!(world.after_crash(0).log.holes().pop(), Some(Offset::ZERO..Offset::new(LARGE as i64)));
+    assert_eq!(
+        world.after_crash(0).log.integrity().holes().pop(),
+        Some(Offset::ZERO..Offset::new(LARGE as i64))
+    );
 }
 
 #[test]
@@ -236,7 +242,7 @@ fn a_killed_process_keeps_the_records_after_the_new_start_of_a_log_that_never_fl
         ..TopicConfig::default()
     });
     (0..3).for_each(|batch| drop(world.append(batch * 10, 10)));
-    world.log.delete_records_before(Offset::new(15)).expect("deleted");
+    world.log.retention().delete_records_before(Offset::new(15)).expect("deleted");
     // The page cache outlives a process.
     world
         .disk
@@ -255,7 +261,7 @@ fn a_segment_that_was_truncated_and_then_expired_is_not_missed() {
     world.log.truncate_to(Offset::new(1)).expect("truncated");
     world.log.set_config(TopicConfig { segment_bytes: 100, ..TopicConfig::default() });
     world.produce(100, 2);
-    world.log.delete_records_before(Offset::new(1)).expect("deleted");
+    world.log.retention().delete_records_before(Offset::new(1)).expect("deleted");
     world.disk.sync_dir(Path::new(DIR)).expect("synced");
     world.survives(100..102);
 }

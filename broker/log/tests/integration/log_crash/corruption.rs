@@ -133,7 +133,7 @@ fn fetch(log: &Log, offset: Offset) -> Result<Vec<Batch>, LogError> {
         }
         Ok(split(slice.read().expect("checked")).map(|batch| batch.expect("checked")).collect())
     };
-    read().or_else(|_: LogError| log.survey().and_then(|()| read()))
+    read().or_else(|_: LogError| log.repairer().survey().and_then(|()| read()))
 }
 
 /// Reads at each offset, asserts that what is served is right, and counts the batches that aren't served.
@@ -144,7 +144,7 @@ fn unserved(log: &Log) -> usize {
         // Without a checkpoint, only the leader can detect a wrong epoch.
         let same = |(one, other): (&Batch, &Batch)| {
             (one.header.base_offset, &one.payload) == (other.header.base_offset, &other.payload)
-                && (log.is_suspect() || one.header == other.header)
+                && (log.integrity().is_suspect() || one.header == other.header)
         };
         assert!(served.iter().zip(&healthy[at..]).all(same), "wrong batches are served from number {at} on");
         !served.is_empty()
@@ -155,17 +155,17 @@ fn unserved(log: &Log) -> usize {
 fn scrub(log: &Log) {
     let mut at = log.log_start();
     for _ in 0..4 * BATCHES {
-        match log.scrub(at, 1500) {
+        match log.repairer().scrub(at, 1500) {
             Ok(Scrubbed::Intact { next, .. }) => at = next,
-            Ok(Scrubbed::End) => return log.survey().expect("surveyed"),
-            Ok(Scrubbed::Corrupt(_)) | Err(_) => log.survey().expect("surveyed"),
+            Ok(Scrubbed::End) => return log.repairer().survey().expect("surveyed"),
+            Ok(Scrubbed::Corrupt(_)) | Err(_) => log.repairer().survey().expect("surveyed"),
         }
     }
     panic!("the scrubber stays at {at}");
 }
 
 fn supply(log: &Log, missing: Range<Offset>) -> Vec<Batch> {
-    log.matching_prefix(
+    log.repairer().matching_prefix(
         missing.clone(),
         healthy().into_iter().skip(missing.start.raw() as usize / 2).take(3).collect(),
     )
@@ -173,14 +173,14 @@ fn supply(log: &Log, missing: Range<Offset>) -> Vec<Batch> {
 
 /// What a follower does.
 fn repair(dir: &LogDir, log: &Log) -> Result<(), LogError> {
-    match log.uncertain(Offset::ZERO) {
+    match log.repairer().uncertain(Offset::ZERO) {
         Uncertain::Nothing => {}
         Uncertain::From(offset) => log.truncate_to(offset)?,
         Uncertain::Start => log.restart_at(Offset::ZERO)?,
     }
-    log.trust();
-    log.repair(dir, NOW, &mut |missing| supply(log, missing))?;
-    if let Some(hole) = log.holes().first() {
+    log.repairer().trust();
+    log.repairer().repair(dir, NOW, &mut |missing| supply(log, missing))?;
+    if let Some(hole) = log.integrity().holes().first() {
         log.move_aside(hole.start, NOW)?;
     }
     let diverges = |batch: &&Batch| {
@@ -189,7 +189,7 @@ fn repair(dir: &LogDir, log: &Log) -> Result<(), LogError> {
     if let Some(first) = healthy().iter().find(diverges) {
         log.truncate_to(first.header.base_offset)?;
     }
-    log.repair(dir, NOW, &mut |_| Vec::new())?;
+    log.repairer().repair(dir, NOW, &mut |_| Vec::new())?;
     log.append_as_follower(&healthy(), NOW)
 }
 
@@ -219,7 +219,7 @@ fn history(seed: u64) {
         scrub(&log);
     }
     assert!(
-        unserved(&log) == 0 || log.is_corrupt() || dir.is_suspect() || is_blank,
+        unserved(&log) == 0 || log.integrity().is_corrupt() || dir.is_suspect() || is_blank,
         "a hole is not recorded"
     );
     scrub(&log);
@@ -233,14 +233,18 @@ fn history(seed: u64) {
     let log = log_of(&dir);
     scrub(&log);
     repair(&dir, &log).expect("repaired");
-    assert_eq!((unserved(&log), log.needs_repair()), (0, false));
-    let sequence = log.producer_states().pop().and_then(|(_, state)| Some(state.batches.back()?.last.raw()));
+    assert_eq!((unserved(&log), log.integrity().needs_repair()), (0, false));
+    let sequence = log
+        .producer_store()
+        .producer_states()
+        .pop()
+        .and_then(|(_, state)| Some(state.batches.back()?.last.raw()));
     assert_eq!(sequence, Some(2 * BATCHES as i32 - 1));
     dir.clear_suspicion().expect("cleared");
     dir.close();
     let dir = open(&disk.after_crash(0, Faults::default())).expect("opens");
     assert!(
-        !dir.is_suspect() && !log_of(&dir).needs_repair() && unserved(&log_of(&dir)) == 0,
+        !dir.is_suspect() && !log_of(&dir).integrity().needs_repair() && unserved(&log_of(&dir)) == 0,
         "it stays repaired"
     );
 }
@@ -265,7 +269,7 @@ fn a_flipped_bit_in_any_field_costs_one_batch_and_none_outside_the_checksum() {
             let log = log_of(&dir);
             assert!(unserved(&log) <= 1 && log.log_end().raw() == 2 * BATCHES, "byte {within}");
             scrub(&log);
-            log.repair(&dir, NOW, &mut |_| Vec::new()).expect("tried");
+            log.repairer().repair(&dir, NOW, &mut |_| Vec::new()).expect("tried");
             assert_eq!(unserved(&log), usize::from(within >= 17), "byte {within}, {loses_checkpoint}");
         }
     }
@@ -284,7 +288,7 @@ fn lost_segments_keep_their_offsets_until_they_are_given_up() {
         drop(open(&disk));
         let dir = open(&disk).expect("opens again");
         let log = log_of(&dir);
-        assert_eq!(log.holes(), std::slice::from_ref(&hole));
+        assert_eq!(log.integrity().holes(), std::slice::from_ref(&hole));
         assert_eq!(unserved(&log) as i64 * 2, hole.end.raw() - hole.start.raw());
         assert!(matches!(
             log.read_records(hole.start, log.log_end(), (1, true)),
@@ -292,7 +296,9 @@ fn lost_segments_keep_their_offsets_until_they_are_given_up() {
         ));
         let appended = log.append_as_leader(batch(0..1, 2 * BATCHES as i32), LeaderEpoch::new(3), NOW);
         assert_eq!(appended.expect("appended").base_offset.raw(), 2 * BATCHES);
-        log.repair(&dir, NOW, &mut |missing| log.placeholders(missing, NOW)).expect("given up");
+        log.repairer()
+            .repair(&dir, NOW, &mut |missing| log.repairer().placeholders(missing, NOW))
+            .expect("given up");
         let next =
             log.read_records(hole.start, log.log_end(), (1, true)).expect("no error").expect("a batch");
         assert_eq!(
@@ -314,5 +320,5 @@ fn pages_that_a_full_disk_has_dropped_are_not_served() {
     assert!(matches!(fetch(&log, Offset::ZERO), Err(LogError::Full { .. })));
     disk.set_faults(Faults::default());
     dir.checkpoint().expect("there is space again");
-    assert_eq!((contents(&log).len(), log.needs_repair()), (10, false));
+    assert_eq!((contents(&log).len(), log.integrity().needs_repair()), (10, false));
 }

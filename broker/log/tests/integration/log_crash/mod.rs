@@ -174,8 +174,8 @@ fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), Violat
         let is_no_loss = expected.optional || expected.values.is_empty() || expected.acked == 0;
         return if is_no_loss { Ok(()) } else { Err(Violation::Gone(expected.topic)) };
     };
-    if log.needs_repair() {
-        return Err(Violation::FalseCorruption(expected.topic, log.holes()));
+    if log.integrity().needs_repair() {
+        return Err(Violation::FalseCorruption(expected.topic, log.integrity().holes()));
     }
     if let Some(failure) = log.failure() {
         return Err(Violation::Failed(expected.topic, failure));
@@ -239,7 +239,7 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
     };
     match rng.random_range(0..36) {
         35 if rng.random_bool(0.5) => drop(dir.erase_journal()),
-        34 if rng.random_bool(0.7) => drop(log.erase_deleted(&mut |_| {})),
+        34 if rng.random_bool(0.7) => drop(log.cleaner().erase_deleted(&mut |_| {})),
         21..=30 => drop(dir.step_sync()),
         31 => log.set_config(draw_config(model.may_be_full, rng)),
         32 if rng.random_bool(0.3) => log.note_fetch(),
@@ -282,7 +282,7 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
             let mut moved = expected.clone();
             moved.values.drain(..(to - expected.start) as usize);
             moved.start = to;
-            if log.delete_records_before(Offset::new(to)).is_ok() {
+            if log.retention().delete_records_before(Offset::new(to)).is_ok() {
                 *expected = moved;
             } else {
                 expected.or = Some(Box::new(moved));
@@ -594,11 +594,13 @@ fn an_unreadable_sector_makes_its_batch_corrupt() {
     // Pages are read as a whole.
     let corrupt = (8192 / each) as i64;
     let mut at = Offset::ZERO;
-    while let Scrubbed::Intact { next, .. } = log.scrub(at, 1 << 20).expect("corruption is no failure") {
+    while let Scrubbed::Intact { next, .. } =
+        log.repairer().scrub(at, 1 << 20).expect("corruption is no failure")
+    {
         at = next;
     }
     assert_eq!(
-        log.scrub(at, 1 << 20).expect("corruption is no failure"),
+        log.repairer().scrub(at, 1 << 20).expect("corruption is no failure"),
         Scrubbed::Corrupt(Offset::new(corrupt))
     );
     let read = |from| log.read(Offset::new(from), log.log_end(), (1 << 20, true));
@@ -640,7 +642,7 @@ fn a_full_disk_allows_a_start_and_deletions() {
     let (log, _) = ten_batches(&dir);
     dir.checkpoint().expect("space");
     // Something for the next start to do again.
-    log.delete_records_before(Offset::new(1)).expect("deleted");
+    log.retention().delete_records_before(Offset::new(1)).expect("deleted");
     drop((log, dir));
     let mut disk = disk;
     for run in 0..3 {

@@ -89,7 +89,7 @@ impl ColdReads {
                     from = entry.end;
                 }
             }
-            partition.log.offset_at(time, upto).map_err(failed)
+            partition.log.segments().offset_at(time, upto).map_err(failed)
         })
     }
 
@@ -100,7 +100,7 @@ impl ColdReads {
         upto: Offset,
     ) -> Result<Option<TimedOffset>, Unready> {
         at_one_start(partition, || {
-            let local = partition.log.latest_by_time(upto).map_err(failed)?;
+            let local = partition.log.segments().latest_by_time(upto).map_err(failed)?;
             let mut greatest = local.map_or(Timestamp::NONE, |local| local.timestamp);
             let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= greatest)
             else {

@@ -71,7 +71,7 @@ impl Twins {
             let log = dir.create(&[id], &config).unwrap().remove(0);
             log.append_as_follower(batches, clock::now()).unwrap();
             log.flush();
-            log.delete_records_before(Offset::new(first)).unwrap();
+            log.retention().delete_records_before(Offset::new(first)).unwrap();
             lone_leader(log, config, EPOCH)
         };
         let (tiered, whole) = (leader("tiered", true, local_start), leader("whole", false, start));
@@ -169,10 +169,14 @@ fn reads_and_lookups_agree_with_a_log_that_has_everything() {
         }
         for time in (0..360).step_by(3).map(Timestamp::new) {
             let found = twins.drive(|| cold.offset_at(tiered, time, end));
-            assert_eq!(found, Ok(whole.log.offset_at(time, end).unwrap()), "seed {seed}, time {time}");
+            assert_eq!(
+                found,
+                Ok(whole.log.segments().offset_at(time, end).unwrap()),
+                "seed {seed}, time {time}"
+            );
         }
         let found = twins.drive(|| cold.latest_by_time(tiered, end));
-        assert_eq!(found, Ok(whole.log.latest_by_time(end).unwrap()), "seed {seed}");
+        assert_eq!(found, Ok(whole.log.segments().latest_by_time(end).unwrap()), "seed {seed}");
     }
 }
 
@@ -187,7 +191,7 @@ fn a_cache_file_that_rots_is_never_served_and_is_downloaded_again() {
     assert_eq!(twins.tiered.check(&mut slice), Err(ErrorCode::KAFKA_STORAGE_ERROR));
     let read = twins.read(&twins.tiered, offset, -1).unwrap();
     assert_eq!(first_batch(read).unwrap().to_bytes(), last.to_bytes());
-    assert!(!twins.disk.exists(slice.path()).unwrap() && !twins.tiered.log.is_corrupt());
+    assert!(!twins.disk.exists(slice.path()).unwrap() && !twins.tiered.log.integrity().is_corrupt());
 }
 
 #[test]

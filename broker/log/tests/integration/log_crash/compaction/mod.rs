@@ -111,7 +111,7 @@ fn a_truncation_or_retention_during_a_pass_cancels_it() -> Outcome {
         leader.clean(leader.prepare(true, now)?, false, &mut |_| match reads.next() {
             number if number != Some(read) => {}
             _ if truncates => log.truncate_to(Offset::new(9)).unwrap(),
-            _ => assert!(log.delete_records_before(model.end.plus(-1)).is_ok()),
+            _ => assert!(log.retention().delete_records_before(model.end.plus(-1)).is_ok()),
         })?;
         assert!(log.size() <= 900, "removed records are back after read {read}");
         let restarted = leader.after_crash(read)?.log;

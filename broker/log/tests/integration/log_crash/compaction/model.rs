@@ -60,13 +60,16 @@ impl Model {
                 }
             }
         }
-        ensure(log.last_stable_offset(self.end) == stable, "the last stable offset is wrong")?;
+        ensure(
+            log.producer_store().last_stable_offset(self.end) == stable,
+            "the last stable offset is wrong",
+        )?;
         for record in read.iter().rev().skip(1).step_by(3) {
             let after =
                 log.read_records(record.offset.next(), self.end, (1, true))?.ok_or("no next batch")?;
             let last = records(&Batch::from_bytes(&after.read()?)?)?.last().transpose()?;
             ensure(last.is_some_and(|last| last.offset > record.offset), "a response has no new record")?;
-            let by_time = log.offset_at(record.timestamp, self.end)?;
+            let by_time = log.segments().offset_at(record.timestamp, self.end)?;
             ensure(by_time.is_some_and(|at| at.offset <= record.offset), "a search by time misses a record")?;
         }
         Ok(read)

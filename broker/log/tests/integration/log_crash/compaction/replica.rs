@@ -76,11 +76,14 @@ impl Replica {
 
     pub fn prepare(&self, fully_replicated: bool, now: Timestamp) -> Result<CleaningBounds, LogError> {
         let end = self.log.log_end();
-        let stable =
-            if self.bug == Some(Bug::StableOffsetIgnored) { end } else { self.log.last_stable_offset(end) };
+        let stable = if self.bug == Some(Bug::StableOffsetIgnored) {
+            end
+        } else {
+            self.log.producer_store().last_stable_offset(end)
+        };
         let fully_replicated = fully_replicated || self.bug == Some(Bug::LaggingReplicaIgnored);
         let bounds = CleaningBounds { stable, fully_replicated, now };
-        self.log.prepare_cleaning(bounds)?;
+        self.log.cleaner().prepare_cleaning(bounds)?;
         self.dir.checkpoint().map(|()| bounds)
     }
 
@@ -93,6 +96,7 @@ impl Replica {
     ) -> Result<Option<Cleaned>, LogError> {
         let offset_map_bytes = if has_small_map { SMALL_MAP } else { 1 << 20 };
         self.log
+            .cleaner()
             .clean(bounds, CleanerResources { offset_map_bytes, hash_secret: [7; 16], throttle: meanwhile })
     }
 }

@@ -125,9 +125,9 @@ impl World {
                 replica.disk.rot(&Path::new(DIR).join("checkpoint"), 5);
             }
             *replica = replica.after_crash(self.rng.random())?;
-            ensure(replica.log.holes().is_empty(), "a crash is taken for corruption")?;
+            ensure(replica.log.integrity().holes().is_empty(), "a crash is taken for corruption")?;
             replica.dir.clear_suspicion()?;
-            replica.log.trust();
+            replica.log.repairer().trust();
         } else if !matches!(cleaned, Err(LogError::Full { .. })) {
             cleaned?;
         }
@@ -170,7 +170,8 @@ impl World {
 }
 
 fn sequences(log: &Log) -> Vec<(ProducerId, Option<Sequence>)> {
-    log.producer_states()
+    log.producer_store()
+        .producer_states()
         .iter()
         .map(|(id, state)| (*id, state.batches.back().map(|batch| batch.last)))
         .collect()

@@ -1,0 +1,352 @@
+//! The segments of one log, by base offset: rolling, removing and replacing them, and finding a batch.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use loggos_protocol::ids::Offset;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+
+use crate::commit::Commit;
+use crate::policy::{BatchFacts, SegmentFacts};
+use crate::segment::{Hole, Segment, is_corruption};
+use crate::tail::{BatchLocation, Tail};
+use crate::{Core, LogError, TopicConfig, policy, swap};
+
+/// Lock order: the log's writer, `swap`, `list`, `tail`.
+pub struct Segments {
+    pub(super) core: Arc<Core>,
+    commit: Arc<Commit>,
+    /// The last one is the active segment.
+    list: RwLock<Vec<Arc<Segment>>>,
+    pub(super) tail: Mutex<Tail>,
+    /// Locked while segment files are replaced. Holds a swap that is committed but failed to complete.
+    swap: Mutex<Option<Swap>>,
+}
+
+/// Consecutive segments and their replacement.
+pub(super) struct Swap {
+    pub old: Vec<Arc<Segment>>,
+    pub new: Arc<Segment>,
+    pub offsets: Range<Offset>,
+}
+
+/// The log end, the last segment and its length after a truncation.
+#[derive(Clone, Copy)]
+pub(super) struct TruncationPoint {
+    pub end: Offset,
+    pub segment: Offset,
+    pub position: u64,
+}
+
+impl Segments {
+    pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
+        let (list, tail, swap) = Default::default();
+        Self { core: Arc::clone(core), commit: Arc::clone(commit), list, tail, swap }
+    }
+
+    pub(super) fn restore(&self, segments: Vec<Arc<Segment>>) {
+        *self.list.write() = segments;
+    }
+
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<Segment>>> {
+        self.list.read()
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.read().iter().map(|segment| segment.len()).sum()
+    }
+
+    /// False once `segment` was removed or replaced.
+    pub(super) fn contains(&self, segment: &Arc<Segment>) -> bool {
+        self.read().iter().any(|listed| Arc::ptr_eq(listed, segment))
+    }
+
+    fn create(&self, base: Offset) -> Result<Arc<Segment>, LogError> {
+        let made = Segment::create(&self.core.files, &self.core.dir, base);
+        made.map(Arc::new).map_err(|error| LogError::io("make a segment in", &self.core.dir, error))
+    }
+
+    /// Begins a segment at the log end, unless the active one is empty. The caller holds the writer's lock.
+    pub(super) fn roll(&self) -> Result<(), LogError> {
+        if let Some(active) = self.active().filter(|active| active.len() > 0) {
+            active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
+            let segment = self.create(self.core.end())?;
+            self.list.write().push(segment);
+        }
+        Ok(())
+    }
+
+    /// Adds an empty segment for `offsets`. `note` gets its predecessor's base before a checkpoint sees it.
+    pub(super) fn insert_hole(
+        &self,
+        offsets: Range<Offset>,
+        note: impl FnOnce(Offset),
+    ) -> Result<(), LogError> {
+        let segment = self.create(offsets.start)?;
+        segment.holes.lock().push(Hole { offsets, bytes: 0..0 });
+        let mut segments = self.list.write();
+        let at = segments.partition_point(|other| other.base < segment.base);
+        segments.insert(at, segment);
+        note(segments[at - 1].base);
+        Ok(())
+    }
+
+    pub(super) fn facts(&self) -> Vec<SegmentFacts> {
+        self.read().iter().map(|segment| segment.facts()).collect()
+    }
+
+    pub(super) fn active(&self) -> Option<Arc<Segment>> {
+        self.read().last().cloned()
+    }
+
+    /// The offset before which all segments are closed.
+    pub fn active_base(&self) -> Offset {
+        self.read().last().map_or_else(|| self.core.end(), |active| active.base)
+    }
+
+    /// The segments with bytes that no sync has covered, oldest first.
+    pub(super) fn dirty(&self) -> Vec<Arc<Segment>> {
+        self.read().iter().filter(|segment| segment.is_dirty()).cloned().collect()
+    }
+
+    /// Whether a full disk has lost something of it.
+    pub(super) fn has_lost(&self) -> bool {
+        self.core.failure().is_none() && self.read().iter().any(|segment| segment.lost_from().is_some())
+    }
+
+    pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
+        let segments = self.read();
+        let at = segments.partition_point(|other| other.base <= segment.base);
+        segments.get(at).map(|next| next.base)
+    }
+
+    /// The base offset of the first segment, if it may have records from before the log start.
+    pub fn partly_deleted_segment(&self) -> Option<Offset> {
+        let (start, segments) = (self.core.start(), self.read());
+        let first = segments.first().filter(|first| first.len() > 0 && first.base < start)?;
+        (first.erased_before.load(Ordering::Relaxed) < start.raw()).then_some(first.base)
+    }
+
+    /// The segment that a batch goes to: the active one, or a new one.
+    pub(super) fn segment_for(
+        &self,
+        batch: BatchFacts,
+        base: Offset,
+        config: &TopicConfig,
+    ) -> Result<Arc<Segment>, LogError> {
+        let active = self.active();
+        if let Some(active) = &active
+            && !policy::must_roll(active.facts(), batch, config)
+            && (active.len() > 0 || active.base == base)
+        {
+            return Ok(Arc::clone(active));
+        }
+        if let Some(active) = &active
+            && active.len() > 0
+        {
+            let sealed = self.core.files.blocking(|| active.seal());
+            sealed.map_err(|error| LogError::io("close", active.path(), error))?;
+        }
+        let segment = self.core.files.blocking(|| self.create(base))?;
+        let mut segments = self.list.write();
+        if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
+            let _ = empty.remove();
+        }
+        segments.retain(|known| known.base != base);
+        segments.push(Arc::clone(&segment));
+        Ok(segment)
+    }
+
+    /// Removes the segments that lie before `offset` as a whole.
+    pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
+        let _files = self.lock_files()?;
+        let gone: Vec<Arc<Segment>> = {
+            let mut segments = self.list.write();
+            let keep = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
+            segments.drain(..keep).collect()
+        };
+        for segment in gone {
+            segment.remove().map_err(|error| LogError::io("remove", segment.path(), error))?;
+        }
+        Ok(())
+    }
+
+    /// Truncates the segment files.
+    pub(super) fn truncate(&self, point: TruncationPoint) -> Result<(), LogError> {
+        let TruncationPoint { end, segment, position } = point;
+        let interval = self.core.index_interval();
+        let mut segments = self.list.write();
+        while let Some(gone) = segments.pop_if(|other| other.base > segment) {
+            gone.remove().map_err(|error| LogError::io("remove", gone.path(), error))?;
+        }
+        if let Some(active) = segments.last() {
+            active.neighbours_changed();
+            active
+                .truncate_and_reindex(position, interval)
+                .map_err(|error| LogError::io("truncate", active.path(), error))?;
+        }
+        self.tail.lock().clear();
+        self.core.truncated(end);
+        Ok(())
+    }
+
+    /// Waits for a swap in progress, completes one that failed, and blocks new ones while the guard lives.
+    pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
+        let mut pending = self.swap.lock();
+        if let Some(swap) = pending.as_ref().filter(|_| !self.core.is_closed()) {
+            self.complete_swap(swap)?;
+            *pending = None;
+        }
+        Ok(pending)
+    }
+
+    /// Commits a swap to the durable file `cleaned`, under the guard of [`Segments::lock_files`].
+    pub(super) fn replace(
+        &self,
+        pending: &mut Option<Swap>,
+        cleaned: &Path,
+        swap: Swap,
+    ) -> Result<(), LogError> {
+        if !self.contains(&swap.old[0]) {
+            return Err(LogError::Closed);
+        }
+        let retired = swap.old.iter().try_for_each(|segment| segment.retire());
+        let name = swap::path(&self.core.dir, &swap.offsets);
+        if let Err(error) = retired.and_then(|()| self.core.disk().rename(cleaned, &name)) {
+            swap.old.iter().for_each(|segment| segment.reinstate());
+            return Err(LogError::io("replace segments by", cleaned, error));
+        }
+        self.complete_swap(pending.insert(swap))?;
+        *pending = None;
+        Ok(())
+    }
+
+    fn complete_swap(&self, swap: &Swap) -> Result<(), LogError> {
+        swap::complete(self.core.disk(), &self.core.dir, &swap.offsets)
+            .map_err(|error| LogError::io("replace segments in", &self.core.dir, error))?;
+        if let Err(error) = swap.new.seal() {
+            tracing::warn!(%error, log = %self.core.id, "can't write a cleaned segment's index; keeping it in memory");
+        }
+        let mut segments = self.list.write();
+        let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
+        segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
+        self.tail.lock().remove_before(swap.offsets.end);
+        self.commit.erasure.request();
+        Ok(())
+    }
+
+    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log
+    /// end.
+    pub(super) fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchLocation)>, LogError> {
+        // Read first: everything before it is in the segments.
+        let end = self.core.end();
+        // Locked first: compaction replaces a segment and its entries in the tail together.
+        let segments = self.read();
+        if let Some(batch) = self.tail.lock().find(offset) {
+            let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
+            return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
+        }
+        let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
+        let Some(segment) = segments.get(at).filter(|_| offset < end).cloned() else { return Ok(None) };
+        drop(segments);
+        if let Some(hole) = segment.holes.lock().iter().find(|hole| hole.offsets.contains(&offset)) {
+            return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
+        }
+        let found = segment.find(offset, segment.len(), self.core.index_interval());
+        match found.map_err(|error| scan_error(&segment, error))? {
+            Some(located) if located.header.base_offset <= offset => {
+                let batch = BatchLocation::new(&located.header, segment.base, located.position);
+                Ok(Some((segment, batch)))
+            }
+            // A truncation or retention came between.
+            _ if offset >= self.core.end() || offset < self.core.start() => Ok(None),
+            _ => Err(corrupt(&segment, segment.len())),
+        }
+    }
+
+    /// Where in `segment`, whose successor begins at `next`, the bytes before `upto` end.
+    pub(super) fn end_of_readable(
+        &self,
+        segment: &Segment,
+        next: Option<Offset>,
+        upto: Offset,
+    ) -> Result<u64, LogError> {
+        let len = segment.len();
+        if next.is_some_and(|next| next <= upto) {
+            return Ok(len);
+        }
+        if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
+            return Ok(limit);
+        }
+        let interval = self.core.index_interval();
+        let first_beyond = segment.find(upto, len, interval).map_err(|error| scan_error(segment, error))?;
+        Ok(first_beyond.map_or(len, |located| located.position))
+    }
+
+    /// The first offset from `from` on whose batch has a record from there on, or is missing.
+    pub(super) fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
+        let interval = self.core.index_interval();
+        loop {
+            let (segment, next) = {
+                let segments = self.read();
+                let at = segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+                (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
+            };
+            let Some(segment) = segment else { return Ok(None) };
+            let failed = |error| scan_error(&segment, error);
+            let records =
+                segment.find_records(from, interval).map_err(failed)?.map(|found| found.header.base_offset);
+            let holes = segment.holes().into_iter().map(|hole| hole.offsets);
+            let hole = holes.filter(|hole| !hole.is_empty() && hole.end > from).map(|hole| hole.start);
+            match (hole.chain(records).min(), next) {
+                (Some(found), _) => return Ok(Some(found.max(from))),
+                (None, Some(next)) if segment.ends_at(next, interval).map_err(failed)? => from = next,
+                (None, Some(_)) => return Err(corrupt(&segment, segment.len())),
+                (None, None) => return Ok(None),
+            }
+        }
+    }
+
+    /// The point before the batch that contains `offset`. A hole that reaches `offset` is removed entirely.
+    pub(super) fn truncation_point(&self, offset: Offset) -> Result<TruncationPoint, LogError> {
+        let (interval, start) = (self.core.index_interval(), self.core.start());
+        let last = self.read().iter().rfind(|segment| segment.base <= offset).cloned();
+        let Some(last) = last else {
+            return Ok(TruncationPoint { end: offset, segment: offset, position: 0 });
+        };
+        let hole =
+            last.holes().into_iter().find(|hole| (hole.offsets.start..=hole.offsets.end).contains(&offset));
+        let (end, position) = if offset <= start.max(last.base) {
+            (offset, 0)
+        } else if let Some(hole) = hole {
+            (hole.offsets.start, hole.bytes.start)
+        } else {
+            let found = last.find(offset, last.len(), interval).map_err(|error| scan_error(&last, error));
+            let missing = || LogError::Corrupt { path: last.path().to_owned(), position: last.len() };
+            let located = found?.ok_or_else(missing)?;
+            (located.header.base_offset, located.position)
+        };
+        // Offsets before the log start were assigned once, and are not assigned again.
+        let position = if end <= start { 0 } else { position };
+        Ok(TruncationPoint { end: end.max(start), segment: last.base, position })
+    }
+}
+
+/// Classifies an error from reading a segment's headers.
+pub(super) fn scan_error(segment: &Segment, error: io::Error) -> LogError {
+    if is_corruption(&error) {
+        tracing::debug!(%error, path = %segment.path().display(), "can't walk a segment");
+        return corrupt(segment, 0);
+    }
+    LogError::io("read", segment.path(), error)
+}
+
+/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the
+/// journal.
+pub(super) fn corrupt(segment: &Segment, position: u64) -> LogError {
+    let path = segment.path().to_owned();
+    if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }
+}

@@ -1,0 +1,133 @@
+//! Finds the holes of reported segments, and the part of a suspect log that is uncertain.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Offset, Timestamp};
+
+use crate::integrity::log_holes;
+use crate::segment::is_corruption;
+use crate::{LogError, Repairer};
+
+/// What a suspect log must discard before it can be compared with its leader's by their last epochs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Uncertain {
+    Nothing,
+    /// The records from this offset on: a truncation among them may have been lost.
+    From(Offset),
+    /// Everything, because the leader has records before its first segment.
+    Start,
+}
+
+impl Repairer<'_> {
+    /// Reads the reported segments and records their holes. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's; `Full` while a full disk has lost bytes that the journal will restore.
+    pub fn survey(&self) -> Result<(), LogError> {
+        let _surveying = self.log.integrity.surveying.lock();
+        loop {
+            let Some(offset) = self.log.integrity.lock().reported.first().copied() else { return Ok(()) };
+            if self.survey_segment(offset)? {
+                self.log.integrity.lock().reported.remove(&offset);
+            }
+        }
+    }
+
+    /// False if the segment was truncated or replaced meanwhile.
+    fn survey_segment(&self, offset: Offset) -> Result<bool, LogError> {
+        let log = self.log;
+        let writer = log.writer.lock();
+        let files = log.segments.lock_files()?;
+        let segments = log.segments.read();
+        let Some(at) = segments.partition_point(|segment| segment.base <= offset).checked_sub(1) else {
+            return Ok(true);
+        };
+        let (segment, epochs) = (Arc::clone(&segments[at]), writer.epochs.clone());
+        let end = segments.get(at + 1).map_or(log.log_end(), |next| next.base);
+        let (len, truncations) = (segment.len(), segment.index.lock().truncations);
+        drop(segments);
+        log.core.check()?;
+        let failed = |error| LogError::io("read", segment.path(), error);
+        segment.create_if_removed().map_err(failed)?;
+        drop((files, writer));
+
+        segment.allow_gaps_before(log.log_start());
+        let holes = segment.find_holes(len, end, |header| epochs.admits(header));
+        if segment.lost_from().is_some() {
+            return Err(LogError::Full { path: segment.path().to_owned() });
+        }
+        let mut writer = log.writer.lock();
+        let is_listed = log.segments.contains(&segment);
+        if !is_listed || segment.index.lock().truncations != truncations {
+            return Ok(false);
+        }
+        let holes = holes.map_err(failed)?;
+        if holes != segment.holes() {
+            log_holes(&log.core.id, &segment, &holes);
+            log.integrity.lock().with_holes.insert(segment.base);
+            *segment.holes.lock() = holes;
+            log.segments.tail.lock().clear();
+            writer.changes += 1;
+            log.commit.want_checkpoint();
+        }
+        drop(writer);
+        let _files = log.segments.lock_files()?;
+        if log.segments.contains(&segment) {
+            // The index may be what was corrupt, or may point into a hole.
+            match segment.rebuild(log.core.index_interval(), true) {
+                Err(error) if !is_corruption(&error) => return Err(failed(error)),
+                _ => {}
+            }
+        }
+        Ok(true)
+    }
+
+    /// What of a suspect log can't be compared with a leader's log that starts at `leader_start`.
+    pub fn uncertain(&self, leader_start: Offset) -> Uncertain {
+        let log = self.log;
+        let (integrity, start) = (log.integrity.lock().clone(), log.log_start());
+        let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
+        if integrity.is_start_unknown && leader_start < start && starts_with_segment {
+            return Uncertain::Start;
+        }
+        if log.compaction.is_truncated_into_cleaned() {
+            return Uncertain::From(start);
+        }
+        // One leader writes each offset once, so only records of two epochs can be mixed up.
+        match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < log.log_end()) {
+            Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => Uncertain::From(end),
+            _ => Uncertain::Nothing,
+        }
+    }
+
+    /// Ends the suspicion: the log was compared with its leader's, or is the best that there is.
+    pub fn trust(&self) {
+        let mut writer = self.log.writer.lock();
+        let mut integrity = self.log.integrity.lock();
+        integrity.is_start_unknown = false;
+        if integrity.certain_end.take().is_some() {
+            writer.changes += 1;
+            self.log.commit.want_checkpoint();
+        }
+    }
+
+    /// Removes the holes that are gone, and completes the producer state once all are. Waits for the disk.
+    pub(super) fn refresh_integrity(&self, now: Timestamp) -> Result<(), LogError> {
+        let log = self.log;
+        let mut writer = log.writer.lock();
+        let with_holes: BTreeSet<_> =
+            log.integrity.segments_with_holes().iter().map(|segment| segment.base).collect();
+        let before = log.integrity.lock().clone();
+        if with_holes.is_empty() && before.is_producer_state_partial {
+            writer.rebuild_producers(log, now)?;
+        }
+        let mut integrity = log.integrity.lock();
+        integrity.with_holes = with_holes;
+        if *integrity != before {
+            writer.changes += 1;
+            log.commit.want_checkpoint();
+        }
+        Ok(())
+    }
+}

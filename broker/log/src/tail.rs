@@ -1,0 +1,70 @@
+//! The positions of a log's last batches. Pure.
+
+use std::collections::VecDeque;
+
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::ids::Offset;
+
+/// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
+const TAIL_BATCHES: usize = 128;
+
+/// The positions of the last batches.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    batches: VecDeque<BatchLocation>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchLocation {
+    pub base: Offset,
+    pub next: Offset,
+    pub segment: Offset,
+    pub position: u64,
+    pub len: u64,
+    pub is_sparse: bool,
+}
+
+impl BatchLocation {
+    pub(super) const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
+        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
+        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
+    }
+}
+
+impl Tail {
+    pub(super) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
+        if self.batches.len() == TAIL_BATCHES {
+            self.batches.pop_front();
+        }
+        self.batches.push_back(BatchLocation::new(header, segment, position));
+    }
+
+    pub(super) fn remove_before(&mut self, offset: Offset) {
+        self.batches.retain(|batch| batch.base >= offset);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.batches.clear();
+    }
+
+    /// The batch with the record at `offset`, or the first one after it.
+    pub(super) fn find(&self, offset: Offset) -> Option<BatchLocation> {
+        self.batches.front().filter(|first| first.base <= offset)?;
+        let at = self.batches.partition_point(|batch| batch.next <= offset);
+        self.batches.get(at).copied()
+    }
+
+    /// Where in segment `base` the bytes before `upto` end, if the tail knows.
+    pub(super) fn limit(&self, segment: Offset, upto: Offset) -> Option<u64> {
+        self.batches.front().filter(|first| first.base <= upto)?;
+        let at = self.batches.partition_point(|batch| batch.base < upto);
+        match self.batches.get(at) {
+            Some(batch) if batch.segment == segment => Some(batch.position),
+            // The segment ends before `upto`: at the end of its last batch.
+            _ => {
+                let last = self.batches.range(..at).rev().find(|batch| batch.segment == segment)?;
+                Some(last.position + last.len)
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The end of a log. Whoever appends, truncates or moves the log start holds the [`Writer`]'s lock.
+
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{LeaderEpoch, Timestamp};
+
+use crate::checkpoint::LogRecord;
+use crate::entry::Written;
+use crate::epochs::Epochs;
+use crate::flush::Unflushed;
+use crate::policy::BatchFacts;
+use crate::segment::Piece;
+use crate::{Appended, Log, LogError, Recorded, TopicConfig, producer_store};
+
+/// The end of a log, and what is known of its records.
+pub(super) struct Writer {
+    pub epochs: Epochs,
+    pub unflushed: Unflushed,
+    /// How often anything has changed that a checkpoint holds.
+    pub changes: u64,
+}
+
+/// Who has sent a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Producer,
+    Leader,
+}
+
+impl Writer {
+    /// Gives a batch its offsets and its leader epoch, and writes it.
+    pub(super) fn append_at_end(
+        &mut self,
+        log: &Log,
+        mut batch: Batch,
+        epoch: LeaderEpoch,
+        config: &TopicConfig,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        batch.header.base_offset = log.log_end();
+        batch.header.leader_epoch = epoch;
+        self.unflushed.plan_append(log, batch.len(), config);
+        self.write(log, &batch, Origin::Producer, config, now)?;
+        self.unflushed.flush_if_due(log, config);
+        Ok(Appended {
+            base_offset: batch.header.base_offset,
+            end: batch.header.next_offset(),
+            duplicate: false,
+        })
+    }
+
+    /// Writes a batch of the leader's, unless it is here.
+    pub(super) fn follow(
+        &mut self,
+        log: &Log,
+        batch: &Batch,
+        config: &TopicConfig,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        let (expected, found) = (log.log_end(), batch.header.base_offset);
+        if batch.header.next_offset() <= expected {
+            return Ok(());
+        }
+        // Replicas merge removed batches differently, and a log can start inside a batch.
+        if found < expected
+            && (batch.header.record_count == 0 || expected == log.log_start())
+            && let Some(rest) = batch.starting_at(expected)
+        {
+            return self.write(log, &rest, Origin::Leader, config, now);
+        }
+        if found != expected {
+            return Err(LogError::Gap { expected, found });
+        }
+        self.write(log, batch, Origin::Leader, config, now)
+    }
+
+    fn write(
+        &mut self,
+        log: &Log,
+        batch: &Batch,
+        origin: Origin,
+        config: &TopicConfig,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        let header = &batch.header;
+        assert_eq!(header.base_offset, log.log_end(), "{}: a batch doesn't continue the log", log.id());
+        // Validation completes a producer's header, but a leader of an older version replicates headers
+        // without the maximum timestamp. Undecodable records have none.
+        let time = if header.has_max_timestamp() || origin == Origin::Producer {
+            header.max_timestamp
+        } else {
+            batch.greatest_time().unwrap_or(Timestamp::NONE)
+        };
+        let last_offset = header.last_offset();
+        let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
+        let failed = |error: &LogError| log.note_failure(error);
+        let segment = log.segments.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
+        let piece =
+            Piece { batch, time, is_direct: self.unflushed.is_direct, segment_bytes: config.segment_bytes };
+        let appended = segment.append(piece, now, config.index_interval_bytes);
+        let position =
+            appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
+        self.epochs.appended(header);
+        log.producers.appended(batch, now);
+        // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
+        // the ISR empty its log.
+        if header.is_sparse() && origin == Origin::Leader {
+            log.compaction.copied_sparse(header.next_offset());
+        }
+        self.changes += 1;
+        log.segments.tail.lock().push(header, segment.base, position);
+        let written = Written { segment: segment.base, position, batch: batch.clone(), time };
+        self.unflushed.hold(written, config);
+        log.core.appended(header.next_offset());
+        Ok(())
+    }
+
+    /// The log's checkpoint record; the caller must sync everything before its end.
+    pub(super) fn record(&self, log: &Log) -> Recorded {
+        // Held to the end, so that no swap comes between the segments and what is recorded of them.
+        let segments = log.segments.read();
+        let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
+        let active = facts.last();
+        let id = &log.core.id;
+        let (producers, producer_snapshot) = log.producers.record();
+        let record = LogRecord {
+            topic: id.topic.as_str().to_owned(),
+            topic_id: id.topic_id.to_string(),
+            partition: id.partition,
+            incarnation: id.incarnation,
+            start: log.log_start(),
+            end: log.log_end(),
+            since: log.commit.journal().durable_end(),
+            active: active.map_or(log.log_end(), |active| active.base),
+            active_len: active.map_or(0, |active| active.len),
+            compaction: log.compaction.progress(),
+            times: facts
+                .iter()
+                .map(|facts| {
+                    (facts.base, facts.first_timestamp, facts.max_timestamp.unwrap_or(Timestamp::NONE))
+                })
+                .collect(),
+            untimed: Some(
+                facts.iter().filter(|facts| facts.max_timestamp.is_none()).map(|facts| facts.base).collect(),
+            ),
+            lengths: facts.iter().map(|facts| facts.len).collect(),
+            epochs: self.epochs.pairs().to_vec(),
+            exact_epochs_from: Some(self.epochs.exact_from()),
+            integrity: log.integrity.lock().clone(),
+            producers,
+            producer_snapshot,
+            producers_from: log.producers.producers_from(),
+        };
+        assert!(
+            record.start <= record.end && record.active <= record.end,
+            "{}: the log start or the active segment is after the log end",
+            log.id()
+        );
+        Recorded { record, changes: self.changes }
+    }
+
+    /// Rebuilds the producer state from the segments. The log fails if the disk does.
+    pub(super) fn rebuild_producers(&mut self, log: &Log, now: Timestamp) -> Result<(), LogError> {
+        let segments = log.segments.read().clone();
+        let mut corrupt = Vec::new();
+        let rebuilt = producer_store::rebuild(&segments, log.log_start(), now, &mut corrupt);
+        log.producers.replace(rebuilt.inspect_err(|error| log.core.fail(error))?, log.log_start());
+        let mut integrity = log.integrity.lock();
+        integrity.is_producer_state_partial = !corrupt.is_empty();
+        integrity.reported.extend(corrupt);
+        drop(integrity);
+        log.integrity.request_repair();
+        self.changes += 1;
+        Ok(())
+    }
+}
