@@ -23,6 +23,8 @@ pub mod acl;
 #[doc(hidden)]
 pub mod address;
 pub mod batch;
+#[doc(hidden)]
+pub mod coding;
 pub mod error;
 pub mod facts;
 pub mod frame;

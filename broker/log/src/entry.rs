@@ -10,8 +10,9 @@
 //! append with the batch's header and greatest time (i64) in place of the batch. A fragment is an append of a
 //! part of a batch.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 use loggos_storage::journal;
 
@@ -169,14 +170,12 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
 
 /// Reads an entry back; `None` for bytes that no version of ours wrote.
 pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
-    let fixed: &[u8; HEAD] = bytes.first_chunk()?;
-    let topic_id = TopicId::from_bytes(fixed[1..17].try_into().ok()?);
-    let partition = PartitionId::new(i32::from_be_bytes(fixed[17..21].try_into().ok()?));
-    let incarnation = u64::from_be_bytes(fixed[21..29].try_into().ok()?);
-    let a = Offset::new(i64::from_be_bytes(fixed[29..37].try_into().ok()?));
-    let b = u64::from_be_bytes(fixed[37..45].try_into().ok()?);
+    let mut head = &bytes[..];
+    let (kind, topic_id) = (head.try_get_u8().ok()?, TopicId::from_bytes(head.try_get_array().ok()?));
+    let (partition, incarnation) = (PartitionId::new(head.try_get_i32().ok()?), head.try_get_u64().ok()?);
+    let (a, b) = (Offset::new(head.try_get_i64().ok()?), head.try_get_u64().ok()?);
     let rest = bytes.slice(HEAD..);
-    let change = match fixed[0] {
+    let change = match kind {
         APPEND => Change::Append { segment: a, position: b, batch: rest },
         FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },
         REFERENCE => {

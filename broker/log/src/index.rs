@@ -13,6 +13,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Buf;
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
@@ -42,15 +43,8 @@ impl IndexEntry {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Self {
-        let mut fixed = [0; ENTRY];
-        fixed.copy_from_slice(&bytes[..ENTRY]);
-        let [a, b, c, d, e, f, g, h, time @ ..] = fixed;
-        Self {
-            relative: u32::from_be_bytes([a, b, c, d]),
-            position: u32::from_be_bytes([e, f, g, h]),
-            max_before: i64::from_be_bytes(time),
-        }
+    fn decode(mut bytes: &[u8]) -> Self {
+        Self { relative: bytes.get_u32(), position: bytes.get_u32(), max_before: bytes.get_i64() }
     }
 }
 

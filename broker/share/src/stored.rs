@@ -1,6 +1,8 @@
 //! A share partition's state in the registry: how far delivery has come, and what is unfinished before that.
 //! docs/reference/formats.md has the bytes.
 
+use loggos_protocol::coding::{BufExt, VARLONG_BYTES, put_varint};
+
 use crate::{Fate, Offsets};
 
 const FORMAT: u64 = 1;
@@ -234,12 +236,8 @@ struct Output {
 }
 
 impl Output {
-    fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.bytes.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.bytes.push(number as u8);
+    fn number(&mut self, number: u64) {
+        put_varint(number, |byte| self.bytes.push(byte));
     }
 
     fn offsets(&mut self, offsets: &Offsets) {
@@ -310,15 +308,8 @@ impl Input<'_> {
     }
 
     fn number<T: TryFrom<u64>>(&mut self) -> Result<T, StoredError> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.bytes.split_off_first().ok_or(StoredError::Corrupt)?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return T::try_from(number).or(Err(StoredError::Corrupt));
-            }
-        }
-        Err(StoredError::Corrupt)
+        let number = self.bytes.try_get_varint::<VARLONG_BYTES>();
+        number.and_then(|number| T::try_from(number).ok()).ok_or(StoredError::Corrupt)
     }
 
     fn epoch(&mut self) -> Result<i32, StoredError> {

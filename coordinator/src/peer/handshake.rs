@@ -4,11 +4,12 @@
 //! A connection begins with a [`Hello`]. On the agreement and bulk channels the response is a [`Welcome`],
 //! and envelopes follow. The request channel carries one [`PeerRequest`] and one [`PeerResponse`].
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use loggos_protocol::coding::BufExt;
 
 use crate::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use crate::paxos::codec::{
-    CodecError, Reader, put_bytes, put_config, put_list, put_member, put_role, take_config, take_member,
+    CodecError, PaxosFields, put_bytes, put_config, put_list, put_member, put_role, take_config, take_member,
     take_role,
 };
 use crate::paxos::membership::{Change, Config, MEMBERS_LIMIT};
@@ -148,12 +149,11 @@ impl Hello {
         out.freeze()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = Reader::new(bytes);
-        if reader.u64()? != MAGIC {
+    pub fn decode(mut reader: Bytes) -> Result<Self, CodecError> {
+        if reader.try_get_u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
-        let channel = match reader.u8()? {
+        let channel = match reader.try_get_u8()? {
             1 => Channel::Agreement,
             2 => Channel::Bulk,
             3 => Channel::Request,
@@ -173,13 +173,12 @@ impl Welcome {
         out.freeze()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = Reader::new(bytes);
-        if reader.u64()? != MAGIC {
+    pub fn decode(mut reader: Bytes) -> Result<Self, CodecError> {
+        if reader.try_get_u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
         let (ensemble, server, incarnation) = take_identity(&mut reader)?;
-        let bulk_port = reader.u16()?;
+        let bulk_port = reader.try_get_u16()?;
         reader.end(Self { ensemble, server, incarnation, bulk_port })
     }
 }
@@ -190,8 +189,8 @@ fn put_identity(out: &mut BytesMut, ensemble: EnsembleId, server: ServerId, inca
     out.put_u64(incarnation.raw());
 }
 
-fn take_identity(reader: &mut Reader) -> Result<(EnsembleId, ServerId, Incarnation), CodecError> {
-    Ok((EnsembleId::new(reader.u128()?), reader.server()?, Incarnation::new(reader.u64()?)))
+fn take_identity(reader: &mut Bytes) -> Result<(EnsembleId, ServerId, Incarnation), CodecError> {
+    Ok((EnsembleId::new(reader.try_get_u128()?), reader.server()?, Incarnation::new(reader.try_get_u64()?)))
 }
 
 impl PeerRequest {
@@ -223,9 +222,8 @@ impl PeerRequest {
         out.freeze()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = Reader::new(bytes);
-        let request = match reader.u8()? {
+    pub fn decode(mut reader: Bytes) -> Result<Self, CodecError> {
+        let request = match reader.try_get_u8()? {
             1 => Self::Info,
             2 => Self::Change(take_change(&mut reader)?),
             3 => Self::Transfer(Some(reader.server()?).filter(|server| !server.is_none())),
@@ -233,7 +231,7 @@ impl PeerRequest {
             5 => Self::Announcement { needs_secret: reader.flag()? },
             6 => Self::Policy { for_witness: reader.flag()? },
             7 => Self::Unauthenticated,
-            8 => Self::Seed { offset: reader.u64()? },
+            8 => Self::Seed { offset: reader.try_get_u64()? },
             9 => Self::Clock,
             _ => return Err(CodecError::Range("a request")),
         };
@@ -252,13 +250,13 @@ fn put_reconfig(out: &mut BytesMut, request: &ReconfigRequest) {
     });
 }
 
-fn take_reconfig(reader: &mut Reader) -> Result<ReconfigRequest, CodecError> {
-    let text = |reader: &mut Reader| Ok(reader.list(1, Reader::long_text)?.pop());
+fn take_reconfig(reader: &mut Bytes) -> Result<ReconfigRequest, CodecError> {
+    let text = |reader: &mut Bytes| reader.list(1, Bytes::long_text).map(|mut texts| texts.pop());
     Ok(ReconfigRequest {
         joining: text(reader)?,
         leaving: text(reader)?,
         members: text(reader)?,
-        version: reader.u64()?.cast_signed(),
+        version: reader.try_get_u64()?.cast_signed(),
         identities: reader.list(IDENTITIES_MAX, |reader| Ok((reader.text()?, reader.long_text()?)))?,
     })
 }
@@ -287,11 +285,11 @@ fn put_change(out: &mut BytesMut, change: &Change) {
     }
 }
 
-fn take_change(reader: &mut Reader) -> Result<Change, CodecError> {
-    Ok(match reader.u8()? {
+fn take_change(reader: &mut Bytes) -> Result<Change, CodecError> {
+    Ok(match reader.try_get_u8()? {
         1 => Change::Join { member: take_member(reader)? },
-        2 => Change::Voters(reader.list(MEMBERS_LIMIT, Reader::server)?.into_iter().collect()),
-        3 => Change::Remove(reader.list(MEMBERS_LIMIT, Reader::server)?.into_iter().collect()),
+        2 => Change::Voters(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
+        3 => Change::Remove(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
         4 => Change::Roles(reader.list(MEMBERS_LIMIT, |reader| Ok((reader.server()?, take_role(reader)?)))?),
         _ => return Err(CodecError::Range("a change")),
     })
@@ -349,33 +347,35 @@ impl PeerResponse {
         out.freeze()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = Reader::new(bytes);
-        let response = match reader.u8()? {
+    pub fn decode(mut reader: Bytes) -> Result<Self, CodecError> {
+        let response = match reader.try_get_u8()? {
             kind @ (1 | 8) => Self::ServerInfo(Box::new(ServerInfo {
-                boot: reader.u64()?,
-                ensemble: EnsembleId::new(reader.u128()?),
+                boot: reader.try_get_u64()?,
+                ensemble: EnsembleId::new(reader.try_get_u128()?),
                 server: reader.server()?,
-                token: reader.u64()?,
-                servers: reader.list(MEMBERS_LIMIT, Reader::text)?,
-                bulk_port: reader.u16()?,
+                token: reader.try_get_u64()?,
+                servers: reader.list(MEMBERS_LIMIT, Bytes::text)?,
+                bulk_port: reader.try_get_u16()?,
                 client: reader.text()?,
-                witness: reader.u8()? == 1,
+                witness: reader.try_get_u8()? == 1,
                 zone: reader.text()?,
                 founding: take_config(&mut reader)?,
                 config: take_config(&mut reader)?,
                 leader: reader.server()?,
                 seed: match kind {
-                    8 => Some(SeedId { zxid: reader.u64()?.cast_signed(), digest: reader.u64()? }),
+                    8 => Some(SeedId {
+                        zxid: reader.try_get_u64()?.cast_signed(),
+                        digest: reader.try_get_u64()?,
+                    }),
                     _ => None,
                 },
             })),
             2 => Self::Done,
             3 => Self::Redirect(reader.text()?),
             4 => Self::Rejected(reader.text()?),
-            5 => Self::Configured(reader.u64()?.cast_signed()),
-            6 => Self::Failed(reader.u32()?.cast_signed()),
-            7 => Self::Data(reader.bytes()?),
+            5 => Self::Configured(reader.try_get_u64()?.cast_signed()),
+            6 => Self::Failed(reader.try_get_u32()?.cast_signed()),
+            7 => Self::Data(reader.try_get_prefixed()?),
             _ => return Err(CodecError::Range("a response")),
         };
         reader.end(response)

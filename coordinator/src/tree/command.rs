@@ -2,7 +2,8 @@
 //!
 //! The encoding is a version, the kind, and then fixed-width numbers and length-prefixed strings, big-endian.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, TryGetError};
+use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::{Acl, ErrorCode, Id};
 
@@ -216,19 +217,19 @@ impl Command {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, TreeError> {
-        let mut reader = Reader(bytes);
-        if reader.u8()? != VERSION {
+        let mut reader = bytes;
+        if reader.try_get_u8()? != VERSION {
             return Err(TreeError::Malformed);
         }
-        let command = match reader.u8()? {
+        let command = match reader.try_get_u8()? {
             1 => Self::CreateSession {
-                timeout_ms: reader.u32()?,
-                password: reader.array()?,
+                timeout_ms: reader.try_get_u32()?,
+                password: reader.try_get_array()?,
                 fence: reader.fence()?,
             },
             2 => Self::Attach { session: reader.session()?, before: reader.fence()?, fence: reader.fence()? },
             3 => Self::Close { session: reader.session()?, stamp: reader.stamp()? },
-            4 => Self::Expire { session: reader.session()?, epoch: reader.u64()? },
+            4 => Self::Expire { session: reader.session()?, epoch: reader.try_get_u64()? },
             5 => {
                 let (session, stamp) = (reader.session()?, reader.stamp()?);
                 let ids = reader.list(|reader| Ok(Id { scheme: reader.text()?, id: reader.text()? }))?;
@@ -239,7 +240,7 @@ impl Command {
             8 => Self::Rewind,
             _ => return Err(TreeError::Malformed),
         };
-        if reader.0.is_empty() { Ok(command) } else { Err(TreeError::Malformed) }
+        if reader.is_empty() { Ok(command) } else { Err(TreeError::Malformed) }
     }
 }
 
@@ -254,7 +255,7 @@ impl Entry {
     }
 
     pub fn decode(mut bytes: &[u8]) -> Result<Self, TreeError> {
-        let time_ms = bytes.try_get_i64().map_err(|_| TreeError::Malformed)?;
+        let time_ms = bytes.try_get_i64()?;
         Ok(Self { time_ms, command: Command::decode(bytes)? })
     }
 }
@@ -344,107 +345,75 @@ fn put_write(out: &mut Vec<u8>, write: &Write) {
     }
 }
 
-/// A bounds-checked reader of entries and snapshots.
-pub(super) struct Reader<'a>(pub &'a [u8]);
-
-impl Reader<'_> {
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], TreeError> {
-        let (bytes, rest) = self.0.split_first_chunk::<N>().ok_or(TreeError::Malformed)?;
-        self.0 = rest;
-        Ok(*bytes)
+impl From<TryGetError> for TreeError {
+    fn from(_: TryGetError) -> Self {
+        Self::Malformed
     }
+}
 
-    pub fn u8(&mut self) -> Result<u8, TreeError> {
-        self.0.try_get_u8().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn u16(&mut self) -> Result<u16, TreeError> {
-        self.0.try_get_u16().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn u32(&mut self) -> Result<u32, TreeError> {
-        self.0.try_get_u32().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn i32(&mut self) -> Result<i32, TreeError> {
-        self.0.try_get_i32().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn i64(&mut self) -> Result<i64, TreeError> {
-        self.0.try_get_i64().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn u64(&mut self) -> Result<u64, TreeError> {
-        self.0.try_get_u64().map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn fence(&mut self) -> Result<Fence, TreeError> {
-        self.u64().map(Fence)
+/// Reads the fields of entries and snapshots.
+pub(super) trait TreeFields: BufExt {
+    fn fence(&mut self) -> Result<Fence, TreeError> {
+        Ok(Fence(self.try_get_u64()?))
     }
 
     fn stamp(&mut self) -> Result<Stamp, TreeError> {
-        Ok(Stamp { fence: self.fence()?, number: self.u64()? })
+        Ok(Stamp { fence: self.fence()?, number: self.try_get_u64()? })
     }
 
-    pub fn session(&mut self) -> Result<SessionId, TreeError> {
-        self.i64().map(SessionId::new)
+    fn session(&mut self) -> Result<SessionId, TreeError> {
+        Ok(SessionId::new(self.try_get_i64()?))
     }
 
-    fn slice(&mut self) -> Result<&[u8], TreeError> {
-        let len = self.u32()? as usize;
-        let (bytes, rest) = self.0.split_at_checked(len).ok_or(TreeError::Malformed)?;
-        self.0 = rest;
-        Ok(bytes)
+    fn text(&mut self) -> Result<String, TreeError> {
+        String::from_utf8(self.try_get_prefixed()?.into()).map_err(|_| TreeError::Malformed)
     }
 
-    pub fn text(&mut self) -> Result<String, TreeError> {
-        let bytes = self.slice()?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| TreeError::Malformed)
-    }
-
-    pub fn data(&mut self) -> Result<Option<Bytes>, TreeError> {
-        if self.0.starts_with(&u32::MAX.to_be_bytes()) {
-            self.u32()?;
+    fn data(&mut self) -> Result<Option<Bytes>, TreeError> {
+        if self.chunk().starts_with(&u32::MAX.to_be_bytes()) {
+            self.try_get_u32()?;
             return Ok(None);
         }
-        self.slice().map(|bytes| Some(Bytes::copy_from_slice(bytes)))
+        Ok(Some(self.try_get_prefixed()?))
     }
 
-    pub fn list<T>(
+    fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, TreeError>,
     ) -> Result<Vec<T>, TreeError> {
-        let count = self.u32()? as usize;
+        let count = self.try_get_u32()? as usize;
         // Each item takes at least a byte, so a false count allocates nothing.
-        if count > self.0.len() {
+        if count > self.remaining() {
             return Err(TreeError::Malformed);
         }
         (0..count).map(|_| item(self)).collect()
     }
 
-    pub fn acl(&mut self) -> Result<Vec<Acl>, TreeError> {
+    fn acl(&mut self) -> Result<Vec<Acl>, TreeError> {
         self.list(|reader| {
-            let perms = reader.i32()?;
+            let perms = reader.try_get_i32()?;
             Ok(Acl { perms, id: Id { scheme: reader.text()?, id: reader.text()? } })
         })
     }
 
     fn write(&mut self, depth: usize) -> Result<Write, TreeError> {
-        Ok(match self.u8()? {
+        Ok(match self.try_get_u8()? {
             1 => {
                 let (path, data, acl) = (self.text()?, self.data()?, self.acl()?);
-                let (flags, ttl_ms) = (self.u8()?, self.i64()?);
+                let (flags, ttl_ms) = (self.try_get_u8()?, self.try_get_i64()?);
                 let ttl_ms = (flags >= 5).then_some(ttl_ms);
                 let kind = CreateKind::from_flags(flags.into(), ttl_ms).ok_or(TreeError::Malformed)?;
                 Write::Create { path, data, acl, kind }
             }
-            2 => Write::Delete { path: self.text()?, version: self.i32()? },
-            3 => Write::SetData { path: self.text()?, data: self.data()?, version: self.i32()? },
-            4 => Write::SetAcl { path: self.text()?, acl: self.acl()?, version: self.i32()? },
-            5 => Write::Check { path: self.text()?, version: self.i32()? },
-            6 => Write::Rejected(ErrorCode::new(self.i32()?)),
+            2 => Write::Delete { path: self.text()?, version: self.try_get_i32()? },
+            3 => Write::SetData { path: self.text()?, data: self.data()?, version: self.try_get_i32()? },
+            4 => Write::SetAcl { path: self.text()?, acl: self.acl()?, version: self.try_get_i32()? },
+            5 => Write::Check { path: self.text()?, version: self.try_get_i32()? },
+            6 => Write::Rejected(ErrorCode::new(self.try_get_i32()?)),
             7 if depth > 1 => Write::Multi(self.list(|reader| reader.write(depth - 1))?),
             _ => return Err(TreeError::Malformed),
         })
     }
 }
+
+impl TreeFields for &[u8] {}

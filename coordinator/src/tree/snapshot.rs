@@ -7,13 +7,14 @@
 
 use std::sync::Arc;
 
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 use imbl::OrdSet;
+use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{SessionId, Zxid};
 use sha1::{Digest as _, Sha1};
 
 use super::acl::SharedAcl;
-use super::command::{Reader, put_acl, put_count, put_data, put_text};
+use super::command::{TreeFields, put_acl, put_count, put_data, put_text};
 use super::node::{Node, Owner};
 use super::sessions::Session;
 use super::{Tree, TreeError, path};
@@ -54,17 +55,19 @@ impl Tree {
         if crc32fast::hash(bytes).to_be_bytes() != *crc {
             return Err(TreeError::Corrupt);
         }
-        let mut reader = Reader(bytes);
-        let (magic, version) = (reader.u32()?, reader.u8()?);
+        let mut reader = bytes;
+        let (magic, version) = (reader.try_get_u32()?, reader.try_get_u8()?);
         if magic != MAGIC || !(WITHOUT_BESIDE..=VERSION).contains(&version) {
             return Err(TreeError::Malformed);
         }
-        let (zxid, time_ms, epoch) = (Zxid::new(reader.i64()?), reader.i64()?, reader.u64()?);
+        let (zxid, time_ms, epoch) =
+            (Zxid::new(reader.try_get_i64()?), reader.try_get_i64()?, reader.try_get_u64()?);
         let sessions = reader.list(|reader| {
             let id = reader.session()?;
-            let (timeout_ms, password) = (reader.u32()?, reader.array()?);
-            let (fence, next_number, linger_ms) = (reader.fence()?, reader.u64()?, reader.u32()?);
-            let beside = if version == WITHOUT_BESIDE { 0 } else { reader.u16()? };
+            let (timeout_ms, password) = (reader.try_get_u32()?, reader.try_get_array()?);
+            let (fence, next_number, linger_ms) =
+                (reader.fence()?, reader.try_get_u64()?, reader.try_get_u32()?);
+            let beside = if version == WITHOUT_BESIDE { 0 } else { reader.try_get_u16()? };
             let ephemerals = OrdSet::new();
             Ok((id, Session { timeout_ms, password, fence, next_number, linger_ms, beside, ephemerals }))
         })?;
@@ -76,7 +79,7 @@ impl Tree {
             let (path, node) = take_node(reader)?;
             tree.restore_node(path, node)
         })?;
-        if !reader.0.is_empty() {
+        if !reader.is_empty() {
             return Err(TreeError::Malformed);
         }
         Ok(tree)
@@ -167,19 +170,19 @@ fn put_node(out: &mut Vec<u8>, path: &str, node: &Node) {
     }
 }
 
-fn take_node(reader: &mut Reader<'_>) -> Result<(String, Node), TreeError> {
+fn take_node(reader: &mut &[u8]) -> Result<(String, Node), TreeError> {
     let (path, data, acl) = (reader.text()?, reader.data()?, reader.acl()?);
-    let mut zxid = || reader.i64().map(Zxid::new);
+    let mut zxid = || reader.try_get_i64().map(Zxid::new);
     let (czxid, mzxid, pzxid) = (zxid()?, zxid()?, zxid()?);
-    let (ctime_ms, mtime_ms) = (reader.i64()?, reader.i64()?);
-    let (version, aversion, creates) = (reader.i32()?, reader.i32()?, reader.i32()?);
-    let (kind, value) = (reader.u8()?, reader.i64()?);
+    let (ctime_ms, mtime_ms) = (reader.try_get_i64()?, reader.try_get_i64()?);
+    let (version, aversion, creates) = (reader.try_get_i32()?, reader.try_get_i32()?, reader.try_get_i32()?);
+    let (kind, value) = (reader.try_get_u8()?, reader.try_get_i64()?);
     let owner = match kind {
         0 => Owner::None,
         1 => Owner::Ephemeral(SessionId::new(value)),
         2 => Owner::Container,
         3 => Owner::Ttl(value),
-        4 => Owner::Lingering { session: SessionId::new(value), until_ms: reader.i64()? },
+        4 => Owner::Lingering { session: SessionId::new(value), until_ms: reader.try_get_i64()? },
         _ => return Err(TreeError::Malformed),
     };
     let acl = SharedAcl::new(acl);

@@ -133,15 +133,12 @@ impl<'a> Frame<'a> {
 
 #[inline]
 pub(crate) fn read_zigzag(input: &mut &[u8]) -> Result<i64, DecodeError> {
-    let mut number = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = *input.split_off_first().ok_or(DecodeError::Truncated)?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 && (shift < 63 || byte < 2) {
-            return Ok((number >> 1) as i64 ^ -((number & 1) as i64));
-        }
+    let available = input.len();
+    match prost::encoding::decode_varint(input) {
+        Ok(number) => Ok((number >> 1) as i64 ^ -((number & 1) as i64)),
+        Err(_) if available < prost::encoding::encoded_len_varint(u64::MAX) => Err(DecodeError::Truncated),
+        Err(_) => Err(DecodeError::Invalid("an integer is longer than 64 bits".into())),
     }
-    Err(DecodeError::Invalid("an integer is longer than 64 bits".into()))
 }
 
 pub(crate) fn write_zigzag(number: i64, out: &mut Vec<u8>) {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::codec::Decoder;
 use super::rewrite::{RawRecord, Rewriter};
 use super::{Batch, BatchError, BatchHeader, Compression, DEFAULT_RECORDS_LIMIT, TimestampType, varint};
+use crate::coding::VARLONG_BYTES;
 use crate::ids::{Offset, Timestamp};
 
 /// Bytes that are decompressed at once.
@@ -60,7 +61,7 @@ impl<'a> RecordStream<'a> {
     pub fn next_record(&mut self) -> Result<Option<RawRecord<'_>>, BatchError> {
         let index = self.index;
         let malformed = || BatchError::Record { index };
-        self.fill(varint::VARLONG_LIMIT)?;
+        self.fill(VARLONG_BYTES)?;
         let mut rest = self.buffer.get(self.position..).ok_or_else(malformed)?;
         if index >= self.header.record_count {
             return if rest.is_empty() { Ok(None) } else { Err(malformed()) };

@@ -1,16 +1,10 @@
 //! The zigzag varints inside records (protocol buffers' `sint32` and `sint64`).
 
-/// The longest number in bytes: ten groups of seven bits.
-pub(super) const VARLONG_LIMIT: usize = 10;
+use crate::coding::{BufExt, VARLONG_BYTES, put_varint};
 
 /// Appends `value`.
 pub(super) fn put(out: &mut Vec<u8>, value: i64) {
-    let mut rest = ((value << 1) ^ (value >> 63)) as u64;
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
+    put_varint(((value << 1) ^ (value >> 63)) as u64, |byte| out.push(byte));
 }
 
 /// Bytes that [`put`] appends.
@@ -29,15 +23,10 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
         *bytes = rest;
         return Some(unzigzag(u64::from(first)));
     }
-    let mut zigzag = 0u64;
-    for (index, &byte) in bytes.iter().take(VARLONG_LIMIT).enumerate() {
-        zigzag |= u64::from(byte & 0x7f) << (index * 7);
-        if byte < 0x80 {
-            *bytes = &bytes[index + 1..];
-            return Some(unzigzag(zigzag));
-        }
-    }
-    None
+    let mut rest = *bytes;
+    let zigzag = rest.try_get_varint::<VARLONG_BYTES>()?;
+    *bytes = rest;
+    Some(unzigzag(zigzag))
 }
 
 /// As [`take`], for a field that must fit in 32 bits.

@@ -7,6 +7,7 @@ use super::codec::{RequestHeader, begin_response};
 use super::error_code::ErrorCode;
 use super::messages::fetch_response::NodeEndpoint;
 use super::messages::{ShareFetchResponse, share_fetch_response};
+use crate::coding::put_varint;
 use crate::frame::PREFIX_LEN;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, TopicId, TopicName};
 
@@ -111,12 +112,8 @@ impl<R: Records> Parts<R> {
         self.done.push(Part::Records(records));
     }
 
-    fn uvarint(&mut self, mut value: u32) {
-        while value >= 0x80 {
-            self.buffer.put_u8(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.buffer.put_u8(value as u8);
+    fn uvarint(&mut self, value: u32) {
+        put_varint(value.into(), |byte| self.buffer.put_u8(byte));
     }
 
     fn count(&mut self, count: usize) {

@@ -17,6 +17,8 @@
 use bytes::{Buf, Bytes, TryGetError};
 use kafka_protocol::protocol::buf::{ByteBuf, NotEnoughBytesError};
 
+use crate::coding::BufExt;
+
 /// No array has more elements than this: the limit that Kafka 4.4 set.
 const ELEMENTS_LIMIT: usize = 1_000_000;
 /// Below this many elements, a false array length is harmless.
@@ -150,8 +152,7 @@ impl GuardedBytes {
 
     fn begin_varint(&mut self) -> Result<(), TryGetError> {
         self.count()?;
-        let (announced, length) = peek_varint(&self.rest)?;
-        self.rest.advance(length);
+        let announced = self.rest.try_get_message_varint()?;
         // Compact lengths count from 1, so that 0 can say null.
         let served = if announced == 0 { 0 } else { self.cap(announced as usize - 1) as u32 + 1 };
         let bits = 32 - (served | 1).leading_zeros();
@@ -170,18 +171,6 @@ impl GuardedBytes {
             }
         }
     }
-}
-
-/// Reads a number of variable length as the decoders do, at most five bytes, without taking it.
-fn peek_varint(bytes: &[u8]) -> Result<(u32, usize), TryGetError> {
-    let mut value = 0u32;
-    for (index, &byte) in bytes.iter().take(5).enumerate() {
-        value |= u32::from(byte & 0x7f).wrapping_shl(index as u32 * 7);
-        if byte < 0x80 || index == 4 {
-            return Ok((value, index + 1));
-        }
-    }
-    Err(TryGetError { requested: 1, available: 0 })
 }
 
 impl Buf for GuardedBytes {

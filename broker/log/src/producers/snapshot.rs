@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,7 @@ macro_rules! encode {
                 out.extend_from_slice(&self.to_be_bytes());
             }
             fn take(rest: &mut &[u8]) -> Option<Self> {
-                rest.split_off(..size_of::<Self>())?.try_into().ok().map(Self::from_be_bytes)
+                rest.try_get_array().ok().map(Self::from_be_bytes)
             }
         }
     )*};

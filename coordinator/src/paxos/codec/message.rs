@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use loggos_protocol::coding::BufExt;
 
 use super::super::ballot::{EnsembleId, Incarnation, SlotRange};
 use super::super::digests::Digest;
 use super::super::message::{Envelope, Heartbeat, HeartbeatAck, Message, Promise, Report};
 use super::super::moment::Moment;
-use super::{CodecError, Reader, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
+use super::{CodecError, PaxosFields, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
 
 /// A frame's bytes besides the message: version, ensemble id, two addresses, the membership's slot, the
 /// checksum.
@@ -38,14 +39,14 @@ pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
     if crc32fast::hash(&frame).to_be_bytes() != crc[..] {
         return Err(CodecError::Checksum);
     }
-    let mut reader = Reader::new(frame);
+    let mut reader = frame;
     reader.version()?;
     let envelope = Envelope {
-        ensemble: EnsembleId::new(reader.u128()?),
+        ensemble: EnsembleId::new(reader.try_get_u128()?),
         from: reader.server()?,
-        from_incarnation: Incarnation::new(reader.u64()?),
+        from_incarnation: Incarnation::new(reader.try_get_u64()?),
         to: reader.server()?,
-        to_incarnation: Incarnation::new(reader.u64()?),
+        to_incarnation: Incarnation::new(reader.try_get_u64()?),
         config_slot: reader.slot()?,
         message: take_message(&mut reader)?,
     };
@@ -166,8 +167,8 @@ fn put_promise(out: &mut BytesMut, promise: &Promise) {
     });
 }
 
-fn take_message(reader: &mut Reader) -> Result<Message, CodecError> {
-    Ok(match reader.u8()? {
+fn take_message(reader: &mut Bytes) -> Result<Message, CodecError> {
+    Ok(match reader.try_get_u8()? {
         1 => Message::Canvass { ballot: reader.ballot()?, chosen_upto: reader.slot()? },
         2 => Message::CanvassOk { ballot: reader.ballot()? },
         3 => Message::CanvassNo {
@@ -193,67 +194,67 @@ fn take_message(reader: &mut Reader) -> Result<Message, CodecError> {
         8 => Message::Reject {
             ballot: reader.ballot()?,
             promised: reader.ballot()?,
-            lease_left: Duration::from_micros(reader.u64()?),
+            lease_left: Duration::from_micros(reader.try_get_u64()?),
             chosen_upto: reader.slot()?,
         },
         9 => Message::Heartbeat(Heartbeat {
             ballot: reader.ballot()?,
             chosen_upto: reader.slot()?,
-            round: reader.u64()?,
+            round: reader.try_get_u64()?,
             last_proposed: reader.slot()?,
-            touches: reader.u64()?,
-            clock: Moment::from_micros(reader.u64()?),
+            touches: reader.try_get_u64()?,
+            clock: Moment::from_micros(reader.try_get_u64()?),
             verdict: take_digest(reader)?,
             released: reader.flag()?,
         }),
         10 => Message::HeartbeatAck(HeartbeatAck {
             ballot: reader.ballot()?,
-            round: reader.u64()?,
+            round: reader.try_get_u64()?,
             applied_upto: reader.slot()?,
             known_upto: reader.slot()?,
-            touches: reader.u64()?,
-            clock: Moment::from_micros(reader.u64()?),
+            touches: reader.try_get_u64()?,
+            clock: Moment::from_micros(reader.try_get_u64()?),
             digest: take_digest(reader)?,
-            payload: reader.bytes()?,
+            payload: reader.try_get_prefixed()?,
         }),
         11 => Message::FetchChosen { from: reader.slot()? },
         12 => {
             let (first, chosen_upto) = (reader.slot()?, reader.slot()?);
             Message::Chosen { first, values: reader.list(usize::MAX, take_value)?, chosen_upto }
         }
-        13 => Message::SnapOffer { slot: reader.slot()?, bytes: reader.u64()? },
-        14 => Message::SnapFetch { slot: reader.slot()?, offset: reader.u64()? },
+        13 => Message::SnapOffer { slot: reader.slot()?, bytes: reader.try_get_u64()? },
+        14 => Message::SnapFetch { slot: reader.slot()?, offset: reader.try_get_u64()? },
         15 => Message::SnapChunk {
             slot: reader.slot()?,
-            offset: reader.u64()?,
-            total: reader.u64()?,
-            bytes: reader.bytes()?,
+            offset: reader.try_get_u64()?,
+            total: reader.try_get_u64()?,
+            bytes: reader.try_get_prefixed()?,
         },
         16 => Message::Forward { entries: take_entries(reader)? },
-        17 => Message::ReadIndex { id: reader.u64()? },
-        18 => Message::ReadIndexOk { id: reader.u64()?, slot: reader.slot()? },
-        19 => Message::ReadIndexNo { id: reader.u64()? },
+        17 => Message::ReadIndex { id: reader.try_get_u64()? },
+        18 => Message::ReadIndexOk { id: reader.try_get_u64()?, slot: reader.slot()? },
+        19 => Message::ReadIndexNo { id: reader.try_get_u64()? },
         20 => Message::TransferNow { ballot: reader.ballot()? },
         _ => return Err(CodecError::Range("the kind of a message")),
     })
 }
 
-fn take_digest(reader: &mut Reader) -> Result<Digest, CodecError> {
-    Ok(Digest { slot: reader.slot()?, value: reader.u64()? })
+fn take_digest(reader: &mut Bytes) -> Result<Digest, CodecError> {
+    Ok(Digest { slot: reader.slot()?, value: reader.try_get_u64()? })
 }
 
-fn take_promise(reader: &mut Reader) -> Result<Promise, CodecError> {
+fn take_promise(reader: &mut Bytes) -> Result<Promise, CodecError> {
     Ok(Promise {
         ballot: reader.ballot()?,
         from_slot: reader.slot()?,
         chosen_upto: reader.slot()?,
         certain_below: reader.slot()?,
-        response_id: reader.u64()?,
-        part: reader.u32()?,
-        parts: reader.u32()?,
+        response_id: reader.try_get_u64()?,
+        part: reader.try_get_u32()?,
+        parts: reader.try_get_u32()?,
         items: reader.list(usize::MAX, |reader| {
             let slot = reader.slot()?;
-            let report = match reader.u8()? {
+            let report = match reader.try_get_u8()? {
                 1 => Report::Accepted { ballot: reader.ballot()?, value: take_value(reader)? },
                 2 => Report::Chosen { value: take_value(reader)? },
                 _ => return Err(CodecError::Range("the kind of a report")),

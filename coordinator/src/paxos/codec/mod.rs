@@ -12,7 +12,8 @@ mod message;
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::Timestamp;
 
 use super::ballot::{Ballot, ServerId, Slot};
@@ -44,104 +45,76 @@ pub enum CodecError {
     Range(&'static str),
 }
 
-/// A bounds-checked reader. Byte strings are shared with the input, not copied.
-#[derive(Debug)]
-pub(crate) struct Reader(Bytes);
-
-impl Reader {
-    pub fn new(bytes: Bytes) -> Self {
-        Self(bytes)
+impl From<TryGetError> for CodecError {
+    fn from(_: TryGetError) -> Self {
+        Self::Short
     }
+}
 
-    pub fn u8(&mut self) -> Result<u8, CodecError> {
-        self.0.try_get_u8().map_err(|_| CodecError::Short)
-    }
-
-    pub fn u16(&mut self) -> Result<u16, CodecError> {
-        self.0.try_get_u16().map_err(|_| CodecError::Short)
-    }
-
-    pub fn u32(&mut self) -> Result<u32, CodecError> {
-        self.0.try_get_u32().map_err(|_| CodecError::Short)
-    }
-
-    pub fn u64(&mut self) -> Result<u64, CodecError> {
-        self.0.try_get_u64().map_err(|_| CodecError::Short)
-    }
-
-    pub fn u128(&mut self) -> Result<u128, CodecError> {
-        self.0.try_get_u128().map_err(|_| CodecError::Short)
-    }
-
+/// Reads the fields that these formats share.
+pub(crate) trait PaxosFields: BufExt {
     /// 0 or 1.
-    pub fn flag(&mut self) -> Result<bool, CodecError> {
-        match self.u8()? {
+    fn flag(&mut self) -> Result<bool, CodecError> {
+        match self.try_get_u8()? {
             0 => Ok(false),
             1 => Ok(true),
             _ => Err(CodecError::Range("a flag")),
         }
     }
 
-    pub fn slot(&mut self) -> Result<Slot, CodecError> {
-        self.u64().map(Slot::new)
+    fn slot(&mut self) -> Result<Slot, CodecError> {
+        Ok(Slot::new(self.try_get_u64()?))
     }
 
-    pub fn ballot(&mut self) -> Result<Ballot, CodecError> {
-        self.u64().map(Ballot::from_raw)
+    fn ballot(&mut self) -> Result<Ballot, CodecError> {
+        Ok(Ballot::from_raw(self.try_get_u64()?))
     }
 
-    pub fn server(&mut self) -> Result<ServerId, CodecError> {
-        self.u16().map(ServerId::new)
-    }
-
-    /// A length-prefixed byte string.
-    pub fn bytes(&mut self) -> Result<Bytes, CodecError> {
-        let len = self.u32()? as usize;
-        if len > self.0.len() {
-            return Err(CodecError::Short);
-        }
-        Ok(self.0.split_to(len))
+    fn server(&mut self) -> Result<ServerId, CodecError> {
+        Ok(ServerId::new(self.try_get_u16()?))
     }
 
     /// A short text.
-    pub fn text(&mut self) -> Result<String, CodecError> {
+    fn text(&mut self) -> Result<String, CodecError> {
         Some(self.long_text()?)
             .filter(|text| text.len() <= ADDRESS_LIMIT)
             .ok_or(CodecError::Range("a text's length"))
     }
 
     /// A text that a client wrote: only the frame bounds it.
-    pub fn long_text(&mut self) -> Result<String, CodecError> {
-        String::from_utf8(self.bytes()?.into()).map_err(|_| CodecError::Range("a text"))
+    fn long_text(&mut self) -> Result<String, CodecError> {
+        String::from_utf8(self.try_get_prefixed()?.into()).map_err(|_| CodecError::Range("a text"))
     }
 
     /// A count-prefixed list.
-    pub fn list<T>(
+    fn list<T>(
         &mut self,
         limit: usize,
         mut item: impl FnMut(&mut Self) -> Result<T, CodecError>,
     ) -> Result<Vec<T>, CodecError> {
-        let count = self.u32()? as usize;
+        let count = self.try_get_u32()? as usize;
         // Each item takes at least a byte, so a false count allocates nothing.
-        if count > self.0.len().min(limit) {
+        if count > self.remaining().min(limit) {
             return Err(CodecError::Range("a count"));
         }
         (0..count).map(|_| item(self)).collect()
     }
 
     /// `value`, if nothing is left.
-    pub fn end<T>(self, value: T) -> Result<T, CodecError> {
-        if self.0.is_empty() { Ok(value) } else { Err(CodecError::Long) }
+    fn end<T>(self, value: T) -> Result<T, CodecError> {
+        if self.has_remaining() { Err(CodecError::Long) } else { Ok(value) }
     }
 
     /// The version byte.
-    pub fn version(&mut self) -> Result<(), CodecError> {
-        match self.u8()? {
+    fn version(&mut self) -> Result<(), CodecError> {
+        match self.try_get_u8()? {
             VERSION => Ok(()),
             other => Err(CodecError::Version(other)),
         }
     }
 }
+
+impl PaxosFields for Bytes {}
 
 /// Appends a length and the bytes.
 pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
@@ -180,8 +153,8 @@ pub fn put_value(out: &mut BytesMut, value: &Value) {
     }
 }
 
-fn take_value(reader: &mut Reader) -> Result<Value, CodecError> {
-    Ok(match reader.u8()? {
+fn take_value(reader: &mut Bytes) -> Result<Value, CodecError> {
+    Ok(match reader.try_get_u8()? {
         0 => Value::Noop,
         1 => Value::LeaderStart { ballot: reader.ballot()?, time: take_time(reader)? },
         2 => Value::Config { config: Arc::new(take_config(reader)?), time: take_time(reader)? },
@@ -194,12 +167,12 @@ fn take_value(reader: &mut Reader) -> Result<Value, CodecError> {
 }
 
 /// Entries are copied: the log keeps them, and a slice would keep the socket's whole read buffer with it.
-fn take_entries(reader: &mut Reader) -> Result<Vec<Bytes>, CodecError> {
-    reader.list(usize::MAX, |reader| Ok(Bytes::copy_from_slice(&reader.bytes()?)))
+fn take_entries(reader: &mut Bytes) -> Result<Vec<Bytes>, CodecError> {
+    reader.list(usize::MAX, |reader| Ok(Bytes::copy_from_slice(&reader.try_get_prefixed()?)))
 }
 
-fn take_time(reader: &mut Reader) -> Result<Timestamp, CodecError> {
-    reader.u64().map(|raw| Timestamp::new(raw.cast_signed()))
+fn take_time(reader: &mut Bytes) -> Result<Timestamp, CodecError> {
+    Ok(Timestamp::new(reader.try_get_i64()?))
 }
 
 pub(crate) fn put_config(out: &mut BytesMut, config: &Config) {
@@ -207,7 +180,7 @@ pub(crate) fn put_config(out: &mut BytesMut, config: &Config) {
     put_list(out, config.members.iter(), put_member);
 }
 
-pub(crate) fn take_config(reader: &mut Reader) -> Result<Config, CodecError> {
+pub(crate) fn take_config(reader: &mut Bytes) -> Result<Config, CodecError> {
     let next_id = reader.server()?;
     let members = reader.list(MEMBERS_LIMIT, take_member)?;
     if !members.windows(2).all(|pair| pair[0].id < pair[1].id) {
@@ -225,8 +198,8 @@ pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
     });
 }
 
-pub(crate) fn take_role(reader: &mut Reader) -> Result<Role, CodecError> {
-    match reader.u8()? {
+pub(crate) fn take_role(reader: &mut Bytes) -> Result<Role, CodecError> {
+    match reader.try_get_u8()? {
         0 => Ok(Role::Voter),
         1 => Ok(Role::Learner),
         2 => Ok(Role::Witness),
@@ -245,15 +218,15 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     out.put_u64(member.token);
 }
 
-pub(crate) fn take_member(reader: &mut Reader) -> Result<Member, CodecError> {
+pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
     Ok(Member {
         id: reader.server()?,
         role: take_role(reader)?,
         peer: reader.text()?,
-        bulk_port: reader.u16()?,
+        bulk_port: reader.try_get_u16()?,
         client: reader.text()?,
         zone: reader.text()?,
-        token: reader.u64()?,
+        token: reader.try_get_u64()?,
     })
 }
 
@@ -269,10 +242,9 @@ pub fn encode_record(record: &Record) -> Bytes {
     out.freeze()
 }
 
-pub fn decode_record(bytes: Bytes) -> Result<Record, CodecError> {
-    let mut reader = Reader::new(bytes);
+pub fn decode_record(mut reader: Bytes) -> Result<Record, CodecError> {
     reader.version()?;
-    let (kind, slot) = (reader.u8()?, reader.slot()?);
+    let (kind, slot) = (reader.try_get_u8()?, reader.slot()?);
     let record = match kind {
         1 => Record::Accepted { slot, ballot: reader.ballot()?, value: take_value(&mut reader)? },
         2 => Record::Learned { slot, value: take_value(&mut reader)? },
@@ -289,8 +261,7 @@ pub fn encode_config(config: &Config) -> Bytes {
     out.freeze()
 }
 
-pub fn decode_config(bytes: Bytes) -> Result<Config, CodecError> {
-    let mut reader = Reader::new(bytes);
+pub fn decode_config(mut reader: Bytes) -> Result<Config, CodecError> {
     reader.version()?;
     let config = take_config(&mut reader)?;
     reader.end(config)
@@ -308,8 +279,7 @@ pub fn encode_history(history: &ConfigHistory) -> Bytes {
 }
 
 /// `alpha` is the ensemble's.
-pub fn decode_history(bytes: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
-    let mut reader = Reader::new(bytes);
+pub fn decode_history(mut reader: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
     reader.version()?;
     let entries =
         reader.list(HISTORY_LIMIT, |reader| Ok((reader.slot()?, Arc::new(take_config(reader)?))))?;

@@ -10,6 +10,8 @@ use kafka_protocol::protocol::buf::ByteBuf;
 use kafka_protocol::protocol::{StrBytes, VersionRange};
 use uuid::Uuid;
 
+use crate::coding::{BufExt, put_varint};
+
 /// An optional part of a field's declaration.
 macro_rules! or_default {
     () => {
@@ -67,12 +69,12 @@ impl Format {
     }
 
     pub(super) fn read_tag_count(self, input: &mut impl ByteBuf) -> Result<u32> {
-        if self.is_flexible { read_varint(input) } else { Ok(0) }
+        if self.is_flexible { Ok(input.try_get_message_varint()?) } else { Ok(0) }
     }
 
     /// Reads a tag and the size of its value.
     pub(super) fn read_tag(input: &mut impl ByteBuf) -> Result<(i32, usize)> {
-        Ok((read_varint(input)?.cast_signed(), read_varint(input)? as usize))
+        Ok((input.try_get_message_varint()?.cast_signed(), input.try_get_message_varint()? as usize))
     }
 }
 
@@ -132,25 +134,8 @@ impl<B: Output> StructWriter<'_, B> {
     }
 }
 
-fn write_varint(out: &mut impl Output, mut value: u32) {
-    while value >= 0x80 {
-        out.append(&[value as u8 | 0x80]);
-        value >>= 7;
-    }
-    out.append(&[value as u8]);
-}
-
-/// Reads byte by byte, which is how `GuardedBytes` sees lengths.
-fn read_varint(input: &mut impl ByteBuf) -> Result<u32> {
-    let mut value = 0;
-    for shift in (0..32).step_by(7) {
-        let byte = input.try_get_u8()?;
-        value |= u32::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            break;
-        }
-    }
-    Ok(value)
+fn write_varint(out: &mut impl Output, value: u32) {
+    put_varint(value.into(), |byte| out.append(&[byte]));
 }
 
 /// A type that a field can have.
@@ -217,7 +202,7 @@ impl<T: Sequence> Field for Option<T> {
 
     fn read(input: &mut impl ByteBuf, format: Format) -> Result<Self> {
         let length = if format.is_flexible {
-            i64::from(read_varint(input)?) - 1
+            i64::from(input.try_get_message_varint()?) - 1
         } else if T::IS_STRING {
             input.try_get_i16()?.into()
         } else {

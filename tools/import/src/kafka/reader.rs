@@ -2,6 +2,7 @@
 
 use loggos_protocol::acl::InvalidValue;
 use loggos_protocol::batch::BatchError;
+use loggos_protocol::coding::{BufExt, VARINT_BYTES};
 use loggos_protocol::ids::{BrokerId, Offset, TopicId};
 
 /// Why a record of Kafka's can't be applied.
@@ -64,7 +65,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn array<const N: usize>(&mut self) -> Decoded<[u8; N]> {
-        self.take(N)?.try_into().map_err(|_| DecodeError::Malformed)
+        self.bytes.try_get_array().map_err(|_| DecodeError::Malformed)
     }
 
     pub fn i8(&mut self) -> Decoded<i8> {
@@ -88,15 +89,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn varint(&mut self) -> Decoded<u32> {
-        let mut value = 0;
-        for shift in (0..32).step_by(7) {
-            let [byte] = self.array()?;
-            value |= u32::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(DecodeError::Malformed)
+        self.bytes.try_get_varint::<VARINT_BYTES>().map(|value| value as u32).ok_or(DecodeError::Malformed)
     }
 
     /// A length, whose classic form `classic` reads; `None` for null.
