@@ -25,7 +25,7 @@ use crate::ledger::{Identity, IdentityFile, Ledger, LedgerState, check_layout, c
 use crate::operator::Operator;
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::engine::Engine;
-use crate::paxos::event::{Record, Recovered};
+use crate::paxos::event::{self, Record, Recovered};
 use crate::paxos::membership::{Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
 use crate::peer::Links;
@@ -160,20 +160,14 @@ impl Coordinator {
         mut peers: PeerListeners,
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
-        let Replica { options, tree, .. } = &replica;
+        let options = &replica.options;
         let (trust, exchange) = (replica.trust.clone(), Arc::clone(&peers.shared.exchange));
         let policy_feed = PolicyFeed::new(Arc::clone(&exchange), &replica);
         peers.tasks.push(tokio::spawn(async move { match exchange.run().await {} }));
         let (client_addr, peer_addr) = (options.client_listen, options.peer_listen);
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
-        tracing::info!(
-            clients = %if takes_clients { client_addr.to_string() } else { "none: a witness".to_owned() },
-            cell = %own.ensemble,
-            server = %own.server,
-            zxid = tree.zxid().raw(),
-            "the coordinator serves"
-        );
+        log_start(&replica, own, takes_clients);
         let client_log = ClientLog::default();
         let limits = Limits {
             frame: options.frame_limit,
@@ -209,8 +203,9 @@ impl Coordinator {
         };
         let driver = tokio::spawn(driver::run(start, inbox));
         let (stop_accepting, accept_until) = oneshot::channel();
-        let accepting =
-            clients.map(|clients| tokio::spawn(listener::accept(clients, lanes, limits, most, accept_until)));
+        let accepting = clients.map(|(socket, waiting)| {
+            tokio::spawn(listener::accept(socket, waiting, lanes, limits, most, accept_until))
+        });
         CoordinatorHandle {
             client_addr,
             takes_clients,
@@ -416,6 +411,17 @@ fn with_current_addresses(
         }
         _ => configs,
     }
+}
+
+fn log_start(replica: &Replica, own: event::Identity, takes_clients: bool) {
+    let (client_addr, tree) = (replica.options.client_listen, &replica.tree);
+    tracing::info!(
+        clients = %if takes_clients { client_addr.to_string() } else { "none: a witness".to_owned() },
+        cell = %own.ensemble,
+        server = %own.server,
+        zxid = tree.zxid().raw(),
+        "the coordinator serves"
+    );
 }
 
 #[cfg(test)]

@@ -277,7 +277,7 @@ impl CachedPart {
     pub fn offset_at(&self, time: Timestamp, start: Offset) -> Result<Option<TimedOffset>, LogError> {
         let (segment, mut from) = (&self.segment, 0);
         while let Some(located) =
-            segment.find_time((time, start), from, INDEX_INTERVAL).map_err(|error| self.failed(error))?
+            segment.find_time(time, start, from, INDEX_INTERVAL).map_err(|error| self.failed(error))?
         {
             match record_at(segment, &located, time, start) {
                 Ok(None) => from = located.end(),

@@ -8,10 +8,10 @@ use loggos_storage::journal::{Journal, Lsn};
 use parking_lot::Mutex;
 
 #[derive(Default)]
-pub(super) struct JournalErasure(Arc<Mutex<State>>);
+pub(super) struct JournalErasure(Arc<Mutex<ErasureProgress>>);
 
 #[derive(Default)]
-struct State {
+struct ErasureProgress {
     is_requested: bool,
     step: Step,
 }
@@ -35,10 +35,10 @@ impl JournalErasure {
     pub(super) fn begin(&self, journal: &Journal) -> bool {
         {
             let mut state = self.0.lock();
-            if !matches!(*state, State { is_requested: true, step: Step::Idle }) {
+            if !matches!(*state, ErasureProgress { is_requested: true, step: Step::Idle }) {
                 return false;
             }
-            *state = State { is_requested: false, step: Step::Moving };
+            *state = ErasureProgress { is_requested: false, step: Step::Moving };
         }
         let shared = Arc::clone(&self.0);
         journal.erase(move |moved| {

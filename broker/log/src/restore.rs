@@ -162,7 +162,7 @@ impl Recovering {
             return Ok(());
         };
         if self.is_next(&batch.header, location, now)? {
-            self.write(files, location, bytes)?;
+            self.write(files, location.0, location.1, bytes)?;
             self.note(&batch, location, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Recovering {
         location: (Offset, u64),
         bytes: &[u8],
     ) -> Result<(), LogError> {
-        if location < self.location { Ok(()) } else { self.write(files, location, bytes) }
+        if location < self.location { Ok(()) } else { self.write(files, location.0, location.1, bytes) }
     }
 
     /// Recovers a batch that is in its segment already. Like checkpointed data, it is checked at its first
@@ -249,7 +249,8 @@ impl Recovering {
     fn write(
         &mut self,
         files: &Arc<OpenFiles>,
-        (base, position): (Offset, u64),
+        base: Offset,
+        position: u64,
         bytes: &[u8],
     ) -> Result<(), LogError> {
         let at = self.segments.partition_point(|segment| segment.base < base);
@@ -482,11 +483,11 @@ impl Recovering {
             Some(file_len) if file_len >= len => {}
             None if start == self.end => {}
             // Zeros keep the positions of later batches what the journal says.
-            _ if len > 0 => self.write(files, (active, len - 1), &[0])?,
-            _ => self.write(files, (active, 0), &[])?,
+            _ if len > 0 => self.write(files, active, len - 1, &[0])?,
+            _ => self.write(files, active, 0, &[])?,
         }
         if start < self.end && self.segments.first().is_some_and(|first| first.base > start) {
-            self.write(files, (start, 0), &[])?;
+            self.write(files, start, 0, &[])?;
             self.integrity.reported.insert(start);
         }
         let has_changed = before != (self.segments.len(), self.segments.last().map(|last| last.len()));

@@ -25,13 +25,13 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// A queue of logs, each in it at most once.
 #[derive(Default)]
 pub(super) struct SyncPool {
-    state: Mutex<State>,
+    state: Mutex<SyncQueue>,
     requested: Condvar,
     backlog: AtomicUsize,
 }
 
 #[derive(Default)]
-struct State {
+struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
     threads: Vec<JoinHandle<()>>,
     /// How many syncs the threads have begun, and the numbers of those that have not returned.

@@ -34,7 +34,7 @@ impl Segments {
             }
             let mut from = 0;
             loop {
-                let found = segment.find_time((time, start), from, interval);
+                let found = segment.find_time(time, start, from, interval);
                 let Some(located) = found.map_err(|error| scan_error(&segment, error))? else { break };
                 if located.header.base_offset >= upto {
                     return Ok(None);

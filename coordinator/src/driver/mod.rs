@@ -68,7 +68,7 @@ use replica::clocks;
 pub(crate) use replica::{Replica, Restored};
 use sessions::Sessions;
 pub use status::{EnsembleStatus, MemberStatus};
-use storage::Storage;
+use storage::{Completion, Storage};
 
 /// Capacity of the channel from client connections.
 pub(crate) const INPUTS_MAX: usize = 4096;
@@ -160,28 +160,7 @@ struct Driver {
 
 /// Runs until `inbox.stop` fires or the server fails.
 pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverError> {
-    let (complete, mut completions) = mpsc::channel(RESULTS_MAX);
-    let (reply, mut replies) = mpsc::channel(RESULTS_MAX);
-    let (durable, mut persisted) = watch::channel(Ok(Ticket(0)));
-    let mut driver = Driver {
-        clock_survey: ClockSurvey::default(),
-        lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
-        replica: start.replica,
-        clients: Clients::new(start.client_log),
-        sessions: Sessions::default(),
-        membership: Membership::new(start.info, reply),
-        storage: Storage::new(start.ledger, start.stateless, durable, complete),
-        links: start.links,
-        policy_feed: start.policy_feed,
-        stall_probed: Instant::now(),
-        gauges_set: Instant::now(),
-        proposal_sizes: Sizes::default(),
-        trace_mask: TRACE_MASK,
-        failure: None,
-    };
-    driver.check_removal();
-    driver.feed(Event::Start);
-    driver.end_turn();
+    let (mut driver, Results { mut completions, mut replies, mut persisted }) = Driver::start(start);
     let [mut ticks, mut stall_probes] = [TICK, STALL_PROBE].map(tokio::time::interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stall_probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -249,7 +228,40 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
     driver.finish().await
 }
 
+/// The results of the work that the driver hands to other tasks.
+struct Results {
+    completions: mpsc::Receiver<Completion>,
+    replies: mpsc::Receiver<PeerReply>,
+    persisted: watch::Receiver<Result<Ticket, LedgerError>>,
+}
+
 impl Driver {
+    fn start(start: Start) -> (Self, Results) {
+        let (complete, completions) = mpsc::channel(RESULTS_MAX);
+        let (reply, replies) = mpsc::channel(RESULTS_MAX);
+        let (durable, persisted) = watch::channel(Ok(Ticket(0)));
+        let mut driver = Self {
+            clock_survey: ClockSurvey::default(),
+            lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
+            replica: start.replica,
+            clients: Clients::new(start.client_log),
+            sessions: Sessions::default(),
+            membership: Membership::new(start.info, reply),
+            storage: Storage::new(start.ledger, start.stateless, durable, complete),
+            links: start.links,
+            policy_feed: start.policy_feed,
+            stall_probed: Instant::now(),
+            gauges_set: Instant::now(),
+            proposal_sizes: Sizes::default(),
+            trace_mask: TRACE_MASK,
+            failure: None,
+        };
+        driver.check_removal();
+        driver.feed(Event::Start);
+        driver.end_turn();
+        (driver, Results { completions, replies, persisted })
+    }
+
     /// Feeds an event to the engine, and performs all resulting actions.
     fn feed(&mut self, event: impl Into<Option<Event>>) {
         self.step(event.into());

@@ -21,13 +21,13 @@ const WAITING_MAX: usize = 32 << 20;
 /// The queue for one peer. It drops all frames while there is no connection.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    state: Mutex<State>,
+    state: Mutex<LinkBuffer>,
     /// Wakes the link's task.
     rest: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LinkBuffer {
     stream: Option<Arc<Stream>>,
     waiting: BytesMut,
     /// Whether the link's task is writing. The caller must not write then, or frames would interleave.
@@ -37,7 +37,7 @@ struct State {
 impl SendQueue {
     /// Sets the socket for later frames; `None` while disconnected.
     pub fn set_stream(&self, stream: Option<Arc<Stream>>) {
-        *self.state.lock() = State { stream, ..State::default() };
+        *self.state.lock() = LinkBuffer { stream, ..LinkBuffer::default() };
     }
 
     /// Queues a frame for the next [`SendQueue::flush`], or drops it.

@@ -78,7 +78,8 @@ impl From<io::Error> for End {
 
 /// Serves the client until either side ends it.
 pub(super) async fn serve(
-    (stream, peer): (TcpStream, SocketAddr),
+    stream: TcpStream,
+    peer: SocketAddr,
     id: ConnectionId,
     lanes: &Lanes,
     limits: Limits,
@@ -135,18 +136,22 @@ pub(super) async fn serve(
         () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(Reason::Revoked)),
         ended = reader.receive(&stream, &mut frames) => ended,
     };
-    match ended {
-        Ok(()) => {}
-        Err(End::Closed(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
-        Err(End::Rejected(why)) => limits.client_log.report(peer, &why),
-    }
-    if outbox.is_unread() {
-        limits.client_log.report(peer, &Reason::Unread);
-    }
+    report_end(&limits.client_log, peer, ended, &outbox);
     // Sending fails only after the driver has ended.
     let _ = driver.send(Input::Closed { connection: id }).await;
     outbox.abort();
     let _ = sender.await;
+}
+
+fn report_end(log: &ClientLog, peer: SocketAddr, ended: Result<(), End>, outbox: &Outbox) {
+    match ended {
+        Ok(()) => {}
+        Err(End::Closed(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
+        Err(End::Rejected(why)) => log.report(peer, &why),
+    }
+    if outbox.is_unread() {
+        log.report(peer, &Reason::Unread);
+    }
 }
 
 /// Whether the connection is encrypted where it must be, and its certificate, if any, is still trusted.

@@ -82,7 +82,8 @@ impl Drop for AddressPermit {
 /// Serves the waiting clients, and accepts until `stop` fires or is dropped. The connections, which the
 /// driver has closed by then, get a moment to send what is queued.
 pub(crate) async fn accept(
-    (listener, waiting): (TcpListener, Vec<(TcpStream, SocketAddr)>),
+    listener: TcpListener,
+    waiting: Vec<(TcpStream, SocketAddr)>,
     driver: Lanes,
     limits: Limits,
     most: ConnectionLimits,
@@ -121,7 +122,7 @@ pub(crate) async fn accept(
         id = id.next();
         let (driver, limits) = (driver.clone(), limits.clone());
         connections.spawn(async move {
-            connection::serve((stream, peer), id, &driver, limits, &mut permit).await;
+            connection::serve(stream, peer, id, &driver, limits, &mut permit).await;
             drop((permit, address_permit));
         });
     }

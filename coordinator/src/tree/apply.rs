@@ -24,6 +24,13 @@ struct Caller<'a> {
     ids: &'a [Id],
 }
 
+struct NewNode<'a> {
+    path: &'a str,
+    acl: &'a [Acl],
+    data: Option<&'a Bytes>,
+    kind: CreateKind,
+}
+
 impl Tree {
     /// Applies the next entry of the log.
     pub fn apply(&mut self, entry: &Entry) -> Applied {
@@ -193,7 +200,8 @@ impl Tree {
     ) -> Result<Part, ErrorCode> {
         match write {
             Write::Create { path, data, acl, kind } => {
-                let (path, stat) = self.create(caller, (path, acl), data.as_ref(), *kind, events)?;
+                let (path, stat) =
+                    self.create(caller, NewNode { path, acl, data: data.as_ref(), kind: *kind }, events)?;
                 Ok(Part::Created { path, stat })
             }
             Write::Delete { path, version } => {
@@ -221,11 +229,10 @@ impl Tree {
     fn create(
         &mut self,
         caller: &Caller<'_>,
-        (path, acl): (&str, &[Acl]),
-        data: Option<&Bytes>,
-        kind: CreateKind,
+        new: NewNode<'_>,
         events: &mut Vec<NodeEvent>,
     ) -> Result<(String, Stat), ErrorCode> {
+        let NewNode { path, acl, data, kind } = new;
         let parent_path = parent_of(path)?;
         let acl = acl::resolve(acl, caller.ids).ok_or(ErrorCode::INVALID_ACL)?;
         let parent = self.nodes.get(parent_path).ok_or(ErrorCode::NO_NODE)?;

@@ -208,7 +208,7 @@ impl Default for Last {
 }
 
 impl Last {
-    pub fn note(&mut self, (op, xid, zxid): (i32, i32, i64), at_ms: i64, took: Duration) {
+    pub fn note(&mut self, op: i32, xid: i32, zxid: i64, at_ms: i64, took: Duration) {
         self.operation = operation(op);
         // Pings and the like have fixed negative xids.
         if xid >= 0 {

@@ -38,7 +38,7 @@ pub(crate) type Unsent = Arc<AtomicUsize>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    state: Mutex<State>,
+    state: Mutex<QueuedFrames>,
     socket: Option<Weak<dyn Socket>>,
     all: Unsent,
     outstanding: AtomicUsize,
@@ -49,7 +49,7 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct QueuedFrames {
     frames: BytesMut,
     /// Bytes that the sending task has taken, and may not have written yet.
     sending: usize,

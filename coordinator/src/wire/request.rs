@@ -104,15 +104,12 @@ pub(crate) fn classify(
     rules: WriteRules,
     ids: &[Id],
 ) -> Classified {
+    let unimplemented = Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
     let request = match request {
         Ok(request) => request,
-        Err(JuteError::UnknownOperation { .. }) => {
-            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
-        }
+        Err(JuteError::UnknownOperation { .. }) => return unimplemented,
         // A check is unimplemented outside a multi, whatever its body.
-        Err(_) if code == op::CHECK => {
-            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
-        }
+        Err(_) if code == op::CHECK => return unimplemented,
         // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
         // ZooKeeper orders a multi before it decodes it.
@@ -134,9 +131,7 @@ pub(crate) fn classify(
                 last: true,
             };
         }
-        Request::Check { .. } | Request::DeleteContainer { .. } => {
-            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
-        }
+        Request::Check { .. } | Request::DeleteContainer { .. } => return unimplemented,
         Request::Sasl { token } => return Classified::Sasl(token),
         Request::Reconfig { joining, leaving, members, config } => {
             let identities = ids.iter().map(|id| (id.scheme.clone(), id.id.clone())).collect();

@@ -133,22 +133,7 @@ impl LogDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             fence => fence.map_err(failed("list the journal of"))?,
         };
-        let checkpoint = match Checkpoint::read(disk.as_ref(), path) {
-            Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
-            Ok(None) if fence.is_none() => Found::Nothing,
-            Ok(_) => {
-                tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
-                Found::Corrupt
-            }
-            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<checkpoint::NewerVersion>()) => {
-                return Err(LogError::NewerFormat { path: path.join(checkpoint::FILE) });
-            }
-            Err(error) if is_corruption(&error) => {
-                tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
-                Found::Corrupt
-            }
-            Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
-        };
+        let checkpoint = read_checkpoint(disk.as_ref(), path, fence)?;
         let from = match &checkpoint {
             Found::Intact(checkpoint) => Some(checkpoint.lsn),
             Found::Nothing => Some(Lsn::default()),
@@ -158,22 +143,7 @@ impl LogDir {
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
         let mut recovery =
             Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options.inline)?;
-        let journal = match open_journal(&disk, path, options, from, &mut |replayed| {
-            recovery.replay(replayed)
-        }) {
-            Err(LogError::Journal(error @ JournalError::Id { .. })) => {
-                tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
-                recovery.lose_entries()?;
-                replica_dir::move_aside(disk.as_ref(), &path.join(JOURNAL))
-                    .map_err(failed("set aside the journal of"))?;
-                open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
-            }
-            opened => opened?,
-        };
-        if recovery.is_newer {
-            journal.close();
-            return Err(LogError::NewerFormat { path: path.join(JOURNAL) });
-        }
+        let journal = replay_journal(&disk, path, options, from, &mut recovery)?;
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
         }
@@ -328,6 +298,50 @@ impl LogDir {
             tracing::error!(%error, "the last checkpoint failed; the next start replays the journal");
         }
     }
+}
+
+/// A checkpoint from before the replay `fence` counts as corrupt.
+fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<Found, LogError> {
+    Ok(match Checkpoint::read(disk, path) {
+        Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
+        Ok(None) if fence.is_none() => Found::Nothing,
+        Ok(_) => {
+            tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
+            Found::Corrupt
+        }
+        Err(error) if error.get_ref().is_some_and(|inner| inner.is::<checkpoint::NewerVersion>()) => {
+            return Err(LogError::NewerFormat { path: path.join(checkpoint::FILE) });
+        }
+        Err(error) if is_corruption(&error) => {
+            tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
+            Found::Corrupt
+        }
+        Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
+    })
+}
+
+fn replay_journal(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    options: LogDirOptions,
+    from: Option<Lsn>,
+    recovery: &mut Recovery,
+) -> Result<Journal, LogError> {
+    let journal = match open_journal(disk, path, options, from, &mut |replayed| recovery.replay(replayed)) {
+        Err(LogError::Journal(error @ JournalError::Id { .. })) => {
+            tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
+            recovery.lose_entries()?;
+            replica_dir::move_aside(disk.as_ref(), &path.join(JOURNAL))
+                .map_err(|error| LogError::io("set aside the journal of", path, error))?;
+            open_journal(disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
+        }
+        opened => opened?,
+    };
+    if recovery.is_newer {
+        journal.close();
+        return Err(LogError::NewerFormat { path: path.join(JOURNAL) });
+    }
+    Ok(journal)
 }
 
 fn open_journal(

@@ -110,7 +110,7 @@ fn write(
         };
         let path = replica_dir::create(disk, dir, &id)
             .map_err(ImportError::io("create a replica for", &source.dir))?;
-        let written = partition::write(disk, source, (&id, &path), import.copies, import.now)?;
+        let written = partition::write(disk, source, &id, &path, import.copies, import.now)?;
         progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         Ok((path, written))
     })?;

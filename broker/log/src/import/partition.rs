@@ -57,41 +57,27 @@ pub struct Imported {
 pub(super) fn write(
     disk: &dyn Disk,
     source: &KafkaPartition,
-    (id, dir): (&LogId, &Path),
+    id: &LogId,
+    dir: &Path,
     copies: bool,
     now: Timestamp,
 ) -> Result<(LogRecord, Imported), ImportError> {
     let failed = ImportError::io("write in", dir);
-    let mut survey = survey::survey(disk, source, now)?;
+    let survey = survey::survey(disk, source, now)?;
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
     // A crash can lose records that were deleted already.
     let end = survey.end.max(start);
-    let compaction =
-        if source.is_compacted { progress(&survey, source.first_dirty) } else { Progress::default() };
-    let mut writer = Writer {
-        disk,
-        dir,
-        epochs: &survey.epochs,
-        outlines: Vec::new(),
-        has_active: false,
-        linked: 0,
-        copied: 0,
-    };
-    for (at, segment) in survey.segments.iter().enumerate() {
-        if segment.outline.end > start.max(segment.outline.base) {
-            let is_active = at + 1 == survey.segments.len();
-            let linked = linked_part(segment, is_active, source).filter(|_| !copies);
-            writer.add(segment, linked, is_active)?;
-        }
-    }
-    let Writer { mut outlines, has_active, linked, copied, .. } = writer;
+    let compaction = progress(&survey, source);
+
+    let Writer { mut outlines, has_active, linked, copied, .. } =
+        write_segments(disk, source, dir, &survey, start, copies)?;
     if !has_active {
         create(disk, &dir.join(file_name(end, LOG_SUFFIX))).map_err(&failed)?;
         outlines.push(Outline::empty(end));
     }
     let active = &outlines[outlines.len() - 1];
 
-    let (mut epochs, mut producers) = (survey.epochs, std::mem::take(&mut survey.producers));
+    let Survey { mut epochs, mut producers, .. } = survey;
     epochs.start_from(start);
     epochs.truncate(end);
     producers.replicated(source.high_watermark);
@@ -139,6 +125,34 @@ pub(super) fn write(
     Ok((record, imported))
 }
 
+/// Links or copies the segments with records from `start` on.
+fn write_segments<'a>(
+    disk: &'a dyn Disk,
+    source: &KafkaPartition,
+    dir: &'a Path,
+    survey: &'a Survey,
+    start: Offset,
+    copies: bool,
+) -> Result<Writer<'a>, ImportError> {
+    let mut writer = Writer {
+        disk,
+        dir,
+        epochs: &survey.epochs,
+        outlines: Vec::new(),
+        has_active: false,
+        linked: 0,
+        copied: 0,
+    };
+    for (at, segment) in survey.segments.iter().enumerate() {
+        if segment.outline.end > start.max(segment.outline.base) {
+            let is_active = at + 1 == survey.segments.len();
+            let linked = linked_part(segment, is_active, source).filter(|_| !copies);
+            writer.add(segment, linked, is_active)?;
+        }
+    }
+    Ok(writer)
+}
+
 /// The bytes of a partition that an import can link, and those that it must copy. Writes nothing.
 ///
 /// # Errors
@@ -152,7 +166,11 @@ pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Res
 }
 
 /// Continues where Kafka's cleaner has stopped, or starts over if that is in the active segment.
-fn progress(survey: &Survey, first_dirty: Offset) -> Progress {
+fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
+    if !source.is_compacted {
+        return Progress::default();
+    }
+    let first_dirty = source.first_dirty;
     let is_valid = survey.segments.last().is_some_and(|active| first_dirty <= active.outline.base);
     let first_dirty = if is_valid { first_dirty } else { Offset::ZERO };
     let (cleaned, next_horizon) = (first_dirty.max(survey.gaps_before), survey.next_horizon);
@@ -299,7 +317,7 @@ impl Output {
 
     fn push(&mut self, batch: &Batch) -> io::Result<()> {
         let position = self.written + self.buffer.len() as u64;
-        survey::note(&mut self.indexed, self.offsets.start, (position, batch), self.index_interval);
+        survey::note(&mut self.indexed, self.offsets.start, position, batch, self.index_interval);
         self.buffer.extend_from_slice(&batch.header.encode());
         self.buffer.extend_from_slice(&batch.payload);
         self.offsets.end = batch.header.next_offset();

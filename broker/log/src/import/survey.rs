@@ -157,7 +157,7 @@ impl Surveyor<'_> {
         while let Some(batch) = reader.next()? {
             let header = batch.header;
             self.skip_to(header.base_offset, Some(header.leader_epoch), survey);
-            note(&mut indexed, file.base, (reader.position - batch.len() as u64, &batch), INDEX_INTERVAL);
+            note(&mut indexed, file.base, reader.position - batch.len() as u64, &batch, INDEX_INTERVAL);
             let horizon = header.delete_horizon().filter(|_| header.record_count > 0);
             survey.next_horizon = survey.next_horizon.into_iter().chain(horizon).min();
             survey.epochs.appended(&header);
@@ -198,7 +198,7 @@ impl Surveyor<'_> {
 }
 
 /// Indexes a batch at its position.
-pub(super) fn note(indexed: &mut Indexed, base: Offset, (position, batch): (u64, &Batch), interval: u64) {
+pub(super) fn note(indexed: &mut Indexed, base: Offset, position: u64, batch: &Batch, interval: u64) {
     let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
     indexed.note(base, &BatchPosition { position, header: batch.header }, time, interval);
 }

@@ -164,6 +164,10 @@ impl Recovery {
     /// Marks the log directory as suspect, and scans the directories that nothing describes.
     fn suspect(&mut self) -> Result<(), LogError> {
         self.mark_suspect()?;
+        self.adopt_undescribed()
+    }
+
+    fn adopt_undescribed(&mut self) -> Result<(), LogError> {
         for log_path in std::mem::take(&mut self.undescribed) {
             if !self.owners.contains_key(log_path.as_os_str()) {
                 self.adopt(&log_path)?;
@@ -385,11 +389,7 @@ impl Recovery {
         if !self.has_checkpoint {
             // A creation is in the journal before its directory is created, so the journal has lost these.
             let known = self.logs.len();
-            for log_path in std::mem::take(&mut self.undescribed) {
-                if !self.owners.contains_key(log_path.as_os_str()) {
-                    self.adopt(&log_path)?;
-                }
-            }
+            self.adopt_undescribed()?;
             if self.logs.len() > known {
                 self.lose_entries()?;
             }
@@ -409,11 +409,8 @@ impl Recovery {
                 None => {}
             }
             // The name of a later segment, or its removal, is yet to be synced.
-            if log
-                .segments
-                .last()
-                .is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
-            {
+            let last = log.segments.last();
+            if last.is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location) {
                 self.untouched.remove(&replica);
             }
             self.is_plain &= !log.has_scanned;

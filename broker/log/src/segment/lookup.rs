@@ -146,7 +146,8 @@ impl Segment {
     /// they needn't be the same.
     pub(crate) fn find_time(
         &self,
-        (time, start): (Timestamp, Offset),
+        time: Timestamp,
+        start: Offset,
         from: u64,
         interval: u64,
     ) -> io::Result<Option<BatchPosition>> {

@@ -110,6 +110,13 @@ impl Unchecked {
     }
 }
 
+/// What a sync of the file system covers of a segment.
+#[derive(Clone, Copy)]
+pub(super) struct SharedSync {
+    bytes: Unsynced,
+    name_changes: u32,
+}
+
 /// A batch to append, and how.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
@@ -350,14 +357,15 @@ impl Segment {
     }
 
     /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
-    pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<(Unsynced, u32)> {
+    pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<SharedSync> {
         self.file.is_covered_by(file_system).then_some(())?;
         self.store_index().ok()?;
-        Some((self.file.begin_shared_sync()?, self.name_changes.load(Ordering::Acquire)))
+        let bytes = self.file.begin_shared_sync()?;
+        Some(SharedSync { bytes, name_changes: self.name_changes.load(Ordering::Acquire) })
     }
 
     /// After that sync has succeeded; false if it needs one of its own nevertheless.
-    pub(super) fn end_shared_sync(&self, (bytes, name_changes): (Unsynced, u32)) -> bool {
+    pub(super) fn end_shared_sync(&self, SharedSync { bytes, name_changes }: SharedSync) -> bool {
         self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
         self.file.end_shared_sync(bytes)
     }

@@ -195,6 +195,6 @@ impl Client {
 
     /// Records the last operation, for the four-letter word `cons`.
     pub fn note_last(&mut self, call: Call, zxid: Zxid) {
-        self.last.note((call.op, call.xid, zxid.raw()), clocks().wall.raw(), call.at.elapsed());
+        self.last.note(call.op, call.xid, zxid.raw(), clocks().wall.raw(), call.at.elapsed());
     }
 }

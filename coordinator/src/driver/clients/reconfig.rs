@@ -18,12 +18,12 @@ use crate::wire::request::Arrival;
 pub(super) struct Reconfig {
     call: Call,
     request: ReconfigRequest,
-    state: State,
+    state: ReconfigStage,
     /// The client's later requests.
     held: Vec<Arrival>,
 }
 
-enum State {
+enum ReconfigStage {
     /// It waits for earlier requests, or for a leader.
     Waiting,
     Submitted,
@@ -42,12 +42,12 @@ impl Clients {
         let Some(reconfig) = self.reconfigs.get_mut(&connection) else { return };
         match response {
             Some(PeerResponse::Configured(version)) => {
-                reconfig.state = State::Chosen(Zxid::new(version));
+                reconfig.state = ReconfigStage::Chosen(Zxid::new(version));
                 self.finish_reconfigs(replica);
             }
             Some(PeerResponse::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
             // Nothing was changed. The next tick sends it to the new leader.
-            Some(PeerResponse::Redirect(_)) => reconfig.state = State::Waiting,
+            Some(PeerResponse::Redirect(_)) => reconfig.state = ReconfigStage::Waiting,
             _ => self.disconnect(connection),
         }
     }
@@ -55,7 +55,8 @@ impl Clients {
     /// Responds to the requests whose change is applied here.
     pub fn finish_reconfigs(&mut self, replica: &Replica) {
         let version = replica.config_version();
-        let applied = |reconfig: &Reconfig| matches!(reconfig.state, State::Chosen(at) if at <= version);
+        let applied =
+            |reconfig: &Reconfig| matches!(reconfig.state, ReconfigStage::Chosen(at) if at <= version);
         let ready: Vec<_> =
             self.reconfigs.iter().filter(|(_, reconfig)| applied(reconfig)).map(|(id, _)| *id).collect();
         for connection in ready {
@@ -74,7 +75,7 @@ impl Clients {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         client.stage = Stage::Reconfiguring;
         self.reconfigs
-            .insert(connection, Reconfig { call, request, state: State::Waiting, held: Vec::new() });
+            .insert(connection, Reconfig { call, request, state: ReconfigStage::Waiting, held: Vec::new() });
         self.submit_reconfig(replica, connection);
     }
 
@@ -88,11 +89,11 @@ impl Clients {
     /// Submits a waiting `reconfig` if its turn has come and a leader is known.
     pub(super) fn submit_reconfig(&mut self, replica: &Replica, connection: ConnectionId) {
         if let Some(reconfig) = self.reconfigs.get_mut(&connection)
-            && matches!(reconfig.state, State::Waiting)
+            && matches!(reconfig.state, ReconfigStage::Waiting)
             && self.connections.get(&connection).is_some_and(|client| client.pending.is_empty())
             && let Some(leader) = replica.leader()
         {
-            reconfig.state = State::Submitted;
+            reconfig.state = ReconfigStage::Submitted;
             let (leader, request) = (leader.peer.clone(), Box::new(reconfig.request.clone()));
             self.outputs.push_back(Output::Reconfig { connection, leader, request });
         }

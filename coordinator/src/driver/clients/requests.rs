@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use loggos_budget::Permit;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::registry::policy_path::{POLICY, POLICY_IN_FORCE};
 use loggos_protocol::zookeeper::broker_session::TIMEOUT_MIN;
@@ -11,7 +12,7 @@ use loggos_protocol::zookeeper::reply::encode_notification;
 use loggos_protocol::zookeeper::{ErrorCode, Reply, Request, Stat};
 use loggos_trust::PeerTls;
 
-use super::client::{Call, Outcome, Pending, Progress, Stage};
+use super::client::{Call, Client, Outcome, Pending, Progress, Stage};
 use super::{Clients, Output, Replica};
 use crate::client_log::Reason;
 use crate::metrics;
@@ -45,7 +46,7 @@ impl Clients {
         client.received += 1;
         let Arrival { header, mut request, at, permit } = arrival;
         let call = Call { xid: header.xid, op: header.op, at };
-        let (session, read_only, options) = (client.session, client.is_read_only(), &replica.options);
+        let (session, read_only) = (client.session, client.is_read_only());
         let request = match client.login.authorize(replica, &mut request) {
             Ok(()) => request::classify(
                 call.op,
@@ -60,20 +61,27 @@ impl Clients {
                 Classified::Rejected { code: ErrorCode::NO_AUTH, last: false }
             }
         };
-        let keeps_alive = client.login.keeps_session_alive(replica);
-        if !matches!(request, Classified::Ping) && !read_only && keeps_alive {
+        if !matches!(request, Classified::Ping) && !read_only && client.login.keeps_session_alive(replica) {
             self.outputs.push_back(Output::Touch(session));
         }
+        self.dispatch(replica, connection, call, request, permit);
+    }
+
+    /// Begins the work of an admitted request.
+    fn dispatch(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        call: Call,
+        request: Classified,
+        permit: Option<Permit>,
+    ) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let read_only = client.is_read_only();
+        let is_login = matches!(request, Classified::Auth { .. } | Classified::Sasl(_));
         let reject = |code| (Progress::Decided(Err(code)), false);
         let (state, last) = match request {
-            Classified::Ping if read_only => {
-                client.reply(call, replica.tree.zxid(), &Ok(Reply::Empty));
-                self.dirty.insert(connection);
-                return;
-            }
-            // A response promises the session a full timeout, and a ping can overtake the login.
-            Classified::Ping if !keeps_alive => return client.early_pings.push(at),
-            Classified::Ping => return self.outputs.push_back(Output::Ping { connection, session, at }),
+            Classified::Ping => return self.on_ping(replica, connection, call),
             Classified::Command { last: true, .. } if read_only => {
                 (Progress::Decided(Ok(Reply::Empty)), true)
             }
@@ -91,7 +99,7 @@ impl Clients {
                 self.propose(connection, entry);
                 (Progress::Proposed(shape), last)
             }
-            Classified::Reconfig(_) if !options.reconfig => reject(ErrorCode::RECONFIG_DISABLED),
+            Classified::Reconfig(_) if !replica.options.reconfig => reject(ErrorCode::RECONFIG_DISABLED),
             // As in a standalone ZooKeeper.
             Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
                 reject(ErrorCode::UNIMPLEMENTED)
@@ -99,40 +107,16 @@ impl Clients {
             Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
             Classified::Auth { scheme, auth } => {
                 let outcome = client.login.add_auth(replica, &scheme, &auth);
-                let (state, last) = self.after_login(replica, connection, scheme, outcome);
-                return self.respond_to_login(
-                    replica,
-                    connection,
-                    Pending { call, state, last, _permit: permit },
-                );
+                self.after_login(replica, connection, scheme, outcome)
             }
             Classified::Sasl(token) => {
                 let outcome = client.login.sasl(replica, &token);
-                let (state, last) = self.after_login(replica, connection, "sasl".to_owned(), outcome);
-                return self.respond_to_login(
-                    replica,
-                    connection,
-                    Pending { call, state, last, _permit: permit },
-                );
-            }
-            Classified::Read(Request::GetData { path, .. })
-                if path == POLICY_IN_FORCE && client.login.is_super() =>
-            {
-                // During a replacement only the stored record is addressed to the brokers.
-                let record = replica.trust.policy().and_then(|policy| match policy.secret.is_replacing() {
-                    true => replica.tree.data(POLICY),
-                    false => Some(policy.seal().into()),
-                });
-                (Progress::Decided(Ok(Reply::Data(record, Stat::default()))), false)
-            }
-            Classified::Read(Request::GetData { path, .. }) if path == TIMEOUT_MIN => {
-                let text = options.session_min.as_millis().to_string();
-                (Progress::Decided(Ok(Reply::Data(Some(text.into()), Stat::default()))), false)
+                self.after_login(replica, connection, "sasl".to_owned(), outcome)
             }
             Classified::Read(Request::Sync { path }) => {
                 (Progress::Sync { id: self.request_barrier(connection), path, reached: false }, false)
             }
-            Classified::Read(request) => (Progress::Read(request), false),
+            Classified::Read(request) => (begin_read(replica, client, request), false),
             Classified::Malformed => {
                 self.log.report(client.peer, &Reason::Unreadable);
                 return self.disconnect(connection);
@@ -143,7 +127,21 @@ impl Clients {
                 (Progress::Decided(Err(code)), true)
             }
         };
-        self.respond_in_turn(replica, connection, Pending { call, state, last, _permit: permit });
+        let respond = if is_login { Self::respond_to_login } else { Self::respond_in_turn };
+        respond(self, replica, connection, Pending { call, state, last, _permit: permit });
+    }
+
+    fn on_ping(&mut self, replica: &Replica, connection: ConnectionId, call: Call) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if client.is_read_only() {
+            client.reply(call, replica.tree.zxid(), &Ok(Reply::Empty));
+            self.dirty.insert(connection);
+        } else if client.login.keeps_session_alive(replica) {
+            self.outputs.push_back(Output::Ping { connection, session: client.session, at: call.at });
+        } else {
+            // A response promises the session a full timeout, and a ping can overtake the login.
+            client.early_pings.push(call.at);
+        }
     }
 
     /// The reply to a step of a login, and whether it closes the connection.
@@ -293,4 +291,23 @@ fn write_rules(replica: &Replica) -> WriteRules {
     // A version without the login schemes has no TLS on its peer ports either.
     let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
     WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes }
+}
+
+/// Two paths are served without the tree.
+fn begin_read(replica: &Replica, client: &Client, request: Request) -> Progress {
+    match request {
+        Request::GetData { path, .. } if path == POLICY_IN_FORCE && client.login.is_super() => {
+            // During a replacement only the stored record is addressed to the brokers.
+            let record = replica.trust.policy().and_then(|policy| match policy.secret.is_replacing() {
+                true => replica.tree.data(POLICY),
+                false => Some(policy.seal().into()),
+            });
+            Progress::Decided(Ok(Reply::Data(record, Stat::default())))
+        }
+        Request::GetData { path, .. } if path == TIMEOUT_MIN => {
+            let text = replica.options.session_min.as_millis().to_string();
+            Progress::Decided(Ok(Reply::Data(Some(text.into()), Stat::default())))
+        }
+        request => Progress::Read(request),
+    }
 }

@@ -1,6 +1,6 @@
 //! A server that lacks chosen values fetches them from another, in ranges.
 
-use super::{Engine, Outcome, State, Step};
+use super::{Engine, Outcome, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
 use crate::paxos::membership::Role;
@@ -134,7 +134,7 @@ impl Engine {
         if is_new && !voted {
             self.outbox.record(Record::Learned { slot, value: value.clone() });
         }
-        if let State::Leader(leading) = &mut self.state
+        if let Phase::Leader(leading) = &mut self.state
             && !leading.proposer.learned(slot, &value)
         {
             self.step_down(step);

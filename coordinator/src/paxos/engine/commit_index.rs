@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::Options;
 use crate::paxos::message::{Heartbeat, Message};
@@ -78,7 +78,7 @@ impl Engine {
     /// At the end of a step, announces the chosen slots that no proposal has announced.
     pub(super) fn announce(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         if leading.transfer.is_some() && leading.announcements.announced < chosen_upto {
             // A transfer waits for the members' progress, which they report in a new round.
             return self.begin_round(step);
@@ -90,7 +90,7 @@ impl Engine {
 
     /// A round of heartbeats to every member; its acknowledgements extend the lease and confirm reads.
     pub(super) fn begin_round(&mut self, step: &mut Step<'_>) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let round = leading.leader_lease.begin_round(step.at());
         leading.leader_lease.acknowledge(self.identity.server, round, step.at());
         let ballot = leading.proposer.ballot();
@@ -114,7 +114,7 @@ impl Engine {
     pub(super) fn send_heartbeat(&mut self, step: &mut Step<'_>, member: ServerId) {
         let touches = self.registered_touches(step, member);
         let chosen_upto = self.learner.chosen_upto();
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         leading.announcements.sent_to(member, chosen_upto);
         let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
         let (round, released) = (leading.leader_lease.round(), leading.leader_lease.is_given_up());

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::leader::Leadership;
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::acceptor::Prepared;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{LeaderView, Ticket};
@@ -40,18 +40,18 @@ impl Engine {
     /// The ballot that this server leads or wants to lead at.
     pub(super) fn own_ballot(&self) -> Option<Ballot> {
         match &self.state {
-            State::Follower => None,
-            State::PreCandidate { ballot, .. } => Some(*ballot),
-            State::Candidate(candidacy) => Some(candidacy.promises.ballot()),
-            State::Leader(leading) => Some(leading.proposer.ballot()),
+            Phase::Follower => None,
+            Phase::PreCandidate { ballot, .. } => Some(*ballot),
+            Phase::Candidate(candidacy) => Some(candidacy.promises.ballot()),
+            Phase::Leader(leading) => Some(leading.proposer.ballot()),
         }
     }
 
     pub(super) fn state_deadline(&self) -> Moment {
         match &self.state {
-            State::Follower | State::PreCandidate { .. } => self.election_at,
-            State::Candidate(candidacy) => candidacy.resend_at.min(candidacy.until),
-            State::Leader(leading) => leading.deadline(&self.options),
+            Phase::Follower | Phase::PreCandidate { .. } => self.election_at,
+            Phase::Candidate(candidacy) => candidacy.resend_at.min(candidacy.until),
+            Phase::Leader(leading) => leading.deadline(&self.options),
         }
     }
 
@@ -71,7 +71,7 @@ impl Engine {
     /// while they wait for their disks. This happens once until it runs itself or hears a leader, because the
     /// other server may not get the response.
     pub(super) fn defer(&mut self, step: &Step<'_>) {
-        if matches!(self.state, State::Follower) && !self.deferred {
+        if matches!(self.state, Phase::Follower) && !self.deferred {
             let timeout = self.rng.span(self.options.election_min, self.options.election_max);
             self.election_at = self.election_at.max(step.at().after(timeout));
             self.deferred = true;
@@ -83,7 +83,7 @@ impl Engine {
     pub(super) fn stalled(&mut self, step: &Step<'_>, span: Duration) {
         self.stalls.note(step.at(), span);
         let soon = step.at().after(self.options.heartbeat);
-        if matches!(self.state, State::Follower) && self.election_at < soon && !self.stall_postponed {
+        if matches!(self.state, Phase::Follower) && self.election_at < soon && !self.stall_postponed {
             self.election_at = soon;
             self.stall_postponed = true;
         }
@@ -109,7 +109,7 @@ impl Engine {
         if self.awaits_promises(step.at()) {
             return self.await_leader(step);
         }
-        self.state = State::Follower;
+        self.state = Phase::Follower;
         self.clear_leader(step);
         self.await_leader(step);
         self.deferred = false;
@@ -122,7 +122,7 @@ impl Engine {
 
     /// The connection to a peer broke. If it is the leader, the election is advanced to the end of its lease.
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
-        let following = matches!(self.state, State::Follower);
+        let following = matches!(self.state, Phase::Follower);
         if following && self.view.leader == server && self.is_eligible() {
             let soon = step
                 .at()
@@ -150,7 +150,7 @@ impl Engine {
         }
         let mut pre_votes = Tally::new();
         pre_votes.add(self.identity.server);
-        self.state = State::PreCandidate { ballot, pre_votes, since: step.at() };
+        self.state = Phase::PreCandidate { ballot, pre_votes, since: step.at() };
         let chosen_upto = self.learner.chosen_upto();
         for voter in self.other_voters() {
             self.addressing.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
@@ -159,7 +159,7 @@ impl Engine {
     }
 
     pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, granted: Ballot) {
-        if let State::PreCandidate { ballot, pre_votes, since } = &mut self.state
+        if let Phase::PreCandidate { ballot, pre_votes, since } = &mut self.state
             && *ballot == granted
         {
             pre_votes.add(from);
@@ -184,7 +184,7 @@ impl Engine {
 
     fn canvassed(&mut self, step: &mut Step<'_>) {
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
-        if let State::PreCandidate { pre_votes, .. } = &self.state
+        if let Phase::PreCandidate { pre_votes, .. } = &self.state
             && pre_votes.is_majority_of(&voters)
         {
             self.prepare(step, Ballot::NONE);
@@ -197,7 +197,7 @@ impl Engine {
         let ballot = self.next_ballot();
         let blocked = self.grant.left(ballot, step.at()) > Duration::ZERO;
         if blocked || self.acceptor.prepare(ballot) != Prepared::Promised {
-            self.state = State::Follower;
+            self.state = Phase::Follower;
             return;
         }
         self.see(ballot);
@@ -210,7 +210,7 @@ impl Engine {
         }
         self.outbox.hold(Held::OwnPromise(ballot));
         let timeout = self.rng.span(self.options.election_min, self.options.election_max);
-        self.state = State::Candidate(Candidacy {
+        self.state = Phase::Candidate(Candidacy {
             promises: Promises::new(ballot, from, self.mutations),
             released,
             resend_at: step.at().after(self.options.resend),
@@ -221,7 +221,7 @@ impl Engine {
     /// Resends the prepare, or gives up the candidacy at its deadline.
     pub(super) fn tick_candidate(&mut self, step: &mut Step<'_>) {
         let (others, awaits_promises) = (self.other_voters(), self.awaits_promises(step.at()));
-        let State::Candidate(candidacy) = &mut self.state else { return };
+        let Phase::Candidate(candidacy) = &mut self.state else { return };
         if candidacy.until <= step.at() {
             if !awaits_promises {
                 return self.fail(step);
@@ -246,7 +246,7 @@ impl Engine {
     /// This server's own promise is durable.
     pub(super) fn own_promise(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         let from = match &self.state {
-            State::Candidate(candidacy) => candidacy.promises.from(),
+            Phase::Candidate(candidacy) => candidacy.promises.from(),
             _ => return,
         };
         for part in self.promise_parts(ballot, from) {
@@ -257,7 +257,7 @@ impl Engine {
     /// Handles phase 1b. With a majority this server leads.
     pub(super) fn on_promise(&mut self, step: &mut Step<'_>, from: ServerId, promise: Promise) {
         match &mut self.state {
-            State::Candidate(candidacy) if candidacy.promises.ballot() == promise.ballot => {
+            Phase::Candidate(candidacy) if candidacy.promises.ballot() == promise.ballot => {
                 candidacy.promises.add(from, promise);
                 let voters = self.configs.at(candidacy.promises.from()).voters();
                 if candidacy.promises.is_majority_of(&voters) && candidacy.promises.has(self.identity.server)
@@ -265,7 +265,7 @@ impl Engine {
                     self.become_leader(step);
                 }
             }
-            State::Leader(leading) if leading.proposer.ballot() == promise.ballot => {
+            Phase::Leader(leading) if leading.proposer.ballot() == promise.ballot => {
                 leading.proposer.add_promise(from, promise);
             }
             _ => {}
@@ -273,7 +273,7 @@ impl Engine {
     }
 
     fn become_leader(&mut self, step: &mut Step<'_>) {
-        let State::Candidate(candidacy) = std::mem::replace(&mut self.state, State::Follower) else {
+        let Phase::Candidate(candidacy) = std::mem::replace(&mut self.state, Phase::Follower) else {
             return;
         };
         let ballot = candidacy.promises.ballot();
@@ -284,7 +284,7 @@ impl Engine {
         let by_transfer = !candidacy.released.is_none();
         let leading =
             Leadership::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);
-        self.state = State::Leader(Box::new(leading));
+        self.state = Phase::Leader(Box::new(leading));
         self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: false });
         self.begin_round(step);
         self.touch_again(step);
@@ -316,7 +316,7 @@ impl Engine {
     /// `from` knows the chosen values up to `theirs`. A leader that lacks promises for its next slot steps
     /// down to catch up: its own votes may be lost, and the others are too far ahead to report theirs.
     pub(super) fn step_down_if_behind(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
-        let State::Leader(leading) = &self.state else { return };
+        let Phase::Leader(leading) = &self.state else { return };
         if theirs > self.learner.chosen_upto() && leading.proposer.lacks_promises(&self.configs) {
             self.step_down(step);
             self.fetch_chosen(step, from, theirs);
@@ -334,8 +334,8 @@ impl Engine {
 
     /// Ends this server's leadership or candidacy.
     pub(super) fn step_down(&mut self, step: &mut Step<'_>) {
-        let state = std::mem::replace(&mut self.state, State::Follower);
-        if let State::Leader(leading) = state {
+        let state = std::mem::replace(&mut self.state, Phase::Follower);
+        if let Phase::Leader(leading) = state {
             self.clear_leader(step);
             leading.abandon(step.actions, &self.addressing);
         }

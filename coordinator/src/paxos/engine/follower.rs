@@ -27,13 +27,11 @@ impl Engine {
     pub(super) fn on_accept(
         &mut self,
         step: &mut Step<'_>,
-        from: ServerId,
-        (ballot, slot, value): (Ballot, Slot, Value),
+        ballot: Ballot,
+        slot: Slot,
+        value: Value,
         chosen_upto: Slot,
     ) -> Outcome {
-        if ballot.owner() != from {
-            return Ok(());
-        }
         self.see(ballot);
         let is_current = ballot >= self.acceptor.promised();
         if is_current {
@@ -41,7 +39,7 @@ impl Engine {
             self.grant.extend(ballot, step.at(), &self.options);
         }
         if self.has_capacity_for(slot) && !self.vote(ballot, slot, &value)? {
-            self.reject(step, from, ballot);
+            self.reject(step, ballot.owner(), ballot);
         }
         if is_current { self.on_commit_index(step, ballot, chosen_upto) } else { Ok(()) }
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Action;
 use crate::paxos::lease::LeaderLease;
@@ -128,7 +128,7 @@ impl Engine {
         batch: u64,
         payload: Bytes,
     ) -> bool {
-        let State::Leader(leading) = &mut self.state else { return false };
+        let Phase::Leader(leading) = &mut self.state else { return false };
         let is_new =
             leading.keep_alives.receive(from, batch, begun(&leading.proposer, &leading.leader_lease));
         if is_new {
@@ -139,7 +139,7 @@ impl Engine {
 
     /// The last batch of `server` that this leader has registered.
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
-        let State::Leader(leading) = &mut self.state else { return 0 };
+        let Phase::Leader(leading) = &mut self.state else { return 0 };
         // Until this leader's `LeaderStart` is applied, a former leader's expiries may still be chosen.
         let done = (leading.started && leading.keep_alives.waits(server)).then(|| {
             let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
@@ -157,7 +157,7 @@ impl Engine {
             return;
         }
         let batch = self.registered_touches(step, self.identity.server);
-        if let State::Leader(leading) = &self.state {
+        if let Phase::Leader(leading) = &self.state {
             let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
             self.touches_registered(step, (ballot, batch, last_proposed));
         }

@@ -10,7 +10,7 @@ use super::keep_alive::KeepAlives;
 use super::read_barrier::Barriers;
 use super::reconfiguration::PendingChange;
 use super::transfer::Transfer;
-use super::{Engine, Outcome, State, Step};
+use super::{Engine, Outcome, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
 use crate::paxos::event::{Actions, LeaderView, Options};
 use crate::paxos::learner::Learner;
@@ -134,7 +134,7 @@ impl Leadership {
 impl Engine {
     /// Queues entries on the leader, or forwards them to it.
     pub(super) fn propose(&mut self, step: &mut Step<'_>, entries: Vec<Bytes>) {
-        if let State::Leader(leading) = &mut self.state {
+        if let Phase::Leader(leading) = &mut self.state {
             leading.proposer.enqueue(entries, &self.options);
         } else if !self.view.leader.is_none() && !self.is_witness() {
             self.forward(step, entries);
@@ -163,7 +163,7 @@ impl Engine {
 
     /// Queues a follower's entries. They are never forwarded again, because that server retries.
     pub(super) fn on_forward(&mut self, step: &Step<'_>, from: ServerId, entries: Vec<Bytes>) {
-        if let State::Leader(leading) = &mut self.state {
+        if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.wait(from, step.at(), &self.options);
             leading.proposer.enqueue(entries, &self.options);
         }
@@ -173,7 +173,7 @@ impl Engine {
     pub(super) fn fill_window(&mut self, step: &mut Step<'_>) -> Outcome {
         loop {
             let push_upto = self.push_upto();
-            let State::Leader(leading) = &mut self.state else { return Ok(()) };
+            let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
             let view = View {
                 learner: &self.learner,
                 configs: &self.configs,
@@ -198,7 +198,7 @@ impl Engine {
     }
 
     fn send_accept(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot, slot: Slot, value: Value) {
-        if let State::Leader(leading) = &mut self.state {
+        if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.sent_to(to, self.learner.chosen_upto());
         }
         let chosen_upto = self.chosen_for(to);
@@ -209,7 +209,7 @@ impl Engine {
     /// voter isn't responding (Cheap Paxos' auxiliary acceptor).
     fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
         let config = self.configs.at(slot);
-        let State::Leader(leading) = &self.state else { return Vec::new() };
+        let Phase::Leader(leading) = &self.state else { return Vec::new() };
         let timeout = self.options.heartbeat * 3;
         let responds =
             |id: ServerId| leading.members.get(&id).is_some_and(|member| member.heard.after(timeout) > now);
@@ -237,7 +237,7 @@ impl Engine {
     /// The prefix that every full voter of an open membership knows durably to be chosen. None of them will
     /// send a prepare for it.
     fn known_by_all(&self) -> Slot {
-        let State::Leader(leading) = &self.state else { return Slot::ZERO };
+        let Phase::Leader(leading) = &self.state else { return Slot::ZERO };
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
         let full = open.flat_map(|config| config.members.iter().filter(|member| member.role == Role::Voter));
@@ -259,7 +259,7 @@ impl Engine {
         ballot: Ballot,
         slots: &[SlotRange],
     ) -> Outcome {
-        let State::Leader(leading) = &mut self.state else { return Ok(()) };
+        let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ballot {
             return Ok(());
         }
@@ -275,7 +275,7 @@ impl Engine {
 
     /// The prefix has grown to `upto`.
     pub(super) fn on_prefix_grown(&mut self, step: &mut Step<'_>, upto: Slot) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
@@ -291,7 +291,7 @@ impl Engine {
 
     /// Handles the leader's timers.
     pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> Outcome {
-        let State::Leader(leading) = &mut self.state else { return Ok(()) };
+        let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.heartbeat_at <= step.at() {
             leading.heartbeat_at = step.at().after(self.options.heartbeat);
             let confirmed = leading.leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()));
@@ -313,7 +313,7 @@ impl Engine {
 
     /// Resends overdue proposals to the voters that have not voted.
     fn resend_proposals(&mut self, step: &mut Step<'_>) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let ballot = leading.proposer.ballot();
         for (voter, slot, value) in leading.proposer.overdue(step.at(), &self.options, &self.configs) {
             if voter != self.identity.server {
@@ -326,7 +326,7 @@ impl Engine {
     /// membership, and to those that were uncertain then, this server included.
     fn request_promises(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let proposer = &leading.proposer;
         if leading.prepare_at > step.at() || !proposer.lacks_promises(&self.configs) {
             return;
@@ -352,7 +352,7 @@ impl Engine {
         ack: HeartbeatAck,
         config_slot: Slot,
     ) -> Outcome {
-        let State::Leader(leading) = &mut self.state else { return Ok(()) };
+        let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
         }

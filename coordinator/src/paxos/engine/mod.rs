@@ -57,7 +57,7 @@ use self::read_barrier::FollowerReads;
 use self::repair::Repair;
 use self::restart::recover;
 use self::rng::Rng;
-use self::snapshot::{Download, Stored};
+use self::snapshot::{Chunk, Download, Stored};
 use super::acceptor::Acceptor;
 use super::ballot::{Ballot, ServerId, Slot};
 use super::digests::Digests;
@@ -94,7 +94,7 @@ impl Step<'_> {
 
 /// A server's state in the election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum State {
+enum Phase {
     /// Follows a leader, or waits for one.
     Follower,
     /// Collects pre-votes.
@@ -130,7 +130,7 @@ pub struct Engine {
     entry: Arc<Config>,
     outbox: Outbox,
     grant: Grant,
-    state: State,
+    state: Phase,
     view: LeaderView,
     /// The highest ballot seen anywhere.
     seen: Ballot,
@@ -194,7 +194,7 @@ impl Engine {
             learner,
             outbox: Outbox::default(),
             grant: Grant::after_start(Ballot::NONE, Moment::ZERO, &options, mutations),
-            state: State::Follower,
+            state: Phase::Follower,
             view: LeaderView::default(),
             announced: (Ballot::NONE, Slot::ZERO),
             election_at: Moment::NEVER,
@@ -277,7 +277,7 @@ impl Engine {
     /// Since when this server leads; `None` if it doesn't.
     pub fn leads_since(&self) -> Option<Moment> {
         match &self.state {
-            State::Leader(leading) => Some(leading.since),
+            Phase::Leader(leading) => Some(leading.since),
             _ => None,
         }
     }
@@ -285,14 +285,14 @@ impl Engine {
     /// Until when a leader may rely on its lease; `None` if this server doesn't lead.
     pub fn lease_until(&self) -> Option<Moment> {
         match &self.state {
-            State::Leader(leading) => Some(leading.lease_until(&self.configs, &self.learner, &self.options)),
+            Phase::Leader(leading) => Some(leading.lease_until(&self.configs, &self.learner, &self.options)),
             _ => None,
         }
     }
 
     /// Whether this server was elected after a majority had heard no leader for a whole lease.
     pub fn leads_after_silence(&self) -> bool {
-        matches!(&self.state, State::Leader(leading) if !leading.by_transfer)
+        matches!(&self.state, Phase::Leader(leading) if !leading.by_transfer)
     }
 
     /// The measured round trip to a majority or to the leader; zero on a fast network.
@@ -362,11 +362,11 @@ impl Engine {
 
     fn on_tick(&mut self, step: &mut Step<'_>) -> Outcome {
         match &self.state {
-            State::Leader(_) => self.tick_leader(step)?,
-            State::Follower | State::PreCandidate { .. } if self.election_at <= step.at() => {
+            Phase::Leader(_) => self.tick_leader(step)?,
+            Phase::Follower | Phase::PreCandidate { .. } if self.election_at <= step.at() => {
                 self.election_due(step);
             }
-            State::Candidate(_) => self.tick_candidate(step),
+            Phase::Candidate(_) => self.tick_candidate(step),
             _ => {}
         }
         self.retry_fetch(step);
@@ -399,8 +399,9 @@ impl Engine {
                 self.on_prepare(step, from, ballot, from_slot, released);
             }
             Message::Promise(promise) => self.on_promise(step, from, promise),
+            Message::Accept { ballot, .. } if ballot.owner() != from => {}
             Message::Accept { ballot, slot, value, chosen_upto } => {
-                return self.on_accept(step, from, (ballot, slot, value), chosen_upto);
+                return self.on_accept(step, ballot, slot, value, chosen_upto);
             }
             Message::Accepted { ballot, slots } => return self.count_votes(step, from, ballot, &slots),
             Message::Reject { ballot, promised, lease_left: _, chosen_upto } => {
@@ -417,7 +418,7 @@ impl Engine {
             Message::SnapOffer { slot, .. } => self.on_snap_offer(step, from, slot),
             Message::SnapFetch { slot, offset } => self.on_snap_fetch(step, from, slot, offset),
             Message::SnapChunk { slot, offset, total, bytes } => {
-                self.on_snap_chunk(step, from, (slot, offset, total), bytes);
+                self.on_snap_chunk(step, from, Chunk { slot, offset, total, bytes });
             }
             Message::Forward { entries } => self.on_forward(step, from, entries),
             Message::ReadIndex { id } => self.on_read_index(step, from, id),
@@ -432,7 +433,7 @@ impl Engine {
     /// lease has ended.
     fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
         self.fetch_again(step, server);
-        if let State::Leader(leading) = &mut self.state {
+        if let Phase::Leader(leading) = &mut self.state {
             leading.reset(server);
         }
         if self.view.leader == server {
@@ -447,7 +448,7 @@ impl Engine {
     }
 
     fn is_leader(&self) -> bool {
-        matches!(self.state, State::Leader(_))
+        matches!(self.state, Phase::Leader(_))
     }
 
     /// Whether this server holds no state: a witness or an aspirant.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::leader::Leadership;
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::membership::{Change, ChangeError};
 use crate::paxos::moment::Moment;
@@ -26,7 +26,7 @@ impl Engine {
     /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is
     /// long dead or whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
-        let State::Leader(leading) = &self.state else { return };
+        let Phase::Leader(leading) = &self.state else { return };
         if let Some(change) = self.due_change(leading, step.at()) {
             // A rejected change is tried again in the next round, and `not_promoted` reports it.
             let _ = self.begin_change(step.at(), None, &change);
@@ -35,7 +35,7 @@ impl Engine {
 
     /// The members without a vote, each with the reason. Empty unless this server leads.
     pub fn not_promoted(&self, now: Moment) -> BTreeMap<ServerId, NotPromoted> {
-        let State::Leader(leading) = &self.state else { return BTreeMap::new() };
+        let Phase::Leader(leading) = &self.state else { return BTreeMap::new() };
         let responding = self.members_within(now, u64::MAX);
         let caught_up = self.members_within(now, self.options.window);
         let due = self.due_change(leading, now);

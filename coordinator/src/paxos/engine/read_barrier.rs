@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::addressing::Addressing;
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ReadId};
 use crate::paxos::message::Message;
@@ -79,7 +79,7 @@ impl Engine {
     /// Handles a follower's request on behalf of its clients.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
         let reader = Reader::Remote { server: from, id };
-        if let State::Leader(leading) = &mut self.state {
+        if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.wait(from, step.at(), &self.options);
             self.admit_reader(step, reader);
         } else {
@@ -88,7 +88,7 @@ impl Engine {
     }
 
     fn admit_reader(&mut self, step: &mut Step<'_>, reader: Reader) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let lease = leading.lease_until(&self.configs, &self.learner, &self.options);
         if leading.started && self.options.lease_reads && step.at() < lease {
             respond(reader, self.learner.chosen_upto(), step.actions, &self.addressing);
@@ -102,14 +102,14 @@ impl Engine {
 
     /// The reads at this leader that wait for a round. A follower's request counts as one.
     pub fn reads_waiting(&self) -> usize {
-        let State::Leader(leading) = &self.state else { return 0 };
+        let Phase::Leader(leading) = &self.state else { return 0 };
         let in_flight = leading.barriers.in_flight.as_ref().map_or(0, |(_, _, readers)| readers.len());
         leading.barriers.waiting.len() + in_flight
     }
 
     /// Responds to readers whose round is confirmed, and begins a round for those that came meanwhile.
     pub(super) fn advance_barriers(&mut self, step: &mut Step<'_>) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let confirmed = leading.leader_lease.confirmed_round(self.configs.open(self.learner.chosen_upto()));
         let barriers = &mut leading.barriers;
         if let Some((_, slot, readers)) = barriers.in_flight.take_if(|(round, _, _)| *round <= confirmed) {

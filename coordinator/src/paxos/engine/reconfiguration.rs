@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ChangeError, RequestId};
 use crate::paxos::membership::{Change, Config, apply_change, has_live_majority};
@@ -51,7 +51,7 @@ impl Engine {
         change: &Change,
     ) -> Result<bool, ChangeError> {
         let Some(config) = self.check_change(now, change)? else { return Ok(false) };
-        let State::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
+        let Phase::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
         let config = Arc::new(config);
         leading.proposer.enqueue_config(config.clone());
         leading.change = Some(PendingChange { id, config });
@@ -60,7 +60,7 @@ impl Engine {
 
     /// The membership after a change that may begin now; `None` if there is nothing to be changed.
     pub(super) fn check_change(&self, now: Moment, change: &Change) -> Result<Option<Config>, ChangeError> {
-        if !matches!(&self.state, State::Leader(leading) if leading.started && leading.transfer.is_none()) {
+        if !matches!(&self.state, Phase::Leader(leading) if leading.started && leading.transfer.is_none()) {
             return Err(ChangeError::NotLeader { leader: self.view.leader });
         }
         let (_, latest) = self.configs.latest();
@@ -89,7 +89,7 @@ impl Engine {
     /// Whether this server knows of a membership change in progress.
     pub fn is_changing(&self) -> bool {
         let begun = match &self.state {
-            State::Leader(leading) => leading.change.is_some() || leading.proposer.has_config(),
+            Phase::Leader(leading) => leading.change.is_some() || leading.proposer.has_config(),
             _ => false,
         };
         begun || self.configs.pending(self.learner.chosen_upto())
@@ -102,7 +102,7 @@ impl Engine {
 
     /// The members that respond to this leader and keep pace or lag by at most `lag` slots, including itself.
     pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
-        let State::Leader(leading) = &self.state else { return BTreeSet::new() };
+        let Phase::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
         let stateless = |id: ServerId| latest.role(id).is_some_and(|role| !role.holds_state());
         let responding = leading.members.iter().filter(|(id, member)| {
@@ -129,7 +129,7 @@ impl Engine {
             return;
         }
         let removed = !latest.may_lead(self.identity.server);
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         if let Some(PendingChange { id, .. }) =
             leading.change.take_if(|change| change.config.as_ref() == latest.as_ref())
             && let Some(id) = id
@@ -138,7 +138,7 @@ impl Engine {
         }
         if removed && leading.started && leading.transfer.is_none() {
             self.transfer(step, None);
-            if matches!(&self.state, State::Leader(leading) if leading.transfer.is_none()) {
+            if matches!(&self.state, Phase::Leader(leading) if leading.transfer.is_none()) {
                 self.step_down(step);
             }
         }

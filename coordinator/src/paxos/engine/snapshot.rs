@@ -61,6 +61,14 @@ pub(super) struct Download {
     storing: bool,
 }
 
+/// The bytes at `offset` in the snapshot of `slot`, which has `total` bytes.
+pub(super) struct Chunk {
+    pub slot: Slot,
+    pub offset: u64,
+    pub total: u64,
+    pub bytes: Bytes,
+}
+
 impl Engine {
     /// Requests a snapshot of the current state.
     pub(super) fn take_snapshot(&mut self, step: &mut Step<'_>) {
@@ -123,13 +131,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn on_snap_chunk(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ServerId,
-        (slot, offset, total): (Slot, u64, u64),
-        bytes: Bytes,
-    ) {
+    pub(super) fn on_snap_chunk(&mut self, step: &mut Step<'_>, from: ServerId, chunk: Chunk) {
+        let Chunk { slot, offset, total, bytes } = chunk;
         let awaited = self.download.as_mut().filter(|download| {
             (download.source, download.slot, download.offset) == (from, slot, offset) && !download.storing
         });

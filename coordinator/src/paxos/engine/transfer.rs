@@ -4,7 +4,7 @@
 //! was proposed, and sends it `TransferNow`. The target's prepare names the released ballot, so that
 //! acceptors need not wait for the old lease to end.
 
-use super::{Engine, State, Step};
+use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
@@ -30,7 +30,7 @@ impl Engine {
     pub(super) fn transfer(&mut self, step: &mut Step<'_>, target: Option<ServerId>) {
         let Some(target) = target.or_else(|| self.best_successor(step.at())) else { return };
         let eligible = self.configs.latest().1.may_lead(target) && target != self.identity.server;
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         if !eligible || leading.transfer.is_some() {
             return;
         }
@@ -43,7 +43,7 @@ impl Engine {
 
     /// The full voter that has responded recently and applied the most.
     fn best_successor(&self, now: Moment) -> Option<ServerId> {
-        let State::Leader(leading) = &self.state else { return None };
+        let Phase::Leader(leading) = &self.state else { return None };
         let (_, config) = self.configs.latest();
         let lately = |heard: Moment| heard.after(self.options.election_min) > now;
         let fit = leading.members.iter().filter(|(id, member)| config.may_lead(**id) && lately(member.heard));
@@ -52,7 +52,7 @@ impl Engine {
 
     /// Sends `TransferNow` once the target has caught up, or aborts at the deadline.
     pub(super) fn advance_transfer(&mut self, step: &mut Step<'_>) {
-        let State::Leader(leading) = &mut self.state else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
         let Some(transfer) = &mut leading.transfer else { return };
         let ballot = leading.proposer.ballot();
         if transfer.until <= step.at() {
@@ -79,7 +79,7 @@ impl Engine {
     /// Handles the leader's request to take over.
     pub(super) fn on_transfer_now(&mut self, step: &mut Step<'_>, from: ServerId, ballot: Ballot) {
         let leads = ballot.owner() == from && self.view.ballot == ballot;
-        if leads && matches!(self.state, State::Follower) && self.is_eligible() {
+        if leads && matches!(self.state, Phase::Follower) && self.is_eligible() {
             self.grant.release(ballot);
             self.prepare(step, ballot);
         }
@@ -88,7 +88,7 @@ impl Engine {
     /// A leader whose own disk stalls while the others continue transfers its leadership (grey failure). If
     /// their disks are as slow, it stays.
     pub(super) fn watch_disk(&mut self, step: &mut Step<'_>) {
-        let (State::Leader(leading), Some(since)) = (&mut self.state, self.outbox.oldest()) else { return };
+        let (Phase::Leader(leading), Some(since)) = (&mut self.state, self.outbox.oldest()) else { return };
         let mut due = since.after(self.options.disk_stall);
         if let Some(slot) = self.outbox.oldest_vote() {
             if slot > self.learner.chosen_upto() {

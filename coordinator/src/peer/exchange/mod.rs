@@ -38,7 +38,7 @@ pub(crate) struct ServerList {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Rounds {
     /// The list of the next round.
     list: ServerList,
     /// The checksum of the current round's list: grants are accepted from no other address.
@@ -59,7 +59,7 @@ pub(crate) struct SecretExchange {
     /// Unset while the server takes no part in the exchange.
     key: OnceLock<LegacyExchangeKey>,
     is_witness: bool,
-    state: Mutex<State>,
+    state: Mutex<Rounds>,
     wake: Notify,
 }
 
@@ -71,7 +71,7 @@ impl SecretExchange {
             trust,
             key,
             is_witness,
-            state: Mutex::new(State { list, ..State::default() }),
+            state: Mutex::new(Rounds { list, ..Rounds::default() }),
             wake: Notify::new(),
         }
     }

@@ -53,11 +53,11 @@ pub struct Faults {
 /// The simulated disk; clones are the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Volume>>,
 }
 
 #[derive(Clone, Debug)]
-struct State {
+struct Volume {
     rng: SmallRng,
     faults: Faults,
     steps: u64,
@@ -77,7 +77,7 @@ struct State {
 
 impl SimDisk {
     pub fn new(seed: u64, faults: Faults) -> Self {
-        let state = State {
+        let state = Volume {
             rng: SmallRng::seed_from_u64(seed),
             faults,
             steps: 0,
@@ -235,7 +235,7 @@ impl SimDisk {
     }
 }
 
-impl State {
+impl Volume {
     fn inode_of(&self, number: u64) -> u64 {
         self.links.get(&number).copied().unwrap_or(number)
     }
