@@ -155,6 +155,8 @@ impl Commit {
 
     /// Notes that a checkpoint at `lsn` and its replay fence are durable.
     pub(super) fn checkpointed(&self, lsn: Lsn) {
+        debug_assert!(lsn <= self.journal.durable_end(), "a checkpoint names a durable position");
+        debug_assert!(lsn <= self.journal.released(), "the fence follows the checkpoint");
         *self.fence.lock() = lsn;
         self.bypassed.store(0, Ordering::Relaxed);
     }
@@ -186,6 +188,8 @@ impl Commit {
 
     /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
     fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
+        assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
+        debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
         // A journal that has failed rejects the append by itself.
         let failed = self.failed.lock().clone();
         if let Some(error) = failed {
@@ -198,7 +202,8 @@ impl Commit {
             let (theirs, is_last) = (Arc::clone(core), rest.is_empty());
             let done: journal::Done = Box::new(move |result| match result {
                 Ok(_) if is_last => {
-                    theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
+                    let before = theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
+                    assert!(before >= backlog, "journalled bytes leave the backlog once");
                     theirs.advance(end);
                 }
                 Ok(_) => {}

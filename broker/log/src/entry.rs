@@ -93,6 +93,7 @@ impl Written {
             entries.push(change(id, &Change::Fragment { segment: self.segment, position, bytes }));
             position += len;
         }
+        debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
         entries.push(self.into_reference(id));
     }
 
@@ -152,6 +153,8 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
     bytes.extend_from_slice(&id.incarnation.to_be_bytes());
     bytes.extend_from_slice(&a.to_be_bytes());
     bytes.extend_from_slice(&b.to_be_bytes());
+    debug_assert_eq!(bytes.len(), HEAD, "replay finds the body after the head");
+    debug_assert!(!is_newer(&bytes), "this version replays every kind that it writes");
     bytes
 }
 

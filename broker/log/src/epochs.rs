@@ -39,6 +39,7 @@ impl Epochs {
         // An epoch that got no record before the next one began is removed.
         self.starts.pop_if(|(_, last)| *last >= start);
         self.starts.push((epoch, start));
+        debug_assert!(self.starts.is_sorted_by(|a, b| a.0 < b.0), "leader epochs ascend");
     }
 
     pub(super) fn appended(&mut self, header: &BatchHeader) {
@@ -49,6 +50,10 @@ impl Epochs {
         if self.latest() != Some(header.leader_epoch) {
             self.exact_from = header.next_offset();
         }
+        debug_assert!(
+            header.leader_epoch.raw() < 0 || self.latest() >= Some(header.leader_epoch),
+            "no batch has a later epoch than the latest"
+        );
     }
 
     pub(super) const fn exact_from(&self) -> Offset {
@@ -88,6 +93,7 @@ impl Epochs {
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
         let after = self.starts.partition_point(|(known, _)| *known <= epoch);
         let (known, _) = self.starts.get(after.checked_sub(1)?)?;
+        debug_assert!(*known <= epoch, "a follower is never told of a later epoch than its own");
         let end = self.starts.get(after).map_or(log_end, |(_, start)| *start);
         Some((*known, end))
     }

@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Lsn;
 
@@ -77,6 +78,7 @@ impl Unflushed {
 
     /// Takes all held batches, also from a running sync.
     fn take(&mut self) -> Vec<Written> {
+        self.check_invariants();
         (self.bytes, self.records, self.is_due) = (0, 0, false);
         if let SegmentSync::Running(covered) = &mut self.sync {
             *covered = 0;
@@ -86,12 +88,15 @@ impl Unflushed {
 
     /// Leaves everything before `end` to the next checkpoint.
     fn leave_to_checkpoint(&mut self, end: Offset) {
+        debug_assert!(self.gap <= Some(end), "only a truncation lowers the end of a gap");
         self.take();
         self.gap = Some(end);
     }
 
     /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
     pub(super) fn reset(&mut self, lsn: Lsn, end: Offset) {
+        assert!(self.held.is_empty(), "no batch is journalled after its truncation");
+        debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
         (self.reset_at, self.gap) = (lsn, self.gap.map(|_| end));
     }
 
@@ -112,6 +117,7 @@ impl Unflushed {
     /// Keeps an appended batch until its flush.
     pub(super) fn hold(&mut self, written: Written, config: &TopicConfig) {
         let header = &written.batch.header;
+        debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
         if config.never_flushes() {
             return self.leave_to_checkpoint(header.next_offset());
         }
@@ -150,6 +156,10 @@ impl Unflushed {
                 self.journal_held(log);
             }
         }
+        debug_assert!(
+            !self.is_due || self.gap.is_some() || self.sync != SegmentSync::Idle,
+            "no flush is lost"
+        );
         self.charge(log);
     }
 
@@ -178,6 +188,19 @@ impl Unflushed {
     fn charge(&mut self, log: &Log) {
         let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
         log.commit.syncs().change_backlog(std::mem::replace(&mut self.charged, bytes), bytes);
+    }
+
+    fn check_invariants(&self) {
+        let batches = || self.held.iter().map(|written| &written.batch);
+        debug_assert_eq!(self.bytes, batches().map(Batch::len).sum::<usize>(), "held bytes are counted");
+        debug_assert!(
+            batches().is_sorted_by(|a, b| a.header.next_offset() == b.header.base_offset),
+            "the journal gets batches without gaps"
+        );
+        debug_assert!(!self.held.is_empty() || (self.records == 0 && !self.is_due), "only held batches wait");
+        if let SegmentSync::Running(covered) = self.sync {
+            debug_assert!(covered <= self.held.len(), "a sync covers only held batches");
+        }
     }
 }
 
@@ -213,6 +236,7 @@ impl Log {
     pub(super) fn sync_held(&self) -> Result<(), LogError> {
         let first = {
             let unflushed = &mut self.writer.lock().unflushed;
+            assert_eq!(unflushed.sync, SegmentSync::Queued, "a log has one bypass at a time");
             // It may have been truncated, or have left batches to a checkpoint, since it was queued.
             let is_allowed = unflushed.gap.is_none() && self.commit.is_checkpointed(unflushed.reset_at);
             let Some(first) = unflushed.held.first().filter(|_| is_allowed) else { return Ok(()) };
@@ -237,8 +261,11 @@ impl Log {
     /// The second half: journals references to the synced batches, and starts the next flush.
     pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
+        assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
+        unflushed.check_invariants();
         match (synced, std::mem::take(&mut unflushed.sync)) {
             (Ok(()), SegmentSync::Running(covered)) => {
+                debug_assert!(covered == 0 || unflushed.gap.is_none(), "no reference overtakes a gap");
                 let later = unflushed.held.split_off(covered);
                 unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
                 self.commit.journal_references(&self.core, std::mem::replace(&mut unflushed.held, later));

@@ -122,6 +122,7 @@ impl Index {
             self.stored = sealed_entries(file.as_ref(), len)?;
             self.checked = true;
         }
+        debug_assert!(self.checked || !self.sealed, "a sealed file is checked before it is searched");
         let (mut low, mut high) = (0, self.stored);
         while high - low > ENTRIES_PER_READ {
             let middle = low.midpoint(high);
@@ -153,6 +154,7 @@ impl Index {
             return Ok(());
         }
         self.store(disk)?;
+        assert!(self.tail.is_empty(), "the seal covers every entry");
         let mode = OpenMode { create: true, truncate: self.stored == 0, ..OpenMode::default() };
         let file = disk.open(&self.path, mode)?;
         let mut bytes = vec![0; self.stored * ENTRY];

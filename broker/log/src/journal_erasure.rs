@@ -43,6 +43,7 @@ impl JournalErasure {
         let shared = Arc::clone(&self.0);
         journal.erase(move |moved| {
             let mut state = shared.lock();
+            debug_assert!(matches!(state.step, Step::Moving), "one erasure runs at a time");
             state.is_requested |= moved.is_none();
             state.step = moved.map_or(Step::Idle, Step::Moved);
         });

@@ -325,6 +325,7 @@ impl Log {
     pub fn begin_epoch(&self, epoch: LeaderEpoch) {
         let mut writer = self.writer.lock();
         writer.epochs.assign(epoch, self.log_end());
+        debug_assert!(epoch.raw() < 0 || writer.epochs.latest() >= Some(epoch), "a leader knows its epoch");
         writer.changes += 1;
     }
 

@@ -80,16 +80,20 @@ impl Core {
 
     /// The log has exactly `offsets`, and all of them are flushed.
     pub(super) fn reset(&self, offsets: Range<Offset>) {
+        assert!(offsets.start <= offsets.end, "a log starts at or before its end");
         self.start.store(offsets.start.raw(), Ordering::Release);
         self.end.store(offsets.end.raw(), Ordering::Release);
         self.flushed.store(offsets.end.raw(), Ordering::Release);
     }
 
     pub(super) fn appended(&self, end: Offset) {
+        debug_assert!(end > self.end(), "an append takes at least one offset");
         self.end.store(end.raw(), Ordering::Release);
     }
 
     pub(super) fn move_start(&self, start: Offset) {
+        assert!(start > self.start(), "retention only raises the log start");
+        assert!(start <= self.end(), "the log start stays within the log");
         // The log start never overtakes the flushed end.
         self.advance(start);
         self.start.store(start.raw(), Ordering::Release);
@@ -101,12 +105,14 @@ impl Core {
     }
 
     pub(super) fn truncated(&self, end: Offset) {
+        assert!(self.start() <= end, "the log start is lowered before the end");
         self.end.store(end.raw(), Ordering::Release);
         self.flushed.fetch_min(end.raw(), Ordering::AcqRel);
     }
 
     /// Everything before `end` is flushed.
     pub(super) fn advance(&self, end: Offset) {
+        debug_assert!(end <= self.end(), "only appended records are flushed");
         if self.flushed.fetch_max(end.raw(), Ordering::AcqRel) < end.raw()
             && let Some(listener) = self.listener.get()
         {

@@ -334,6 +334,7 @@ impl SegmentFile {
 
     /// Bytes up to `len` are in it.
     pub(super) fn appended(&self, len: u64) {
+        debug_assert!(len > self.len(), "an append extends the file");
         self.len.store(len, Ordering::Release);
     }
 
@@ -414,6 +415,8 @@ impl SegmentFile {
     }
 
     fn note_synced(&self, len: u64) {
+        debug_assert!(self.syncing.is_locked(), "no truncation comes between a sync and its note");
+        debug_assert!(len <= self.len(), "only written bytes are synced");
         self.synced.fetch_max(len, Ordering::AcqRel);
         self.written_back.fetch_max(len, Ordering::AcqRel);
     }

@@ -122,6 +122,7 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         let mut writer = log.writer.lock();
         let evicted = log.producers.lock().remove_where(|state| {
             let excess = rank(state, index).filter(is_excess);
+            debug_assert!(state.transaction.is_none(), "a producer with an open transaction stays");
             census.has_evicted_recent |= excess.is_some_and(|rank| rank.idle_ms < RETRY_MS);
             excess.is_some()
         });

@@ -63,6 +63,11 @@ impl ProducerFiles {
             self.snapshot = Some(self.next_id(&content));
             self.unwritten = Some(content.into());
         }
+        debug_assert_ne!(
+            inline.is_some(),
+            self.snapshot.is_some(),
+            "the state is stored in exactly one form"
+        );
         (inline.unwrap_or_default(), self.snapshot)
     }
 
@@ -73,6 +78,10 @@ impl ProducerFiles {
     }
 
     fn is_obsolete(&self, name: &str) -> bool {
+        debug_assert!(
+            self.aborted.is_sorted_by_key(|file| file.number),
+            "no needed file is taken for obsolete"
+        );
         let number = |suffix| name.strip_suffix(suffix)?.parse::<u64>().ok();
         number(SNAPSHOT_SUFFIX).or_else(|| number(ABORTED_SUFFIX)).is_some_and(|number| {
             self.snapshot.is_none_or(|file| file.number != number)

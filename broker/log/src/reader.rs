@@ -213,6 +213,7 @@ impl LogSlice {
                 checked => break checked != Checked::End,
             }
         };
+        debug_assert!(intact <= self.len, "a check never extends a slice");
         let end = self.position + intact as u64;
         self.segment.empty_pairs.lock().merge(empty_pairs, end);
         self.segment.unchecked.lock().note(self.position, end);
@@ -239,6 +240,7 @@ impl LogSlice {
         if let Some(end) =
             pair.filter(|end| self.avoids_empty_pairs && *end < self.position + self.len as u64)
         {
+            debug_assert!(end > self.position, "a slice keeps its first batch");
             (self.len, self.has_more) = ((end - self.position) as usize, true);
         }
     }
@@ -318,6 +320,9 @@ impl Log {
         } else {
             return Ok(None);
         };
+        debug_assert!(base <= from, "a read skips no record");
+        debug_assert!(len >= first_len, "a slice begins with a whole batch");
+        debug_assert!(len <= first_len.max(limit.max_bytes as u64), "only the first batch exceeds the limit");
         let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
         let has_more = position + len < readable || next.is_some_and(|next| next < upto);
         Ok(Some(LogSlice {
@@ -354,6 +359,7 @@ impl Log {
                 self.segments.next_with_records(from).inspect_err(|error| self.integrity.report(error))?
             && let Some(next) = next.filter(|next| *next < upto)
         {
+            debug_assert!(next >= from, "a consumer never gets an earlier batch");
             found = self.read(next, upto, limit)?;
         }
         Ok(found)

@@ -105,6 +105,7 @@ impl Repairer<'_> {
         let next_epoch = epochs.pairs().iter().map(|(_, start)| *start).find(|start| *start > missing.start);
         let end =
             next_epoch.into_iter().chain(abort.map(|abort| abort.last_offset)).fold(missing.end, Ord::min);
+        assert!(end <= missing.end, "a placeholder hides no intact record");
         let last_offset_delta = i32::try_from(end.raw() - missing.start.raw()).unwrap_or(i32::MAX) - 1;
         vec![Batch::placeholder(missing.start, last_offset_delta, epoch)]
     }
@@ -125,6 +126,7 @@ impl Repairer<'_> {
         let header = BatchHeader { leader_epoch: self.log.epoch_of(header.last_offset())?, ..header };
         (header.next_offset() == hole.offsets.end).then_some(())?;
         let batch = Batch { header, payload: scanner.bytes(payload_at, len as usize - HEADER_LEN).ok()?? };
+        debug_assert_eq!(batch.len() as u64, len, "a restamped batch fills its hole");
         batch.check_crc().is_ok().then_some(batch)
     }
 

@@ -405,6 +405,8 @@ impl Recovering {
     /// Ends the replay: keeps what is intact after the flushed end, truncates the rest, and finds the holes.
     /// Returns whether a file or the producer state has changed.
     pub(super) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
+        assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
+        assert!(self.failure.is_none(), "a log whose replay failed is not served");
         let (failed, start) = (self.failed("recover"), self.start);
         // Deleted segments may reappear, because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
@@ -452,6 +454,7 @@ impl Recovering {
     /// Keeps the offsets of the corrupt batches at the end, as far as their headers show them, and puts the
     /// rest aside.
     fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
+        assert!(self.is_suspect(), "the torn tail of a sound log is truncated");
         if let Some(segment) = self.segment(self.location.0).cloned() {
             let mut scanner = Scanner::new(&segment, segment.len());
             while let Some(header) = scanner.header_at(self.location.1).map_err(self.failed("scan"))?
@@ -557,6 +560,10 @@ impl Recovering {
     }
 
     pub(super) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
+        debug_assert!(self.segments.is_sorted_by(|a, b| a.base < b.base), "recovery orders the segments");
+        assert!(!self.producers.needs_rebuild(), "recovery completes the producer state");
+        assert!(self.integrity.reported.is_empty(), "recovery surveys every reported segment");
+        assert!(!self.has_diverged || self.is_suspect(), "a log that skipped journal entries is suspect");
         let log =
             Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;

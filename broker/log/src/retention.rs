@@ -77,6 +77,8 @@ impl Retention<'_> {
         if count == 0 {
             return Ok(None);
         }
+        assert!(config.cleanup_policy.delete, "only the delete policy expires records");
+        assert!(facts.get(count).is_none_or(|next| next.base <= upto), "only exposed records expire");
         Ok(Some(match facts.get(count) {
             Some(next) => next.base,
             // The active one expires too, if nothing was added to it: an empty one replaces it.
@@ -117,6 +119,8 @@ impl Retention<'_> {
         match retention.evictable_before(&log.segments.facts(), upto, now) {
             // The tier may have records whose tombstones are gone here, from when the topic was compacted.
             Some(offset) if offset > start && !log.compaction.has_removed_from(offset) => {
+                assert!(offset <= tiered_end, "only records that the tier has are evicted");
+                assert!(offset <= upto, "only flushed records are evicted");
                 self.delete_records_before(offset).map(drop)
             }
             _ => Ok(()),

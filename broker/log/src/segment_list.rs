@@ -72,6 +72,7 @@ impl Segments {
     /// Begins a segment at the log end, unless the active one is empty. The caller holds the writer's lock.
     pub(super) fn roll(&self) -> Result<(), LogError> {
         if let Some(active) = self.active().filter(|active| active.len() > 0) {
+            debug_assert!(active.base <= self.core.end(), "a new segment follows the active one");
             active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
             let segment = self.create(self.core.end())?;
             self.list.write().push(segment);
@@ -85,6 +86,7 @@ impl Segments {
         offsets: Range<Offset>,
         note: impl FnOnce(Offset),
     ) -> Result<(), LogError> {
+        assert!(!offsets.is_empty(), "a segment is inserted only for missing offsets");
         let segment = self.create(offsets.start)?;
         segment.holes.lock().push(Hole { offsets, bytes: 0..0 });
         let mut segments = self.list.write();
@@ -156,6 +158,7 @@ impl Segments {
             let _ = empty.remove();
         }
         segments.retain(|known| known.base != base);
+        debug_assert!(segments.last().is_none_or(|last| last.base < base), "base offsets ascend");
         segments.push(Arc::clone(&segment));
         Ok(segment)
     }
@@ -183,6 +186,7 @@ impl Segments {
             gone.remove().map_err(|error| LogError::io("remove", gone.path(), error))?;
         }
         if let Some(active) = segments.last() {
+            debug_assert!(active.base <= end, "no segment begins after the new log end");
             active.neighbours_changed();
             active
                 .truncate_and_reindex(position, interval)
@@ -210,6 +214,10 @@ impl Segments {
         cleaned: &Path,
         swap: Swap,
     ) -> Result<(), LogError> {
+        assert_eq!(swap.old[0].base, swap.offsets.start, "a swap begins with its first segment");
+        assert_eq!(swap.new.base, swap.offsets.start, "a replacement keeps the base offset");
+        debug_assert!(pending.is_none(), "one swap is completed before the next");
+        debug_assert_eq!(swap.new.synced_len(), swap.new.len(), "a replacement is durable before its swap");
         if !self.contains(&swap.old[0]) {
             return Err(LogError::Closed);
         }
@@ -232,6 +240,9 @@ impl Segments {
         }
         let mut segments = self.list.write();
         let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
+        let replaced = segments[first..].iter().map(Arc::as_ptr).take(swap.old.len());
+        debug_assert!(replaced.eq(swap.old.iter().map(Arc::as_ptr)), "a swap replaces what was read");
+        debug_assert!(first + swap.old.len() < segments.len(), "the active segment is never replaced");
         segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
         self.tail.lock().remove_before(swap.offsets.end);
         self.commit.erasure.request();
@@ -246,6 +257,10 @@ impl Segments {
         // Locked first: compaction replaces a segment and its entries in the tail together.
         let segments = self.read();
         if let Some(batch) = self.tail.lock().find(offset) {
+            debug_assert!(
+                (batch.base..batch.next).contains(&offset),
+                "the tail finds the batch of an offset"
+            );
             let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
             return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
         }

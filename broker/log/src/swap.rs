@@ -20,6 +20,7 @@ const SWAP_SUFFIX: &str = ".swap";
 
 /// The name that commits a swap of these offsets.
 pub(super) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
+    debug_assert!(offsets.start <= offsets.end, "a swap names the segments that it removes");
     dir.join(file_name(offsets.start, "-") + &file_name(offsets.end, SWAP_SUFFIX))
 }
 

@@ -61,6 +61,7 @@ impl SyncPool {
     pub(super) fn request(&self, log: &Weak<Log>) -> bool {
         let mut state = self.state.lock();
         let Some(log) = log.upgrade().filter(|_| !state.is_closed) else { return false };
+        debug_assert!(!state.queue.iter().any(|other| Arc::ptr_eq(other, &log)), "a log is queued once");
         state.queue.push_back(log);
         drop(state);
         self.requested.notify_one();
@@ -76,6 +77,7 @@ impl SyncPool {
             state.begun += 1;
             let number = state.begun;
             state.running.insert(number);
+            assert!(state.running.len() <= THREADS, "each thread runs one sync");
             drop(state);
             let began = std::time::Instant::now();
             log.finish_sync(log.sync_held());
@@ -107,6 +109,7 @@ impl SyncPool {
 
     /// Notes that one log's waiting bytes have changed.
     pub(super) fn change_backlog(&self, before: usize, after: usize) {
+        debug_assert!(self.backlog.load(Ordering::Acquire) >= before, "the backlog has each log's share");
         if after > before {
             self.backlog.fetch_add(after - before, Ordering::AcqRel);
         } else if after < before

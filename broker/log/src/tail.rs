@@ -33,6 +33,11 @@ impl BatchLocation {
 
 impl Tail {
     pub(super) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
+        debug_assert!(
+            self.batches.back().is_none_or(|last| last.next == header.base_offset),
+            "the tail has no gaps"
+        );
+        assert!(self.batches.len() <= TAIL_BATCHES, "the tail is bounded");
         if self.batches.len() == TAIL_BATCHES {
             self.batches.pop_front();
         }

@@ -40,8 +40,10 @@ impl Segments {
                     return Ok(None);
                 }
                 if let Some(found) = record_at(&segment, &located, time, start)? {
+                    debug_assert!(found.offset >= start, "a lookup finds no deleted record");
                     return Ok(Some(found).filter(|found| found.offset < upto));
                 }
+                debug_assert!(located.position >= from, "a search moves forward");
                 from = located.end();
             }
         }

@@ -16,6 +16,7 @@ impl Writer {
             "{}: a truncation at {end} extends the log",
             log.id()
         );
+        assert!(position == 0 || end > log.log_start(), "a log without records keeps no bytes");
         let kept = log.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
         if let Some(kept) = kept {
             // Before the journal has the truncation, because a copy may find the disk full.
@@ -78,6 +79,7 @@ impl Log {
             writer.truncate_at(self, TruncationPoint { end: offset, segment: first, position: 0 })?;
         }
         let lsn = self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        debug_assert!(self.log_start() <= offset, "replay never lowers the log start without a truncation");
         writer.unflushed.reset(lsn, offset);
         self.core.reset(offset..offset);
         writer.epochs = Epochs::default();

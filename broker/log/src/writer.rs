@@ -65,6 +65,7 @@ impl Writer {
             && (batch.header.record_count == 0 || expected == log.log_start())
             && let Some(rest) = batch.starting_at(expected)
         {
+            debug_assert_eq!(rest.header.next_offset(), batch.header.next_offset(), "a batch keeps its end");
             return self.write(log, &rest, Origin::Leader, config, now);
         }
         if found != expected {
@@ -94,6 +95,7 @@ impl Writer {
         let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
         let failed = |error: &LogError| log.note_failure(error);
         let segment = log.segments.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
+        debug_assert!(segment.base <= header.base_offset, "a batch lies within its segment");
         let piece =
             Piece { batch, time, is_direct: self.unflushed.is_direct, segment_bytes: config.segment_bytes };
         let appended = segment.append(piece, now, config.index_interval_bytes);
@@ -116,10 +118,13 @@ impl Writer {
 
     /// The log's checkpoint record; the caller must sync everything before its end.
     pub(super) fn record(&self, log: &Log) -> Recorded {
+        debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
+        debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
         // Held to the end, so that no swap comes between the segments and what is recorded of them.
         let segments = log.segments.read();
         let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
         let active = facts.last();
+        debug_assert!(facts.is_sorted_by_key(|facts| facts.base), "segments are ordered by offset");
         let id = &log.core.id;
         let (producers, producer_snapshot) = log.producers.record();
         let record = LogRecord {

@@ -129,6 +129,7 @@ impl Acceptor {
         let new_promise = ballot > self.promised;
         self.promised = self.promised.max(ballot);
         self.insert(slot, ballot, value.clone());
+        assert!(ballot <= self.promised, "I2: a vote implies its promise");
         Ok(Acceptance::Accepted { new_promise })
     }
 
@@ -194,6 +195,13 @@ impl Acceptor {
             && configs.is_stable(end)
         {
             self.uncertain = None;
+        }
+    }
+
+    pub(super) fn check_invariants(&self, chosen_upto: Slot) {
+        debug_assert!(self.accepted.keys().next().is_none_or(|first| *first > chosen_upto), "votes are open");
+        if let Some(uncertain) = &self.uncertain {
+            debug_assert!(uncertain.promised <= self.promised, "I1: corruption lowers no promise");
         }
     }
 }

@@ -40,6 +40,7 @@ impl Digests {
             if self.own.len() > OWN_KEPT {
                 self.own.pop_front();
             }
+            debug_assert!(self.own.iter().is_sorted_by(|a, b| a.slot < b.slot), "a slot has one digest");
         }
     }
 

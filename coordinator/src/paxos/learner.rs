@@ -101,6 +101,7 @@ impl Learner {
             Some(known) if *known == value => Ok(()),
             Some(_) => Err(Violation::ChosenChanged { ballot, slot }),
             None => {
+                assert!(slot > self.chosen_upto, "I8: every slot of the prefix has its value");
                 self.beyond.insert(slot, value);
                 Ok(())
             }
@@ -164,6 +165,7 @@ impl Learner {
         if floor <= self.floor {
             return None;
         }
+        assert!(floor <= self.chosen_upto, "I17: only applied slots are released");
         self.log.drain(..floor.since(self.floor) as usize);
         self.floor = floor;
         Some(floor)
@@ -187,6 +189,19 @@ impl Learner {
     pub fn restored(&mut self, meta: SnapshotMeta) {
         assert!(meta.slot > self.chosen_upto, "a snapshot is installed only to get ahead");
         *self = Self { beyond: self.beyond.split_off(&meta.slot.next()), ..Self::new(Some(meta)) };
+    }
+
+    pub(super) fn check_invariants(&self) {
+        debug_assert_eq!(
+            self.floor.plus(self.log.len() as u64),
+            self.chosen_upto,
+            "I8: the log is the prefix"
+        );
+        debug_assert!(self.beyond.range(..self.chosen_upto.next()).next().is_none(), "a slot has one value");
+        debug_assert!(
+            self.snapshot.is_none_or(|meta| meta.slot <= self.chosen_upto),
+            "I17: a snapshot covers applied slots only"
+        );
     }
 }
 

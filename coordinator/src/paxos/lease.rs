@@ -94,6 +94,7 @@ impl LeaderLease {
             self.sent.pop_front();
         }
         self.sent.push_back((self.round, now));
+        assert!(self.sent.len() <= ROUNDS_LIMIT, "unacknowledged rounds are bounded");
         self.round
     }
 
@@ -105,6 +106,7 @@ impl LeaderLease {
     /// `server` has acknowledged `round`.
     pub fn acknowledge(&mut self, server: ServerId, round: u64, now: Moment) {
         let Some((_, sent)) = self.sent.iter().find(|(number, _)| *number == round) else { return };
+        assert!(round <= self.round, "I16: no round is acknowledged before it begins");
         let counted = if self.mutations.has(Mutation::LeaseFromReceipt) { now } else { *sent };
         let entry = self.acknowledged.entry(server).or_insert((round, counted));
         *entry = (*entry).max((round, counted));
@@ -171,6 +173,7 @@ impl LeaderLease {
         }
         let granted = |server| self.heard(server).filter(|_| self.clocks.trusts(server));
         let Some(sent) = self.least(configs, granted) else { return Moment::ZERO };
+        debug_assert!(usable(options) <= options.lease, "I14: a lease ends first on the leader");
         sent.after(usable(options))
     }
 

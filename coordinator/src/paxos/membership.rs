@@ -225,6 +225,7 @@ impl ConfigHistory {
         let keep =
             self.entries.iter().rposition(|(slot, _)| self.governs_from(*slot) <= floor.next()).unwrap_or(0);
         self.entries.drain(..keep);
+        assert!(!self.entries.is_empty(), "I11: some membership governs every open slot");
     }
 
     /// The members of all open and pending memberships.
@@ -271,6 +272,11 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     // ZooKeeper's tools change one server at a time, and so pass through even numbers.
     let even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
     check_shape(&next, even)?;
+    debug_assert!(next.next_id >= config.next_id, "I12: ids are never reused");
+    debug_assert!(
+        next.voters().iter().all(|id| config.member(*id).is_some()),
+        "a server joins without a vote"
+    );
     Ok(next)
 }
 

@@ -62,6 +62,7 @@ impl Outbox {
         if !self.is_dirty() {
             return None;
         }
+        assert!(chosen_upto >= self.known_upto, "I8: the stored prefix never shrinks");
         self.issued = Ticket(self.issued.0 + 1);
         self.in_flight.push_back((self.issued, now, chosen_upto));
         Some(Write {
@@ -125,6 +126,16 @@ impl Outbox {
     /// When the oldest write in flight was issued.
     pub fn oldest(&self) -> Option<Moment> {
         self.in_flight.front().map(|(_, since, _)| *since)
+    }
+
+    pub(super) fn check_invariants(&self, chosen_upto: Slot) {
+        debug_assert!(self.persisted <= self.issued, "I9: only issued writes are durable");
+        debug_assert_eq!(self.in_flight.len() as u64, self.issued.0 - self.persisted.0, "no write is lost");
+        debug_assert!(self.known_upto <= chosen_upto, "only chosen slots are stored as chosen");
+        if let Some(((oldest, _), (newest, _))) = self.held.front().zip(self.held.back()) {
+            debug_assert!(*oldest > self.persisted, "an output is released once its write is durable");
+            debug_assert!(*newest <= self.issued, "an output waits for a write that was issued");
+        }
     }
 }
 

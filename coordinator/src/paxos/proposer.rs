@@ -99,6 +99,7 @@ pub(super) struct Proposer {
 impl Proposer {
     /// A proposer whose phase 1 has succeeded for the first open slot.
     pub fn new(ballot: Ballot, promises: Promises, mutations: Mutations) -> Self {
+        assert_eq!(ballot, promises.ballot(), "I4: a proposer relies on promises for its own ballot");
         let next = promises.from();
         Self {
             ballot,
@@ -181,6 +182,7 @@ impl Proposer {
         if slot.since(view.learner.chosen_upto()) > view.options.window.min(view.options.alpha) {
             return None;
         }
+        assert!(slot >= self.promises.from(), "I4: phase 1 covers every proposed slot");
         let voters = view.configs.at(slot).voters();
         let value = match self.promises.find(slot, &voters) {
             Finding::Unknown => return None,
@@ -198,6 +200,7 @@ impl Proposer {
 
     /// The value for a slot that no earlier ballot constrains.
     fn own_value(&mut self, slot: Slot, now: Now, view: &View<'_>) -> Option<Value> {
+        debug_assert!(slot > self.promises.highest_reported(), "I4: new values follow all reported ones");
         let time = now.wall;
         if self.start == Slot::ZERO {
             self.start = slot;
@@ -218,6 +221,8 @@ impl Proposer {
             return None;
         }
         let batch = self.queue.take_batch(view.options);
+        assert!(!batch.is_empty(), "no slot is spent on an empty batch");
+        assert!(batch.len() <= view.options.batch_entries.max(1), "a batch is bounded");
         self.assigned += batch.len() as u64;
         Some(Value::batch(time, batch))
     }
@@ -310,5 +315,14 @@ impl Proposer {
             .map(|proposal| proposal.sent.after(options.resend))
             .min()
             .unwrap_or(Moment::NEVER)
+    }
+
+    pub(super) fn check_invariants(&self, chosen_upto: Slot) {
+        debug_assert!(self.start <= self.next, "`LeaderStart` is among the proposed slots");
+        debug_assert!(self.assigned == 0 || self.start != Slot::ZERO, "entries follow `LeaderStart`");
+        if let Some((first, last)) = self.in_flight.keys().next().zip(self.in_flight.keys().next_back()) {
+            debug_assert!(*first >= chosen_upto.next(), "only open slots are in flight");
+            debug_assert!(last.next() <= self.next, "I3: a slot in flight is not proposed again");
+        }
     }
 }

@@ -32,6 +32,7 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
     let replaced = planner.replacement_at_same_address().or_else(|| planner.replacement());
     let voters = match replaced {
         Some((old, new)) => {
+            assert!(health.caught_up.contains(&new), "only a server that has caught up replaces a voter");
             let mut voters = config.voters();
             voters.remove(&old);
             voters.insert(new);
@@ -39,6 +40,7 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
         }
         None => planner.grown()?,
     };
+    debug_assert!(voters.len() >= config.voters().len(), "no automatic change shrinks the ensemble");
     Some(Change::Voters(voters))
 }
 

@@ -105,9 +105,15 @@ impl Promises {
             return false;
         }
         let parts = self.partial.remove(&server).expect("it was just inserted");
+        debug_assert!(
+            parts.received.keys().copied().eq(0..parts.expected),
+            "I4: a promise has all its parts"
+        );
         let mut complete =
             CompletePromise { from: parts.from, reports: BTreeMap::new(), certain_below: Slot::MAX };
         for promise in parts.received.into_values() {
+            assert_eq!(promise.ballot, self.ballot, "I4: a promise counts for its own ballot only");
+            assert_eq!(promise.response_id, parts.response_id, "I4: two responses are never mixed");
             complete.certain_below = complete.certain_below.min(promise.certain_below);
             complete.reports.extend(promise.items);
         }

@@ -148,12 +148,24 @@ impl Filter {
         let new_horizon = Timestamp::new(expiry.now.raw().saturating_add(expiry.delete_retention_ms));
         let horizon = needs_horizon.then(|| horizon.unwrap_or(new_horizon));
         self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
+        debug_assert!(
+            horizon.is_none() || !retained.is_empty(),
+            "only a remaining record causes another pass"
+        );
         Ok(if retained.is_empty() {
             Verdict::Remove
         } else if retained.len() == header.record_count as usize && horizon == header.delete_horizon() {
             Verdict::Keep
         } else {
-            Verdict::Replace(batch.retain(&retained, horizon)?)
+            let kept = batch.retain(&retained, horizon)?;
+            debug_assert_eq!(kept.header.base_offset, header.base_offset, "cleaning moves no offset");
+            debug_assert_eq!(kept.header.next_offset(), header.next_offset(), "cleaning leaves no gap");
+            debug_assert_eq!(kept.header.leader_epoch, header.leader_epoch, "followers learn epochs from it");
+            debug_assert_eq!(
+                kept.header.producer_id, header.producer_id,
+                "followers learn producers from it"
+            );
+            Verdict::Replace(kept)
         })
     }
 }

@@ -123,6 +123,8 @@ impl Compaction {
     pub(super) fn checkpointed(&self, recorded: &Recorded) {
         let (mut state, record) = (self.state.lock(), &recorded.record);
         if recorded.changes >= state.truncated_at {
+            debug_assert!(recorded.changes >= state.checkpointed.changes, "checkpoints complete in order");
+            debug_assert!(record.since >= state.checkpointed.journal, "the replay fence never moves back");
             state.checkpointed = Checkpointed {
                 changes: recorded.changes,
                 sealed_before: record.active,
@@ -228,6 +230,8 @@ impl Compaction {
         let _files = self.segments.lock_files()?;
         writer.changes += 1;
         let mut state = self.state.lock();
+        assert!(writer.changes > state.truncated_at, "each truncation has its own number");
+        assert!(writer.changes > state.checkpointed.changes, "no earlier checkpoint allows a swap");
         (state.truncated_at, state.checkpointed) = (writer.changes, Checkpointed::default());
         Ok(())
     }
@@ -297,6 +301,9 @@ impl Cleaner<'_> {
         let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
             return Ok(None);
         };
+        assert!(plan.upto <= bounds.stable, "only committed and decided records are cleaned");
+        assert!(plan.upto <= sealed_before, "no replay touches a cleaned segment");
+        assert!(plan.upto <= progress.cleaned_before, "a pass's reach is durable before it begins");
         let mut pass = Pass { log, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),

@@ -68,6 +68,8 @@ impl OffsetMap {
 
     /// Adds the next batch of committed records, for which there must be capacity.
     pub(super) fn add(&mut self, batch: &Batch) {
+        debug_assert!(self.has_capacity_for(&batch.header), "the offset map is bounded");
+        debug_assert!(!batch.header.is_control(), "a marker supersedes no record");
         let start = self.range.as_ref().map_or(batch.header.base_offset, |range| range.start);
         self.range = Some(start..batch.header.next_offset());
         let keys = self.keys_of(batch, start);

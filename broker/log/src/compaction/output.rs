@@ -65,6 +65,7 @@ impl Output {
 
     /// Leaves out offsets that a repair could not fill.
     pub(crate) fn leave_hole(&self, offsets: Range<Offset>) {
+        assert!(self.removed.is_none(), "a repair removes no batch");
         self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
     }
 
@@ -97,6 +98,7 @@ impl Output {
     }
 
     fn push(&mut self, batch: &Batch) {
+        assert_eq!(self.segment.len(), 0, "nothing is added to a finished segment");
         let located = BatchPosition { position: self.len(), header: batch.header };
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
         self.segment.index.lock().note(self.segment.base, &located, time, self.index_interval);
@@ -116,6 +118,7 @@ impl Output {
     pub(crate) fn finish(&mut self, changed: Timestamp) -> io::Result<()> {
         self.end_run();
         self.write()?;
+        assert!(self.buffer.is_empty() && self.removed.is_none(), "the sync covers every batch");
         self.file.sync_data()?;
         self.segment.set_written(self.written, changed);
         Ok(())

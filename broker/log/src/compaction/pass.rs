@@ -153,9 +153,11 @@ impl Pass<'_, '_> {
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
+            assert_eq!(source.segment.base, swap.offsets.end, "only neighbouring segments are merged");
             swap.old.push(Arc::clone(&source.segment));
             (swap.offsets.end, changed) = (source.end, changed.max(facts.changed));
         }
+        assert!(!swap.old.is_empty(), "every step of a pass replaces a segment");
         *sources = &sources[swap.old.len()..];
         output.finish(changed).map_err(failed)?;
         log.compaction.check_cleanable(self.state.truncated_at)?;
@@ -176,6 +178,7 @@ impl Pass<'_, '_> {
             self.fill(&mut buffer, segment, position, header.total_len())?;
             let batch =
                 Batch { header, payload: buffer.split_to(header.total_len()).freeze().slice(HEADER_LEN..) };
+            debug_assert_eq!(batch.len(), header.total_len(), "a batch is judged as a whole");
             if !segment.follows(next, header.base_offset)
                 || !epochs.admits(&header)
                 || batch.check_crc().is_err()

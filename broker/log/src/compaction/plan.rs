@@ -103,6 +103,7 @@ impl Planner {
         };
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
         let (upto, ratio) = (rest.first()?.base, dirty_ratio(clean, cleanable));
+        debug_assert!((0.0..=1.0).contains(&ratio), "an overdue log is more urgent than any other");
         let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
         let is_due =
             is_overdue || self.progress.has_backlog || ratio >= self.config.min_cleanable_dirty_ratio;

@@ -54,6 +54,7 @@ impl Inner {
         let changed = |log: &Arc<Log>| {
             let (now, replica) = (log.writer.lock().record(log), log.id().replica());
             let known = recorded.get(&replica).map(Recorded::version);
+            debug_assert!(known.is_none_or(|(changes, _)| changes <= now.changes), "no version is reused");
             let is_new = known.is_none() && !self.untouched.contains(&replica);
             (known != Some(now.version())).then(|| Changed { log: Arc::clone(log), now, is_new })
         };
@@ -67,6 +68,8 @@ impl Inner {
 
     /// Syncs the changed logs, writes a checkpoint, and releases the journal before `lsn`.
     pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
+        debug_assert!(changed.is_sorted_by_key(|one| one.log.id().replica()), "the merge below skips no log");
+        debug_assert!(changed.iter().all(|one| one.now.record.since >= lsn), "logs are captured after `lsn`");
         if changed.is_empty() && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }

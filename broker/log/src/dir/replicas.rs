@@ -72,7 +72,8 @@ impl LogDir {
                 Arc::clone(&inner.commit),
                 Arc::clone(&config),
             );
-            inner.logs.write().insert(replica, Arc::clone(&log));
+            let earlier = inner.logs.write().insert(replica, Arc::clone(&log));
+            assert!(earlier.is_none(), "an incarnation is never reused");
             logs.push(log);
         }
         failure.map_or(Ok(logs), Err)
@@ -96,6 +97,7 @@ impl LogDir {
             inner.commit.erasure.request();
             let mut renamed = Vec::with_capacity(logs.len());
             for log in logs {
+                assert!(log.is_closed(), "a deleted log takes no appends");
                 inner.logs.write().remove(&log.id().replica());
                 inner.recorded.lock().remove(&log.id().replica());
                 match replica_dir::mark_deleted(inner.disk.as_ref(), &log.core.dir) {

@@ -33,6 +33,7 @@ impl Inner {
             return Ok(false);
         };
         for (Tail { log, .. }, batches) in tails.iter().zip(batches) {
+            debug_assert!(!log.integrity.is_suspect(), "only a checkpoint stores a suspicion");
             self.commit.journal_batches(&log.core, batches);
         }
         if !tails.is_empty() {

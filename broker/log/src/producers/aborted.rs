@@ -83,6 +83,7 @@ impl AbortedIndex {
 
     /// Replaces the entries of [`Self::to_spill`] by their file.
     pub(super) fn spilled(&mut self, id: FileId) {
+        debug_assert!(self.files.last().is_none_or(|last| last.id.number < id.number), "files are in order");
         let end = self.recent[FILE_ENTRIES - 1].last_offset.next();
         let start = self.recent.drain(..FILE_ENTRIES).map(|entry| entry.first_offset).fold(end, Offset::min);
         self.recent.shrink_to(FILE_ENTRIES);

@@ -18,10 +18,12 @@ impl ProducerState {
         let last_marker = self.last_marker.filter(|marker| marker.offset < end);
         let mut state = Self { transaction: None, last_marker, ..self.clone() };
         state.truncate(end);
+        debug_assert!(state.batches.iter().all(|batch| batch.last_offset < end), "a copy has no later batch");
         (last_marker.is_some() || !state.batches.is_empty()).then_some(state)
     }
 
     fn inherit(&mut self, earlier: &Self) {
+        assert!(earlier.transaction.is_none(), "no evicted batch is in an open transaction");
         self.last_marker = self.last_marker.or(earlier.last_marker);
         if !self.has_sequence() && earlier.has_sequence() {
             self.next_sequence = earlier.expected(self.epoch);

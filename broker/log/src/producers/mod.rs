@@ -218,6 +218,12 @@ impl Producers {
         self.states.retain(|_, state| state.truncate(end));
         self.unstable.retain(|first| *first < end);
         self.aborted.truncate(end);
+        let batches = || self.states.values().flat_map(|state| &state.batches);
+        debug_assert!(batches().all(|batch| batch.last_offset < end), "a truncated batch is no duplicate");
+        debug_assert!(
+            self.open().all(|first| self.unstable.contains(&first)),
+            "a reopened transaction holds back the last stable offset"
+        );
     }
 
     /// Removes the producers that were last seen before `before` and have no open transaction; whether there
@@ -232,6 +238,10 @@ impl Producers {
         self.states.retain(|_, state| state.transaction.is_some() || !condition(state));
         self.unreplicated.shrink_to_fit();
         self.is_saved &= self.states.len() == count;
+        debug_assert!(
+            self.open().all(|first| self.unstable.contains(&first)),
+            "open transactions are unstable"
+        );
         count - self.states.len()
     }
 
@@ -262,8 +272,17 @@ impl Producers {
     /// Notes that `file` holds `entries`. Does nothing if the index has changed since they were taken.
     pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: FileId) {
         if self.aborted_to_spill() == Some(entries) {
+            debug_assert!(
+                entries.iter().all(|entry| entry.last_offset < self.undoable_from),
+                "a file has only replicated markers"
+            );
             self.aborted.spilled(file);
             self.is_saved = false;
         }
+    }
+
+    /// The first offsets of the open transactions.
+    fn open(&self) -> impl Iterator<Item = Offset> {
+        self.states.values().filter_map(ProducerState::first_offset)
     }
 }

@@ -42,6 +42,7 @@ impl Producers {
         if has_transactions || self.needs_rebuild || self.states.len() > INLINE_MAX {
             return None;
         }
+        debug_assert!(self.open().next().is_none(), "the inline form would lose an open transaction");
         let inline = |state: &ProducerState| InlineProducer {
             epoch: state.epoch,
             batches: state.batches.clone(),
@@ -65,6 +66,10 @@ impl Producers {
         self.undoable_from.put(&mut out);
         self.aborted.put(&mut out);
         self.needs_rebuild.put(&mut out);
+        debug_assert!(
+            Self::from_snapshot(&out).is_some_and(|read| read.states == self.states),
+            "a snapshot restores the states"
+        );
         Some(out)
     }
 

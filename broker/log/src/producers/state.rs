@@ -188,6 +188,7 @@ impl ProducerState {
     }
 
     pub(super) fn appended(&mut self, header: &BatchHeader, now: Timestamp) {
+        debug_assert!(!header.is_control(), "a marker has no sequence");
         self.seen_in(header.producer_epoch, now);
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
@@ -205,6 +206,7 @@ impl ProducerState {
             last_offset: header.last_offset(),
             timestamp: header.max_timestamp,
         });
+        debug_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
         self.next_sequence = header.last_sequence().plus(1);
         // A batch that the cleaner has emptied belongs to a transaction that ended long ago.
         if header.is_transactional() && header.record_count > 0 {

@@ -306,6 +306,7 @@ impl Recovery {
     }
 
     fn redo(&mut self, replica: Replica, change: Change) {
+        assert!(!self.is_newer, "nothing is replayed after an entry of a later version");
         self.untouched.remove(&replica);
         if let Change::Create(topic) = change {
             self.create(replica, &topic);
@@ -438,6 +439,7 @@ impl Recovery {
             logs.push((replica, log));
         }
         if self.has_lost_entries {
+            assert!(self.is_suspect, "a loss is marked on the disk before the journal continues");
             // The next checkpoint must name a position that the journal has.
             commit.changes(Vec::new())?;
         }

@@ -56,6 +56,7 @@ impl Segment {
 
     /// Notes that the cleaner has written and synced the file, under another name.
     pub(crate) fn set_written(&self, len: u64, changed: Timestamp) {
+        assert_eq!(self.len(), 0, "a replacement is written once");
         self.file.set_synced(len);
         self.name_changes.store(0, Ordering::Release);
         let mut known = self.index.lock();

@@ -61,6 +61,7 @@ impl Segment {
             && let Some((at, batch)) = scanner.next_intact(position, expected..end)?
         {
             let header = &batch.header;
+            debug_assert!(at >= position && header.base_offset >= expected, "a survey moves forward");
             add(expected..header.base_offset, position..at);
             (position, expected) = (at + batch.len() as u64, header.next_offset());
             if !has_right_epoch(header) {
@@ -68,6 +69,8 @@ impl Segment {
             }
         }
         add(expected..end.max(expected), position..len);
+        debug_assert!(holes.is_sorted_by(|a, b| a.bytes.end < b.bytes.start), "holes are apart and in order");
+        debug_assert!(holes.last().is_none_or(|last| last.bytes.end <= len), "holes lie within the segment");
         Ok(holes)
     }
 }
@@ -106,6 +109,7 @@ impl<'a> Scanner<'a> {
             (self.buffer, self.buffer_position) = (bytes.into(), position);
         }
         let at = (position - self.buffer_position) as usize;
+        debug_assert!(at + count <= self.buffer.len(), "the buffer has the requested bytes");
         Ok(Some(at..at + count))
     }
 

@@ -93,6 +93,7 @@ impl Unchecked {
         }
         let apart = |(start, end): (u64, u64)| [(start, end.min(from)), (start.max(to), end)];
         self.checked = self.checked.drain(..).flat_map(apart).filter(|(start, end)| start < end).collect();
+        debug_assert!(from >= to || !self.covers(from, to), "suspect bytes are checked before they are sent");
     }
 
     /// Notes that `from..to` was checked.
@@ -107,6 +108,7 @@ impl Unchecked {
         });
         self.checked.push(merged);
         self.checked.sort_unstable();
+        debug_assert!(self.covers(from, to), "bytes are checked once");
     }
 }
 
@@ -231,6 +233,11 @@ impl Segment {
         let file = self.file.open_to_write()?;
         let (position, len) = (self.len(), piece.batch.len() as u64);
         let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
+        debug_assert_eq!(
+            len,
+            piece.batch.header.total_len() as u64,
+            "a header gives the next batch's position"
+        );
         if position + len > self.reserved.load(Ordering::Relaxed) {
             self.file.after_direct_write(&file, || {
                 self.reserve(file.as_ref(), position + len, piece.segment_bytes)
@@ -254,6 +261,8 @@ impl Segment {
         let located = BatchPosition { position, header: piece.batch.header };
         self.note_if_empty(&located);
         let mut known = self.index.lock();
+        debug_assert!(known.retired.is_none(), "nothing is appended to a replaced segment");
+        debug_assert_eq!(self.len(), position, "a segment has one writer");
         known.note(self.base, &located, piece.time, interval);
         known.changed = now;
         if position == 0 {
@@ -366,6 +375,7 @@ impl Segment {
 
     /// After that sync has succeeded; false if it needs one of its own nevertheless.
     pub(super) fn end_shared_sync(&self, SharedSync { bytes, name_changes }: SharedSync) -> bool {
+        debug_assert!(name_changes <= self.name_changes.load(Ordering::Acquire), "a sync covers the past");
         self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
         self.file.end_shared_sync(bytes)
     }

@@ -143,6 +143,7 @@ impl Engine {
     /// Sends a pre-vote request to all voters. It changes no acceptor's state.
     fn canvass(&mut self, step: &mut Step<'_>) {
         let ballot = self.next_ballot();
+        assert_eq!(ballot.owner(), self.identity.server, "I3: no two servers share a ballot");
         if self.grant.left(ballot, step.at()) > Duration::ZERO {
             self.election_at =
                 self.grant.until().after(self.rng.span(Duration::ZERO, self.options.heartbeat));
@@ -208,6 +209,7 @@ impl Engine {
             let message = Message::Prepare { ballot, from_slot: from, released };
             self.hold_promise(Held::Send(self.addressing.envelope(voter, message)));
         }
+        assert!(self.outbox.is_dirty(), "I9: a candidacy waits for the write of its own promise");
         self.outbox.hold(Held::OwnPromise(ballot));
         let timeout = self.rng.span(self.options.election_min, self.options.election_max);
         self.state = Phase::Candidate(Candidacy {
@@ -279,6 +281,7 @@ impl Engine {
         let ballot = candidacy.promises.ballot();
         assert_eq!(ballot.owner(), self.identity.server, "I3: a server leads at its own ballots only");
         assert!(ballot <= self.acceptor.promised(), "I3: a leader has promised its own ballot");
+        assert!(candidacy.promises.has(ballot.owner()), "I3: a ballot is durable before it is used");
         self.failures = 0;
         self.fetch = None;
         let by_transfer = !candidacy.released.is_none();

@@ -113,6 +113,7 @@ impl Engine {
 
     /// Follows the leader at `ballot`.
     fn follow(&mut self, step: &mut Step<'_>, ballot: Ballot) {
+        assert!(ballot >= self.acceptor.promised(), "I2: no leader below the promise is followed");
         if self.own_ballot().is_some() {
             self.step_down(step);
         }
@@ -155,6 +156,7 @@ impl Engine {
 
     /// Drops a witness's votes up to `upto`, which every full voter knows durably.
     fn release_upto(&mut self, step: &mut Step<'_>, upto: Slot) {
+        debug_assert!(self.is_witness(), "I8: only a server without state skips slots");
         if upto > self.learner.chosen_upto() {
             self.learner.skip_to(upto);
             self.configs.prune_below(upto);
@@ -190,6 +192,7 @@ impl Engine {
             // The lease granted below must outlast a restart, which only promises do (I15).
             self.outbox.promise(ballot);
         }
+        assert_eq!(ballot, self.acceptor.promised(), "I15: a lease is granted at the promised ballot");
         if heartbeat.released {
             self.grant.release(ballot);
         } else {

@@ -198,6 +198,8 @@ impl Engine {
     }
 
     fn send_accept(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot, slot: Slot, value: Value) {
+        assert_eq!(ballot.owner(), self.identity.server, "I3: only its owner proposes at a ballot");
+        assert_ne!(to, self.identity.server, "a leader votes without a message");
         if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.sent_to(to, self.learner.chosen_upto());
         }

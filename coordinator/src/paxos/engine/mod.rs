@@ -240,6 +240,31 @@ impl Engine {
         assert!(self.learner.chosen_upto() >= chosen_upto, "I8: the chosen prefix never shrinks");
         assert!(!self.outbox.is_dirty(), "I9: a step issues all of its writes");
         assert!(self.is_leader() || !self.view.leading, "I14: a server that steps down says so");
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// What holds between two steps.
+    fn check_invariants(&self) {
+        let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
+        self.acceptor.check_invariants(chosen_upto);
+        self.learner.check_invariants();
+        self.outbox.check_invariants(chosen_upto);
+        debug_assert!(self.seen >= promised, "I3: the next candidacy goes above the promise");
+        debug_assert!(self.acknowledged.0 <= promised, "I15: an acknowledged leader has a promise");
+        debug_assert!(self.announced.0 <= self.seen, "I10: a commit index comes with its ballot");
+        debug_assert_eq!(self.view.leader, self.view.ballot.owner(), "a leader owns its ballot");
+        if let Phase::Leader(leading) = &self.state {
+            leading.proposer.check_invariants(chosen_upto);
+            debug_assert_eq!(leading.proposer.ballot(), promised, "I14: a higher promise ends a leadership");
+            debug_assert_eq!(self.view.ballot, promised, "a leader follows no other server");
+            debug_assert_eq!(self.view.leading, leading.started, "I16: a leader serves once it has started");
+            debug_assert!(
+                !leading.started || leading.proposer.start() <= chosen_upto,
+                "I16: its start is chosen"
+            );
+        }
     }
 
     /// When the next [`Event::Tick`] is due.

@@ -64,6 +64,7 @@ impl Engine {
         let before = self.learner.chosen_upto();
         let mut membership_changed = self.configs.pending(before);
         while let Some((slot, value)) = self.learner.advance() {
+            assert!(slot > before, "I8: no slot is applied twice");
             if let Value::Config { config, .. } = &value
                 && self.configs.admits(slot)
             {

@@ -91,6 +91,8 @@ impl Engine {
             }
             Prepared::Duplicate => {}
         }
+        assert_eq!(ballot, self.acceptor.promised(), "I1: only the current promise is reported");
+        assert!(from_slot > self.learner.floor(), "I13: a released vote is never reported as none");
         for part in self.promise_parts(ballot, from_slot) {
             let envelope = self.addressing.envelope(from, Message::Promise(part));
             self.hold_promise(Held::Send(envelope));
@@ -119,6 +121,7 @@ impl Engine {
 
     /// This server's promise for the slots from `from` on, in parts.
     pub(super) fn promise_parts(&mut self, ballot: Ballot, from: Slot) -> Vec<Promise> {
+        assert!(ballot <= self.acceptor.promised(), "I9: a promise is made before it is reported");
         self.promises_sent += 1;
         let chosen_upto = self.learner.chosen_upto();
         let mut items: Vec<(Slot, Report)> = Vec::new();
@@ -133,6 +136,7 @@ impl Engine {
         items.extend(beyond.map(|(slot, value)| (slot, Report::Chosen { value: value.clone() })));
         items.extend(self.acceptor.reports(open).filter(|(slot, _)| self.learner.value(*slot).is_none()));
         items.sort_by_key(|(slot, _)| *slot);
+        debug_assert!(items.is_sorted_by(|a, b| a.0 < b.0), "a promise reports each slot once");
         let parts = into_parts(items);
         let count = parts.len() as u32;
         let part = |(number, items)| Promise {

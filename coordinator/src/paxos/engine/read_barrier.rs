@@ -111,9 +111,11 @@ impl Engine {
     pub(super) fn advance_barriers(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &mut self.state else { return };
         let confirmed = leading.leader_lease.confirmed_round(self.configs.open(self.learner.chosen_upto()));
+        assert!(confirmed <= leading.leader_lease.round(), "I16: a read waits for a later round");
         let barriers = &mut leading.barriers;
         if let Some((_, slot, readers)) = barriers.in_flight.take_if(|(round, _, _)| *round <= confirmed) {
             assert!(slot <= self.learner.chosen_upto(), "I16: a leader has applied its read index");
+            assert!(leading.started, "I16: a leader serves reads after its `LeaderStart`");
             for reader in readers {
                 respond(reader, slot, step.actions, &self.addressing);
             }
@@ -133,6 +135,7 @@ impl Engine {
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
             return;
         }
+        assert!(reads.waiting.len() <= READS_LIMIT, "waiting reads are bounded");
         reads.last += 1;
         let (id, waiting) = (reads.last, std::mem::take(&mut reads.waiting));
         reads.in_flight =

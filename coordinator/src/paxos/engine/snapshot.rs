@@ -38,6 +38,7 @@ impl Stored {
         if self.snapshots.len() > OFFERED {
             self.snapshots.pop_front();
         }
+        debug_assert!(self.snapshots.iter().is_sorted_by(|a, b| a.slot < b.slot), "the newest is offered");
     }
 
     fn newest(&self) -> Option<SnapshotMeta> {

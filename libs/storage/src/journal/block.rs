@@ -63,6 +63,7 @@ pub(super) fn encode<'a>(
     entries_len: usize,
     out: &mut [u8],
 ) -> usize {
+    debug_assert_eq!(entries.clone().map(entry_len).sum::<usize>(), entries_len, "replay reads all entries");
     let text_len = TEXT_HEAD + entries_len;
     let total = disk_len(entries_len);
     let out = &mut out[..total];

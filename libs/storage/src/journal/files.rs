@@ -212,6 +212,7 @@ impl Files {
 
     /// Appends a durable file to the sequence.
     fn add(&mut self, number: u64) -> Result<(), JournalError> {
+        debug_assert!(self.live.last() < Some(&number), "file numbers ascend");
         if !self.is_chain() {
             let noted = newest::write(self.disk.as_ref(), &self.dir, Some(number));
             noted.map_err(|source| self.failed("record", number, source))?;
@@ -322,6 +323,7 @@ impl Files {
 
     /// A plain file as file `number`. Neither the prepared file nor any before it is used again.
     pub(super) fn erase_before(&mut self, number: u64) -> Result<JournalFile, JournalError> {
+        debug_assert!(number >= self.erased_before, "an erased file stays erased");
         self.await_preparation();
         // A prepared file that is already named is truncated.
         self.live.pop_if(|last| *last == number);
@@ -374,6 +376,7 @@ impl Files {
     /// The oldest file as file `number`, if nothing in it is needed any more.
     fn recycle(&mut self, number: u64, released: u64) -> Result<Option<JournalFile>, JournalError> {
         let Some(free) = self.take_free(released) else { return Ok(None) };
+        assert!(free < released, "only a released file is overwritten");
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("recycle a file of", &dir, source);
         let (from, path) = (self.path(free), self.path(number));

@@ -54,6 +54,7 @@ impl Inline {
 
     /// Returns false if a group waits for space.
     fn begin_groups(&mut self, shared: &Shared, can_wait: bool) -> bool {
+        assert!(self.unwritten.is_empty(), "earlier groups are written before more begin");
         let mut queue = shared.queue.lock();
         while queue.can_begin(DEPTH) {
             let is_last = queue.in_flight() + 1 == DEPTH;

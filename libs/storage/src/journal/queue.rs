@@ -84,6 +84,8 @@ impl Queue {
 
     /// Begins a group with the appends that fit into `capacity` bytes, and at least one.
     pub(super) fn begin(&mut self, capacity: usize) -> Group {
+        assert!(self.barrier.is_none(), "groups get their positions one at a time");
+        assert!(!self.appends.is_empty(), "a group has an append");
         let (mut appends, mut bytes) = (Vec::new(), 0);
         while let Some(append) =
             self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
@@ -91,6 +93,7 @@ impl Queue {
             bytes += append.bytes;
             appends.push(append);
         }
+        assert!(bytes <= self.bytes, "an append is pending until it is acknowledged");
         let in_flight = self.in_flight.len();
         let ticket = self.first_ticket + in_flight as u64;
         self.in_flight.push_back(InFlight::default());
@@ -106,7 +109,9 @@ impl Queue {
     }
 
     fn finish(&mut self, group: Group, result: Result<Lsn, JournalError>) {
+        assert!(group.ticket >= self.first_ticket, "a group is acknowledged after its write");
         let index = (group.ticket - self.first_ticket) as usize;
+        assert!(self.in_flight[index].finished.is_none(), "a group finishes once");
         if let Err(error) = &result {
             // The file's state after a failed write is unknown, so the journal never writes again.
             self.failed.get_or_insert_with(|| error.clone());
@@ -128,8 +133,11 @@ impl Queue {
         self.first_ticket += 1;
         self.bytes -= appends.iter().map(|append| append.bytes).sum::<usize>();
         if let Ok(end) = result {
+            debug_assert!(end.group > self.durable_end.group, "groups are acknowledged in order");
+            debug_assert!(end.position > self.durable_end.position, "the durable end only advances");
             self.durable_end = end;
         }
+        assert!(self.bytes == 0 || self.in_flight() + self.appends.len() > 0, "no pending byte leaks");
         Some((appends, result))
     }
 }

@@ -95,6 +95,7 @@ impl Threads<'_> {
         let placed = self.with_space(released, |released| self.writer.lock().place(group, released))?;
         if !placed.is_alone {
             let mut queue = self.shared.queue.lock();
+            assert_eq!(queue.barrier, Some(group.ticket), "a group lifts only its own barrier");
             queue.barrier = None;
             if queue.needs_thread() {
                 self.shared.work.notify_one();

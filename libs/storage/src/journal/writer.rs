@@ -50,6 +50,7 @@ impl Placed {
 
     /// Returns the group's end once it is durable; `None` if the disk is full.
     pub(super) fn write(&self, bytes: &[u8]) -> Result<Option<Lsn>, JournalError> {
+        assert_eq!(bytes.len(), block::disk_len(self.entries_len), "a group is written as a whole");
         let JournalFile { file, durable_writes, path, .. } = self.file.as_ref();
         let written = file.write_all_at(&[IoSlice::new(bytes)], self.at);
         match written.and_then(|()| if *durable_writes { Ok(()) } else { file.sync_data() }) {
@@ -85,6 +86,7 @@ impl Writer {
         let file_bytes = self.files.file_bytes() as u64;
         let entries_len = group.appends.iter().map(|append| append.bytes).sum();
         let len = block::disk_len(entries_len) as u64;
+        assert!(len <= file_bytes, "a group fits into a file");
         self.files.remove_erased(released.position / file_bytes);
         for has_moved in group.appends.iter().filter_map(|append| append.has_moved.as_ref()) {
             if !has_moved.load(Ordering::Relaxed) {
@@ -103,6 +105,9 @@ impl Writer {
         };
         let file = Arc::clone(self.current.as_ref().expect("ensure_space opened a file"));
         let at = self.last.position % file_bytes;
+        assert!(at + len <= file_bytes, "a group never spans two files");
+        debug_assert_eq!(self.last.position / file_bytes, file.number, "a position names its file");
+        debug_assert!(header.number > header.previous, "replay tells new sectors from stale ones by number");
         if at + len > PREPARE_AFTER.min(file_bytes / 4) {
             self.files.prepare_next(released.position / file_bytes);
             self.files.name_ready(file.number + 1);
@@ -118,6 +123,7 @@ impl Writer {
     /// Takes back the last position. Its number is skipped, so that its sectors can't pass for a part of the
     /// next group.
     pub(super) const fn abandon(&mut self, placed: &Placed) {
+        assert!(self.last.group == placed.header.number, "only the last position is taken back");
         self.last = Lsn { group: placed.header.previous, position: placed.header.position };
         self.has_gap = true;
     }
@@ -155,6 +161,7 @@ impl Writer {
             Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
             Err(error) => return Err(error),
         };
+        debug_assert!(file.number * file_bytes >= self.last.position, "no position is reused");
         self.last.position = file.number * file_bytes;
         self.current = Some(Arc::new(file));
         Ok(true)
