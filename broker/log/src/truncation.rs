@@ -73,6 +73,8 @@ impl Log {
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate_to(self.log_start())?;
         let mut writer = self.writer.lock();
+        // An empty log can still hold deleted batches, which must not follow the restart in the journal.
+        writer.unflushed.journal_held(self);
         if offset < self.log_start() {
             self.compaction.cancel_cleaning(&mut writer)?;
             let first = self.segments.read().first().map_or(offset, |first| first.base.min(offset));

@@ -1,4 +1,5 @@
 //! Logs on the simulated disk.
 
 mod log_crash;
+mod log_restart;
 mod log_times;
