@@ -1,5 +1,7 @@
 //! The acknowledgements of one partition in one request.
 
+use loggos_protocol::ids::Offset;
+
 use crate::Offsets;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +25,9 @@ pub enum AcknowledgeError {
     #[error("a renewal needs IsRenewAck")]
     UnannouncedRenewal,
     #[error("offset {0} has not been delivered")]
-    NotDelivered(i64),
+    NotDelivered(Offset),
     #[error("the member doesn't hold offset {0}; its lock may have expired")]
-    NotHeld(i64),
+    NotHeld(Offset),
     #[error("share.renew.acknowledge.enable is false for the group")]
     RenewalDisabled,
     #[error("too many records wait for delivery; redrive more when the group has taken them")]
@@ -45,7 +47,10 @@ impl Acknowledgements {
         use AcknowledgeType::{Accept, Gap, Reject, Release, Renew};
         let mut ranges: Vec<(Offsets, AcknowledgeType)> = Vec::new();
         for (first, last, types) in batches {
-            if first < ranges.last().map_or(0, |(before, _)| before.end) || last < first || last == i64::MAX {
+            if first < ranges.last().map_or(0, |(before, _)| before.end.raw())
+                || last < first
+                || last == i64::MAX
+            {
                 return Err(AcknowledgeError::Order);
             }
             let each = match types.len() as i64 {
@@ -63,10 +68,12 @@ impl Acknowledgements {
                     4 => return Err(AcknowledgeError::UnannouncedRenewal),
                     _ => return Err(AcknowledgeError::UnknownType(*code)),
                 };
-                let start = first + at;
+                let start = Offset::new(first + at);
                 match ranges.last_mut() {
-                    Some((before, same)) if (before.end, *same) == (start, kind) => before.end += each,
-                    _ => ranges.push((start..start + each, kind)),
+                    Some((before, same)) if (before.end, *same) == (start, kind) => {
+                        before.end = start.plus(each)
+                    }
+                    _ => ranges.push((start..start.plus(each), kind)),
                 }
             }
         }
@@ -87,7 +94,9 @@ mod tests {
     #[test]
     fn equal_neighbours_become_one_range() {
         let parsed = Acknowledgements::parse([(0, 4, &[1][..]), (5, 7, &[1, 3, 3]), (9, 9, &[3])], false);
-        assert_eq!(parsed, Ok(Acknowledgements(vec![(0..6, Accept), (6..8, Reject), (9..10, Reject)])));
+        let ranges = [(0..6, Accept), (6..8, Reject), (9..10, Reject)];
+        let ranges = ranges.map(|(raw, kind)| (Offset::new(raw.start)..Offset::new(raw.end), kind));
+        assert_eq!(parsed, Ok(Acknowledgements(ranges.into())));
     }
 
     #[test]

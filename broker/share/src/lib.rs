@@ -21,14 +21,24 @@ mod stored;
 mod tally;
 mod writer;
 
+use loggos_protocol::ids::Offset;
+
 pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
 pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status};
-pub use policy::{Now, Policy, Portion, WAITING_MAX};
+pub use policy::{AT_ONCE, Now, Policy, Portion, Turn, Uptime, WAITING_MAX};
 pub use stored::{Cause, Next, OpenRun, PendingLetters, Stored, StoredError};
 pub use tally::{Fate, Tally};
-pub use writer::{BaseChange, Outcome, Write};
+pub use writer::{BaseChange, NodeStat, Outcome, Write};
 
 /// A member's id.
 pub type MemberId = std::sync::Arc<str>;
 /// A half-open range of offsets.
-pub type Offsets = std::ops::Range<i64>;
+pub type Offsets = std::ops::Range<Offset>;
+
+/// An offset that no log reaches.
+pub const OFFSET_MAX: Offset = Offset::new(i64::MAX);
+
+/// The number of offsets in a range.
+pub fn len(offsets: &Offsets) -> i64 {
+    offsets.end.raw().saturating_sub(offsets.start.raw()).max(0)
+}

@@ -3,13 +3,15 @@
 //! Changes apply in memory at once and are never rolled back. A method that returns a sequence may be
 //! confirmed once that is [durable](SharePartition::durable); a leader that is fenced drops the whole state.
 
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp};
+
 use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
-use crate::policy::{Now, Policy, Portion};
-use crate::runs::{Queue, Run, Runs, State};
+use crate::policy::{AT_ONCE, Now, Policy, Portion, Uptime};
+use crate::runs::{Queue, RecordState, Run, Runs};
 use crate::stored::{Cause, Next, OpenRun, PendingLetters, Stored};
 use crate::tally::{Fate, Tally};
-use crate::writer::{Write, Writer};
-use crate::{MemberId, Offsets};
+use crate::writer::{NodeStat, Write, Writer};
+use crate::{MemberId, Offsets, len};
 
 /// The memory of a run and its index entry, roughly.
 const RUN_BYTES: usize = 160;
@@ -20,7 +22,7 @@ const LETTER_RUNS: usize = 256;
 #[derive(Clone, Debug)]
 pub struct LogBatch {
     pub offsets: Offsets,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +49,7 @@ impl Acquired {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Letters {
     /// Each offset with its delivery count, in ascending order.
-    pub records: Vec<(i64, u16, Cause)>,
+    pub records: Vec<(Offset, u16, Cause)>,
     /// The batch that they repeat.
     pub pending: Option<PendingLetters>,
     /// A record that fails again after this write needs another letter.
@@ -56,19 +58,19 @@ pub struct Letters {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenRecord {
-    pub offset: i64,
+    pub offset: Offset,
     pub holder: Option<MemberId>,
     pub delivery_count: u16,
-    /// The wall-clock time of its first delivery by this leader, or of the claim.
-    pub since: i64,
+    /// The time of its first delivery by this leader, or of the claim.
+    pub since: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The first unfinished offset.
-    pub start: i64,
+    pub start: Offset,
     /// The first offset that was never delivered.
-    pub end: i64,
+    pub end: Offset,
     pub acquired: i64,
     /// The records that wait for another delivery.
     pub waiting: i64,
@@ -85,18 +87,14 @@ pub struct SharePartition {
     pub policy: Policy,
     /// Counts until the caller takes it.
     pub tally: Tally,
-    leader_epoch: i32,
-    end: i64,
-    end_epoch: i32,
+    leader_epoch: LeaderEpoch,
+    end: Offset,
+    end_epoch: LeaderEpoch,
     runs: Runs,
     /// All its records are archiving.
     pending: Option<PendingLetters>,
     stores_pending: bool,
     writer: Writer,
-}
-
-const fn len(offsets: &Offsets) -> i64 {
-    offsets.end - offsets.start
 }
 
 /// Whether all records of a batch have been archiving since the write `sequence`.
@@ -108,24 +106,18 @@ fn are_archiving(runs: &Runs, batch: &PendingLetters, sequence: u64) -> bool {
 }
 
 impl SharePartition {
-    /// The state of the leader of `leader_epoch`, from a node of `version`. Its first write is the claim, and
+    /// The state of the leader of `leader_epoch`, from what `node` stores. Its first write is the claim, and
     /// nothing may be acquired before that is durable.
-    pub fn new(
-        stored: Stored,
-        (version, has_base): (i32, bool),
-        leader_epoch: i32,
-        policy: Policy,
-        now: Now,
-    ) -> Self {
+    pub fn new(stored: Stored, node: NodeStat, leader_epoch: LeaderEpoch, policy: Policy, now: Now) -> Self {
         let mut runs = Runs::default();
         for OpenRun { offsets, count, next } in stored.runs {
             let state = match next {
-                Next::Deliver { due } => State::Available { due },
-                Next::DeadLetter(cause) => State::Archiving(cause),
+                Next::Deliver { due } => RecordState::Available { due },
+                Next::DeadLetter(cause) => RecordState::Archiving(cause),
             };
             runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
         }
-        let (writer, tally) = (Writer::new(stored.sequence, version, has_base), Tally::default());
+        let (writer, tally) = (Writer::new(stored.sequence, node), Tally::default());
         // A truncation may have removed some of its records.
         let pending = stored.pending.filter(|pending| are_archiving(&runs, pending, 0));
         Self {
@@ -142,11 +134,11 @@ impl SharePartition {
     }
 
     /// The first offset from `from` on that can be acquired, if the log has it.
-    pub fn next_offset(&self, from: i64) -> Option<i64> {
+    pub fn next_offset(&self, from: Offset) -> Option<Offset> {
         if self.is_window_full() {
             return None;
         }
-        let retry = self.runs.queue(Queue::Fetch, from.saturating_add(1)).next();
+        let retry = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
         let new = (self.end >= from && !self.is_waiting_full()).then_some(self.end);
         retry.map(|run| run.offsets.start.max(from)).or(new)
     }
@@ -161,7 +153,6 @@ impl SharePartition {
         acquired: &mut Vec<Acquired>,
         now: Now,
     ) -> bool {
-        let lock = State::Acquired { holder: member.clone(), deadline: now.monotonic + self.policy.lock_ms };
         if portion.is_full() {
             return false;
         }
@@ -170,7 +161,7 @@ impl SharePartition {
             let free = self.policy.max_locks - self.runs.acquired;
             let mut most =
                 if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
-            let retry = self.runs.overlapping(start..start + 1).next();
+            let retry = self.runs.overlapping(start..start.next()).next();
             let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
             if let Some(run) = retry.filter(|run| run.count >= self.policy.delivery_limit)
                 && let Some(due) = self.policy.next_turn(portion, run.since, now)
@@ -179,14 +170,14 @@ impl SharePartition {
                 next = self.next_offset(end);
                 continue;
             }
-            let suspects = retry.and_then(|run| self.policy.suspects(run.count, end - start));
+            let suspects = retry.and_then(|run| self.policy.suspects(run.count, len(&(start..end))));
             if let Some(suspects) = suspects {
                 if !portion.is_empty {
                     return false;
                 }
                 (most, portion.left) = (most.min(suspects), 0);
             }
-            let offsets = start..end.min(start.saturating_add(most));
+            let offsets = start..start.plus(most.min(len(&(start..end))));
             let before = self.runs.take(offsets.clone(), |_| true).pop();
             let (count, since) = before.map_or((1, now.wall), |run| (run.count.saturating_add(1), run.since));
             if offsets.end > self.end {
@@ -194,19 +185,21 @@ impl SharePartition {
             }
             Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
             (portion.left, portion.is_empty) = (portion.left - len(&offsets), false);
-            self.runs.insert(Run {
-                offsets: offsets.clone(),
-                count,
-                state: lock.clone(),
-                sequence: 0,
-                since,
-            });
+            let state = self.lock(member, now);
+            self.runs.insert(Run { offsets: offsets.clone(), count, state, sequence: 0, since });
             if suspects.is_some() || portion.is_strict && portion.is_full() {
                 return false;
             }
             next = self.next_offset(offsets.end);
         }
         next.is_some() && !portion.is_full()
+    }
+
+    fn lock(&self, member: &MemberId, now: Now) -> RecordState {
+        RecordState::Acquired {
+            holder: member.clone(),
+            deadline: Uptime(now.monotonic.0 + self.policy.lock_ms),
+        }
     }
 
     /// Finishes offsets without a record to deliver: markers, aborted batches and the gaps of compaction.
@@ -219,10 +212,10 @@ impl SharePartition {
     }
 
     /// Finishes what retention has deleted. A holder may still acknowledge, and dead letters are still sent.
-    pub fn retain_from(&mut self, log_start: i64) {
-        self.tally.expired += self.finish_available(0..log_start) as u64;
+    pub fn retain_from(&mut self, log_start: Offset) {
+        self.tally.expired += self.finish_available(Offset::ZERO..log_start) as u64;
         if self.end < log_start {
-            self.tally.expired += (log_start - self.end) as u64;
+            self.tally.expired += len(&(self.end..log_start)) as u64;
             self.writer.change(self.end..log_start);
             // With the epoch of the old end, a successor that has deleted less would see a truncation.
             (self.end, self.end_epoch) = (log_start, self.leader_epoch);
@@ -230,7 +223,7 @@ impl SharePartition {
     }
 
     fn finish_available(&mut self, offsets: Offsets) -> i64 {
-        let finished = self.runs.take(offsets, |run| matches!(run.state, State::Available { .. }));
+        let finished = self.runs.take(offsets, Run::is_available);
         finished.iter().for_each(|run| _ = self.writer.change(run.offsets.clone()));
         finished.iter().map(|run| len(&run.offsets)).sum()
     }
@@ -290,10 +283,7 @@ impl SharePartition {
                 self.tally.rejected += records;
                 self.archive(run, Cause::Rejected);
             }
-            AcknowledgeType::Renew => {
-                let deadline = now.monotonic + self.policy.lock_ms;
-                self.runs.insert(Run { state: State::Acquired { holder: member.clone(), deadline }, ..run });
-            }
+            AcknowledgeType::Renew => self.runs.insert(Run { state: self.lock(member, now), ..run }),
         }
     }
 
@@ -302,7 +292,7 @@ impl SharePartition {
     pub fn release_all(&mut self, member: &MemberId, now: Now) {
         let held = self.take_held(member);
         let records: i64 = held.iter().map(|run| len(&run.offsets)).sum();
-        let extra = if records > 1 || self.policy.turn.1 > 1 { self.policy.extra_attempts } else { 0 };
+        let extra = if records > 1 || self.policy.turn.brokers > 1 { self.policy.extra_attempts } else { 0 };
         self.tally.released += records as u64;
         held.into_iter().for_each(|run| self.release(run, extra, now));
     }
@@ -311,7 +301,11 @@ impl SharePartition {
     /// Their stored form stays the same.
     pub fn revoke_all(&mut self, member: &MemberId) {
         for run in self.take_held(member) {
-            self.runs.insert(Run { count: run.count - 1, state: State::Available { due: 0 }, ..run });
+            self.runs.insert(Run {
+                count: run.count - 1,
+                state: RecordState::Available { due: AT_ONCE },
+                ..run
+            });
         }
     }
 
@@ -324,30 +318,33 @@ impl SharePartition {
 
     /// Expires locks and back-offs.
     pub fn advance(&mut self, now: Now) {
-        while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic) {
+        while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic.0) {
             self.tally.timed_out += len(&offsets) as u64;
             self.runs.take(offsets, |_| true).into_iter().for_each(|run| self.release(run, 0, now));
         }
         // A clock that was set back, or a lower maximum, must not keep records waiting.
-        let latest = now.wall.saturating_add(self.policy.delay_max_ms());
-        let too_late = self.runs.queue(Queue::Retry, latest.saturating_add(1));
+        let latest = now.wall_after(self.policy.delay_max_ms());
+        let too_late = self.runs.queue(Queue::Retry, latest.raw().saturating_add(1));
         for offsets in too_late.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
             self.set_due(offsets, latest);
         }
-        while let Some(offsets) = self.runs.due(Queue::Retry, now.wall) {
-            self.set_due(offsets, 0);
+        while let Some(offsets) = self.runs.due(Queue::Retry, now.wall.raw()) {
+            self.set_due(offsets, AT_ONCE);
         }
     }
 
     /// The milliseconds until the next lock or back-off expires.
     pub fn next_expiry_ms(&self, now: Now) -> Option<i64> {
         let left = |queue, now| Some(self.runs.first_rank(queue)?.saturating_sub(now).max(0));
-        left(Queue::Acknowledgement, now.monotonic).into_iter().chain(left(Queue::Retry, now.wall)).min()
+        left(Queue::Acknowledgement, now.monotonic.0)
+            .into_iter()
+            .chain(left(Queue::Retry, now.wall.raw()))
+            .min()
     }
 
-    fn set_due(&mut self, offsets: Offsets, due: i64) {
+    fn set_due(&mut self, offsets: Offsets, due: Timestamp) {
         for run in self.runs.take(offsets, |_| true) {
-            self.runs.insert(Run { state: State::Available { due }, ..run });
+            self.runs.insert(Run { state: RecordState::Available { due }, ..run });
         }
     }
 
@@ -355,13 +352,13 @@ impl SharePartition {
         if run.count >= self.policy.delivery_limit.saturating_add(extra_attempts) {
             return self.archive(run, Cause::DeliveryLimit);
         }
-        let state = State::Available { due: self.policy.due(run.offsets.start, run.count, now) };
+        let state = RecordState::Available { due: self.policy.due(run.offsets.start, run.count, now) };
         self.store(Run { state, ..run });
     }
 
     fn archive(&mut self, run: Run, cause: Cause) {
         if self.policy.has_dead_letters {
-            return self.store(Run { state: State::Archiving(cause), ..run });
+            return self.store(Run { state: RecordState::Archiving(cause), ..run });
         }
         self.tally
             .count(if cause == Cause::Rejected { Fate::Discarded } else { Fate::Dropped }, &run.offsets);
@@ -378,14 +375,13 @@ impl SharePartition {
         let repeated = self.pending.iter().flat_map(|pending| &pending.fates).flat_map(|(offsets, _)| {
             self.runs.overlapping(offsets.clone()).map(move |run| (run.within(offsets), run))
         });
-        let new = self.runs.queue(Queue::Letter, i64::MIN).take(if self.pending.is_some() {
-            0
-        } else {
-            LETTER_RUNS
-        });
+        let new_runs = if self.pending.is_some() { 0 } else { LETTER_RUNS };
+        let new = self.runs.queue(Queue::Letter, i64::MIN).take(new_runs);
         let records = repeated.chain(new.map(|run| (run.offsets.clone(), run))).flat_map(|(offsets, run)| {
-            let State::Archiving(cause) = run.state else { unreachable!("both lists have only such runs") };
-            offsets.map(move |offset| (offset, run.count, cause))
+            let RecordState::Archiving(cause) = run.state else {
+                unreachable!("both lists have only such runs")
+            };
+            (0..len(&offsets)).map(move |at| (offsets.start.plus(at), run.count, cause))
         });
         Letters {
             records: records.take(most).collect(),
@@ -405,14 +401,16 @@ impl SharePartition {
         &mut self,
         letters: &Letters,
         fates: &[Fate],
-        producer_id: i64,
-        base_sequence: i32,
+        producer_id: ProducerId,
+        base_sequence: Sequence,
     ) -> Option<u64> {
         let mut batch = PendingLetters { producer_id, base_sequence, fates: Vec::new() };
         for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
             match batch.fates.last_mut() {
-                Some((offsets, last)) if (offsets.end, *last) == (offset, *fate) => offsets.end += 1,
-                _ => batch.fates.push((offset..offset + 1, *fate)),
+                Some((offsets, last)) if (offsets.end, *last) == (offset, *fate) => {
+                    offsets.end = offset.next()
+                }
+                _ => batch.fates.push((offset..offset.next(), *fate)),
             }
         }
         if batch.fates.is_empty() || !are_archiving(&self.runs, &batch, letters.sequence) {
@@ -436,11 +434,11 @@ impl SharePartition {
         self.pending = None;
         let is_same = |run: &Run| run.is_archiving_since(letters.sequence);
         for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
-            if self.runs.take(offset..offset + 1, is_same).is_empty() {
+            if self.runs.take(offset..offset.next(), is_same).is_empty() {
                 continue;
             }
-            self.writer.change(offset..offset + 1);
-            self.tally.count(*fate, &(offset..offset + 1));
+            self.writer.change(offset..offset.next());
+            self.tally.count(*fate, &(offset..offset.next()));
         }
     }
 
@@ -448,18 +446,18 @@ impl SharePartition {
     /// are, so a repetition changes nothing.
     pub fn redrive(&mut self, ranges: &Acknowledgements, now: Now) -> Result<u64, AcknowledgeError> {
         let ranges: Vec<_> = ranges.ranges().map(|range| range.start..range.end.min(self.end)).collect();
-        let records: i64 = ranges.iter().map(|range| len(range).max(0)).sum();
+        let records: i64 = ranges.iter().map(len).sum();
         if self.runs.available + records > self.policy.waiting_max {
             return Err(AcknowledgeError::TooManyWaiting);
         }
         for range in ranges {
             // Its letter can be read before the leader has the confirmation.
-            self.runs.take(range.clone(), |run| matches!(run.state, State::Archiving(_)));
+            self.runs.take(range.clone(), |run| matches!(run.state, RecordState::Archiving(_)));
             let open: Vec<_> = self.runs.overlapping(range.clone()).map(|run| run.offsets.clone()).collect();
             let mut start = range.start;
             for open in open.into_iter().chain(std::iter::once(range.end..range.end)) {
                 if start < open.start {
-                    let (offsets, state) = (start..open.start, State::Available { due: 0 });
+                    let (offsets, state) = (start..open.start, RecordState::Available { due: AT_ONCE });
                     self.store(Run { offsets, count: 0, state, sequence: 0, since: now.wall });
                 }
                 start = open.end;
@@ -472,7 +470,7 @@ impl SharePartition {
 
     /// Forces a write, which fails if the node was reset or claimed meanwhile.
     pub fn recheck(&mut self) -> u64 {
-        self.writer.change(0..0)
+        self.writer.change(Offsets::default())
     }
 
     /// Whether there are changes, and no write in flight.
@@ -530,7 +528,7 @@ impl SharePartition {
         }
     }
 
-    fn start(&self) -> i64 {
+    fn start(&self) -> Offset {
         self.runs.first().map_or(self.end, |run| run.offsets.start)
     }
 

@@ -1,5 +1,7 @@
 //! The limits of delivery: those of a group, and those of one fetch.
 
+use loggos_protocol::ids::{Offset, Timestamp};
+
 /// While so many records of a partition wait for a retry or a dead letter, no new one is acquired.
 pub const WAITING_MAX: i64 = 10_000;
 /// A back-off varies by this share, so that records that failed together don't return together.
@@ -16,12 +18,35 @@ const SESSION_AGE_MIN_MS: i64 = 1000;
 const OPEN_ROUND: i64 = 8;
 const OVERDUE_MS: i64 = 300_000;
 
-/// Both clocks, in milliseconds. Due times are stored and so need the wall clock; locks must not depend on
-/// it.
+/// The due time of a record that has no back-off.
+pub const AT_ONCE: Timestamp = Timestamp::new(0);
+
+/// A reading of the monotonic clock, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Uptime(pub i64);
+
+/// Due times are stored and so need the wall clock; locks must not depend on it.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    pub wall: i64,
-    pub monotonic: i64,
+    pub wall: Timestamp,
+    pub monotonic: Uptime,
+}
+
+impl Now {
+    pub const fn ms_since(self, earlier: Uptime) -> i64 {
+        self.monotonic.0 - earlier.0
+    }
+
+    pub(crate) const fn wall_after(self, ms: i64) -> Timestamp {
+        Timestamp::new(self.wall.raw().saturating_add(ms))
+    }
+}
+
+/// This broker's position among the live brokers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    pub position: u16,
+    pub brokers: u16,
 }
 
 /// A group's configs.
@@ -38,50 +63,50 @@ pub struct Policy {
     pub waiting_max: i64,
     /// Attempts beyond the limit for a record whose member may have crashed over another record.
     pub extra_attempts: u16,
-    /// This broker's position among the live brokers, and their number.
-    pub turn: (u16, u16),
+    pub turn: Turn,
 }
 
 impl Policy {
-    /// When records from `offset` on are due after their delivery number `count`; 0 is at once.
-    pub(crate) fn due(&self, offset: i64, count: u16, now: Now) -> i64 {
+    /// When records from `offset` on are due after their delivery number `count`.
+    pub(crate) fn due(&self, offset: Offset, count: u16, now: Now) -> Timestamp {
         let delay = self.backoff_ms.saturating_mul(1 << count.saturating_sub(1).min(32));
         let delay = i128::from(delay.min(self.backoff_max_ms));
-        if self.turn.1 > 1 && count > self.delivery_limit && delay < i128::from(TURN_MS) {
+        if self.turn.brokers > 1 && count > self.delivery_limit && delay < i128::from(TURN_MS) {
             // A member that crashes in a loop must not use up all extra attempts in one turn.
-            return now.wall.saturating_add(TURN_MS);
+            return now.wall_after(TURN_MS);
         } else if delay <= 0 {
-            return 0;
+            return AT_ONCE;
         }
-        let random = (offset ^ now.wall << 20).cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let seed = offset.raw() ^ now.wall.raw() << 20;
+        let random = seed.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let percent = 100 - JITTER_PERCENT + random as i64 % (2 * JITTER_PERCENT + 1);
         let delay = (delay * i128::from(percent) / 100).min(self.backoff_max_ms.into());
-        now.wall.saturating_add(delay as i64)
+        now.wall_after(delay as i64)
     }
 
     /// When an extra attempt may be made next, unless this fetch may make one.
-    pub(crate) fn next_turn(&self, portion: &Portion, since: i64, now: Now) -> Option<i64> {
-        let (position, brokers) = self.turn;
-        let elapsed = (now.wall - i64::from(position) * TURN_MS).rem_euclid(self.round_ms());
+    pub(crate) fn next_turn(&self, portion: &Portion, since: Timestamp, now: Now) -> Option<Timestamp> {
+        let (Turn { position, brokers }, wall) = (self.turn, now.wall.raw());
+        let elapsed = (wall - i64::from(position) * TURN_MS).rem_euclid(self.round_ms());
         let is_trusted =
-            portion.session_age_ms >= SESSION_AGE_MIN_MS || now.wall / self.round_ms() % OPEN_ROUND == 0;
-        if brokers <= 1 || now.wall - since >= OVERDUE_MS {
+            portion.session_age_ms >= SESSION_AGE_MIN_MS || wall / self.round_ms() % OPEN_ROUND == 0;
+        if brokers <= 1 || wall - since.raw() >= OVERDUE_MS {
             None
         } else if elapsed >= TURN_OPEN_MS {
-            Some(now.wall - elapsed + self.round_ms())
+            Some(now.wall_after(self.round_ms() - elapsed))
         } else {
             // Another member may still take this turn.
-            (!is_trusted).then_some(now.wall + TURN_OPEN_MS / 5)
+            (!is_trusted).then_some(now.wall_after(TURN_OPEN_MS / 5))
         }
     }
 
     fn round_ms(&self) -> i64 {
-        i64::from(self.turn.1.max(1)) * TURN_MS
+        i64::from(self.turn.brokers.max(1)) * TURN_MS
     }
 
     /// The longest that a record waits for its next attempt.
     pub(crate) fn delay_max_ms(&self) -> i64 {
-        self.backoff_max_ms.max(if self.turn.1 > 1 { self.round_ms() } else { 0 })
+        self.backoff_max_ms.max(if self.turn.brokers > 1 { self.round_ms() } else { 0 })
     }
 
     /// How many of `len` records that have failed `count` times go into one fetch, with no others. Halving

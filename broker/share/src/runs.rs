@@ -3,20 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_protocol::ids::{Offset, Timestamp};
+
 use crate::stored::{Cause, Next, OpenRun};
-use crate::{MemberId, Offsets};
+use crate::{AT_ONCE, MemberId, OFFSET_MAX, Offsets, Uptime, len};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum State {
-    /// `due` is a wall-clock time, or 0.
-    Available {
-        due: i64,
-    },
-    /// `deadline` is a monotonic time.
-    Acquired {
-        holder: MemberId,
-        deadline: i64,
-    },
+pub(crate) enum RecordState {
+    Available { due: Timestamp },
+    Acquired { holder: MemberId, deadline: Uptime },
     Archiving(Cause),
 }
 
@@ -25,11 +20,11 @@ pub(crate) struct Run {
     pub offsets: Offsets,
     /// The deliveries, with the current one.
     pub count: u16,
-    pub state: State,
+    pub state: RecordState,
     /// The write that stores this state. The run is not delivered or dead-lettered before that is durable.
     pub sequence: u64,
-    /// The wall-clock time of its first delivery by this leader, or of the claim.
-    pub since: i64,
+    /// The time of its first delivery by this leader, or of the claim.
+    pub since: Timestamp,
 }
 
 impl Run {
@@ -39,13 +34,17 @@ impl Run {
     }
 
     pub const fn is_archiving_since(&self, sequence: u64) -> bool {
-        matches!(self.state, State::Archiving(_)) && self.sequence <= sequence
+        matches!(self.state, RecordState::Archiving(_)) && self.sequence <= sequence
+    }
+
+    pub const fn is_available(&self) -> bool {
+        matches!(self.state, RecordState::Available { .. })
     }
 
     pub const fn holder(&self) -> Option<&MemberId> {
         match &self.state {
-            State::Acquired { holder, .. } => Some(holder),
-            State::Available { .. } | State::Archiving(_) => None,
+            RecordState::Acquired { holder, .. } => Some(holder),
+            RecordState::Available { .. } | RecordState::Archiving(_) => None,
         }
     }
 }
@@ -66,9 +65,9 @@ pub(crate) enum Queue {
 
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
-    by_start: BTreeMap<i64, Run>,
+    by_start: BTreeMap<Offset, Run>,
     /// Each run's queue, its rank there, and its start.
-    index: BTreeSet<(Queue, i64, i64)>,
+    index: BTreeSet<(Queue, i64, Offset)>,
     durable: u64,
     pub available: i64,
     pub acquired: i64,
@@ -86,19 +85,20 @@ impl Runs {
 
     /// The runs of a queue in its order, from `rank` on.
     pub fn queue(&self, queue: Queue, rank: i64) -> impl Iterator<Item = &Run> {
-        let keys = self.index.range((queue, rank, i64::MIN)..=(queue, i64::MAX, i64::MAX));
+        let keys = self.index.range((queue, rank, Offset::ZERO)..=(queue, i64::MAX, OFFSET_MAX));
         keys.map(|(_, _, start)| &self.by_start[start])
     }
 
     /// The lowest rank in a queue.
     pub fn first_rank(&self, queue: Queue) -> Option<i64> {
-        let mut keys = self.index.range((queue, i64::MIN, i64::MIN)..=(queue, i64::MAX, i64::MAX));
+        let mut keys = self.index.range((queue, i64::MIN, Offset::ZERO)..=(queue, i64::MAX, OFFSET_MAX));
         keys.next().map(|(_, rank, _)| *rank)
     }
 
     /// The first run of a queue, if its rank is at most `rank`.
     pub fn due(&self, queue: Queue, rank: i64) -> Option<Offsets> {
-        let (_, _, start) = self.index.range((queue, i64::MIN, i64::MIN)..=(queue, rank, i64::MAX)).next()?;
+        let (_, _, start) =
+            self.index.range((queue, i64::MIN, Offset::ZERO)..=(queue, rank, OFFSET_MAX)).next()?;
         Some(self.by_start[start].offsets.clone())
     }
 
@@ -155,9 +155,9 @@ impl Runs {
             for run in self.overlapping(range.clone()) {
                 let offsets = run.within(&range);
                 let (count, next) = match run.state {
-                    State::Available { due } => (run.count, Next::Deliver { due }),
-                    State::Acquired { .. } => (run.count - 1, Next::Deliver { due: 0 }),
-                    State::Archiving(cause) => (run.count, Next::DeadLetter(cause)),
+                    RecordState::Available { due } => (run.count, Next::Deliver { due }),
+                    RecordState::Acquired { .. } => (run.count - 1, Next::Deliver { due: AT_ONCE }),
+                    RecordState::Archiving(cause) => (run.count, Next::DeadLetter(cause)),
                 };
                 match stored.last_mut() {
                     Some(last)
@@ -174,33 +174,33 @@ impl Runs {
 
     fn add(&mut self, run: Run) {
         assert!(!run.offsets.is_empty(), "a run has a record");
-        *self.records_in(&run.state) += run.offsets.end - run.offsets.start;
+        *self.records_in(&run.state) += len(&run.offsets);
         self.index.insert(self.key(&run));
         self.by_start.insert(run.offsets.start, run);
     }
 
-    fn remove(&mut self, start: i64) -> Run {
+    fn remove(&mut self, start: Offset) -> Run {
         let run = self.by_start.remove(&start).expect("the caller has found the run");
-        *self.records_in(&run.state) -= run.offsets.end - run.offsets.start;
+        *self.records_in(&run.state) -= len(&run.offsets);
         assert!(self.index.remove(&self.key(&run)), "each run is in one queue");
         run
     }
 
-    const fn records_in(&mut self, state: &State) -> &mut i64 {
+    const fn records_in(&mut self, state: &RecordState) -> &mut i64 {
         match state {
-            State::Available { .. } => &mut self.available,
-            State::Acquired { .. } => &mut self.acquired,
-            State::Archiving(_) => &mut self.archiving,
+            RecordState::Available { .. } => &mut self.available,
+            RecordState::Acquired { .. } => &mut self.acquired,
+            RecordState::Archiving(_) => &mut self.archiving,
         }
     }
 
-    const fn key(&self, run: &Run) -> (Queue, i64, i64) {
+    const fn key(&self, run: &Run) -> (Queue, i64, Offset) {
         let (queue, rank) = match run.state {
             _ if run.sequence > self.durable => (Queue::Write, run.sequence as i64),
-            State::Acquired { deadline, .. } => (Queue::Acknowledgement, deadline),
-            State::Available { due: 0 } => (Queue::Fetch, run.offsets.end),
-            State::Available { due } => (Queue::Retry, due),
-            State::Archiving(_) => (Queue::Letter, run.offsets.end),
+            RecordState::Acquired { deadline, .. } => (Queue::Acknowledgement, deadline.0),
+            RecordState::Available { due: AT_ONCE } => (Queue::Fetch, run.offsets.end.raw()),
+            RecordState::Available { due } => (Queue::Retry, due.raw()),
+            RecordState::Archiving(_) => (Queue::Letter, run.offsets.end.raw()),
         };
         (queue, rank, run.offsets.start)
     }

@@ -2,8 +2,9 @@
 //! docs/reference/formats.md has the bytes.
 
 use loggos_protocol::coding::{BufExt, VARLONG_BYTES, put_varint};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp};
 
-use crate::{Fate, Offsets};
+use crate::{AT_ONCE, Fate, OFFSET_MAX, Offsets, len};
 
 const FORMAT: u64 = 1;
 const PENDING_TAG: u64 = 1;
@@ -18,9 +19,9 @@ pub enum Cause {
 /// What happens next to an unfinished record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It is delivered from this wall-clock time on; 0 is at once.
+    /// It is delivered from this time on, or [`AT_ONCE`].
     Deliver {
-        due: i64,
+        due: Timestamp,
     },
     DeadLetter(Cause),
 }
@@ -38,8 +39,8 @@ pub struct OpenRun {
 /// sequence, so the target appends it once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingLetters {
-    pub producer_id: i64,
-    pub base_sequence: i32,
+    pub producer_id: ProducerId,
+    pub base_sequence: Sequence,
     /// Its records in ascending order. A loss means that some attempt lacked their copies.
     pub fates: Vec<(Offsets, Fate)>,
 }
@@ -48,8 +49,8 @@ impl PendingLetters {
     /// The tagged field that ends a node.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (mut field, mut value) = (Output::default(), Output::default());
-        value.number(self.producer_id as u64);
-        value.number(self.base_sequence as u64);
+        value.number(self.producer_id.raw() as u64);
+        value.number(self.base_sequence.raw() as u64);
         value.list(&self.fates, |out, (offsets, fate)| {
             out.offsets(offsets);
             out.number(*fate as u64);
@@ -61,7 +62,7 @@ impl PendingLetters {
 
     fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let mut input = Input { bytes, position: 0 };
-        let (producer_id, base_sequence) = (input.number()?, input.number()?);
+        let (producer_id, base_sequence) = (ProducerId::new(input.number()?), Sequence::new(input.number()?));
         let fates = input.list(|input| {
             let (offsets, code) = (input.offsets()?, input.number::<u64>()?);
             let fate = [Fate::DeadLettered, Fate::Dropped, Fate::Expired]
@@ -79,14 +80,14 @@ impl PendingLetters {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// The writer's leader epoch, or -1.
-    pub leader_epoch: i32,
+    /// The writer's leader epoch, if a leader wrote it.
+    pub leader_epoch: LeaderEpoch,
     /// Counts the writes of leaders.
     pub sequence: u64,
     /// The first offset that was never delivered.
-    pub end: i64,
-    /// The leader epoch of the batch before `end`, or of the leader that found it deleted; or -1.
-    pub end_epoch: i32,
+    pub end: Offset,
+    /// The leader epoch of the batch before `end`, or of the leader that found it deleted, if that is known.
+    pub end_epoch: LeaderEpoch,
     /// In ascending order. All other offsets before `end` are finished.
     pub runs: Vec<OpenRun>,
     pub pending: Option<PendingLetters>,
@@ -113,43 +114,44 @@ pub(crate) struct Overlay {
 
 impl Stored {
     /// The state in which delivery begins at `offset`.
-    pub fn starting_at(offset: i64) -> Self {
+    pub fn starting_at(offset: Offset) -> Self {
         Self {
-            leader_epoch: -1,
+            leader_epoch: LeaderEpoch::NONE,
             sequence: 0,
-            end: offset.max(0),
-            end_epoch: -1,
+            end: offset.max(Offset::ZERO),
+            end_epoch: LeaderEpoch::NONE,
             runs: Vec::new(),
             pending: None,
         }
     }
 
     /// The first unfinished offset.
-    pub fn start(&self) -> i64 {
+    pub fn start(&self) -> Offset {
         self.runs.first().map_or(self.end, |run| run.offsets.start)
     }
 
     /// How many offsets of a log are unfinished. Those that retention has deleted don't count.
     pub fn lag(&self, log: Offsets) -> i64 {
-        let open = self.runs.iter().map(|run| run.offsets.clone()).chain(std::iter::once(self.end..i64::MAX));
-        open.map(|open| open.end.min(log.end).saturating_sub(open.start.max(log.start)).max(0)).sum()
+        let open =
+            self.runs.iter().map(|run| run.offsets.clone()).chain(std::iter::once(self.end..OFFSET_MAX));
+        open.map(|open| len(&(open.start.max(log.start)..open.end.min(log.end)))).sum()
     }
 
     /// The part of the lag that waits neither for a time after `now` nor for a dead letter.
-    pub fn backlog(mut self, log: Offsets, now: i64) -> i64 {
+    pub fn backlog(mut self, log: Offsets, now: Timestamp) -> i64 {
         self.runs.retain(|run| matches!(run.next, Next::Deliver { due } if due <= now));
         self.lag(log)
     }
 
     /// Whether a leader has work without any member: to count deleted records, or to write letters.
-    pub fn needs_leader(&self, log_start: i64) -> bool {
+    pub fn needs_leader(&self, log_start: Offset) -> bool {
         self.start() < log_start || self.runs.iter().any(|run| matches!(run.next, Next::DeadLetter(_)))
     }
 
     /// Forgets everything from `offset` on, because the log will have other records there.
-    pub fn truncate(&mut self, offset: i64) {
+    pub fn truncate(&mut self, offset: Offset) {
         if offset < self.end {
-            (self.end, self.end_epoch) = (offset.max(0), -1);
+            (self.end, self.end_epoch) = (offset.max(Offset::ZERO), LeaderEpoch::NONE);
             self.runs.retain_mut(|run| {
                 run.offsets.end = run.offsets.end.min(offset);
                 !run.offsets.is_empty()
@@ -164,9 +166,9 @@ impl Stored {
 
     pub(crate) fn encode_over(&self, overlay: Option<&Overlay>) -> Vec<u8> {
         let mut out = Output::default();
-        let epoch = |epoch: i32| (i64::from(epoch) + 1) as u64;
+        let epoch = |epoch: LeaderEpoch| (i64::from(epoch.raw()) + 1) as u64;
         for number in
-            [FORMAT, epoch(self.leader_epoch), self.sequence, self.end as u64, epoch(self.end_epoch)]
+            [FORMAT, epoch(self.leader_epoch), self.sequence, self.end.raw() as u64, epoch(self.end_epoch)]
         {
             out.number(number);
         }
@@ -178,14 +180,14 @@ impl Stored {
         out.list(&self.runs, |out, run| {
             out.offsets(&run.offsets);
             let kind = match run.next {
-                Next::Deliver { due: 0 } => 0,
+                Next::Deliver { due: AT_ONCE } => 0,
                 Next::Deliver { .. } => 1,
                 Next::DeadLetter(Cause::Rejected) => 2,
                 Next::DeadLetter(Cause::DeliveryLimit) => 3,
             };
             out.number(u64::from(run.count) << 2 | kind);
             if let (1, Next::Deliver { due }) = (kind, run.next) {
-                let change = due.wrapping_sub(std::mem::replace(&mut last_due, due));
+                let change = due.raw().wrapping_sub(std::mem::replace(&mut last_due, due.raw()));
                 out.number((change << 1 ^ change >> 63) as u64);
             }
         });
@@ -241,10 +243,11 @@ impl Output {
     }
 
     fn offsets(&mut self, offsets: &Offsets) {
-        assert!(self.position <= offsets.start && offsets.start < offsets.end, "ranges ascend");
-        self.number((offsets.start - self.position) as u64);
-        self.number((offsets.end - offsets.start) as u64);
-        self.position = offsets.end;
+        let (start, end) = (offsets.start.raw(), offsets.end.raw());
+        assert!(self.position <= start && start < end, "ranges ascend");
+        self.number((start - self.position) as u64);
+        self.number((end - start) as u64);
+        self.position = end;
     }
 
     fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
@@ -268,7 +271,7 @@ impl Input<'_> {
             format => return Err(StoredError::Format(format)),
         }
         let (leader_epoch, sequence) = (input.epoch()?, input.number::<i64>()? as u64);
-        let (end, end_epoch) = (input.number()?, input.epoch()?);
+        let (end, end_epoch) = (Offset::new(input.number()?), input.epoch()?);
         let overlay = match input.number()? {
             0 => None,
             base_sequence => Some(Overlay { base_sequence, replaced: input.list(Input::offsets)? }),
@@ -277,11 +280,11 @@ impl Input<'_> {
         let runs = input.list(|input| {
             let (offsets, state) = (input.offsets()?, input.number::<u64>()?);
             let next = match state & 3 {
-                0 => Next::Deliver { due: 0 },
+                0 => Next::Deliver { due: AT_ONCE },
                 1 => {
                     let change: u64 = input.number()?;
                     due = due.wrapping_add((change >> 1) as i64 ^ -((change & 1) as i64));
-                    Next::Deliver { due }
+                    Next::Deliver { due: Timestamp::new(due) }
                 }
                 2 => Next::DeadLetter(Cause::Rejected),
                 _ => Next::DeadLetter(Cause::DeliveryLimit),
@@ -312,15 +315,15 @@ impl Input<'_> {
         number.and_then(|number| T::try_from(number).ok()).ok_or(StoredError::Corrupt)
     }
 
-    fn epoch(&mut self) -> Result<i32, StoredError> {
-        i32::try_from(self.number::<i64>()? - 1).or(Err(StoredError::Corrupt))
+    fn epoch(&mut self) -> Result<LeaderEpoch, StoredError> {
+        i32::try_from(self.number::<i64>()? - 1).map(LeaderEpoch::new).or(Err(StoredError::Corrupt))
     }
 
     fn offsets(&mut self) -> Result<Offsets, StoredError> {
         let start = self.position.checked_add(self.number()?).ok_or(StoredError::Corrupt)?;
         let end = start.checked_add(self.number()?).filter(|end| *end > start);
         self.position = end.ok_or(StoredError::Corrupt)?;
-        Ok(start..self.position)
+        Ok(Offset::new(start)..Offset::new(self.position))
     }
 
     fn list<T>(
@@ -338,25 +341,29 @@ mod tests {
 
     use super::*;
 
+    fn range(raw: std::ops::Range<i64>) -> Offsets {
+        Offset::new(raw.start)..Offset::new(raw.end)
+    }
+
     fn random(rng: &mut StdRng) -> Stored {
         let mut end = rng.random_range(0..1 << 40);
         let runs = (0..rng.random_range(0..20)).map(|_| {
             let start = end + rng.random_range(0..3);
             end = start + rng.random_range(1..500);
             let next = match rng.random_range(0..4) {
-                0 => Next::Deliver { due: 0 },
-                1 => Next::Deliver { due: rng.random() },
+                0 => Next::Deliver { due: AT_ONCE },
+                1 => Next::Deliver { due: Timestamp::new(rng.random()) },
                 2 => Next::DeadLetter(Cause::Rejected),
                 _ => Next::DeadLetter(Cause::DeliveryLimit),
             };
-            OpenRun { offsets: start..end, count: rng.random(), next }
+            OpenRun { offsets: range(start..end), count: rng.random(), next }
         });
         let runs = runs.collect();
         Stored {
-            leader_epoch: rng.random_range(-1..=i32::MAX),
+            leader_epoch: LeaderEpoch::new(rng.random_range(-1..=i32::MAX)),
             sequence: 7,
-            end,
-            end_epoch: 3,
+            end: Offset::new(end),
+            end_epoch: LeaderEpoch::new(3),
             runs,
             pending: None,
         }
@@ -370,26 +377,31 @@ mod tests {
             let mut bytes = stored.encode();
             assert_eq!(Stored::decode(&bytes, None), Ok(Some(stored.clone())), "seed {seed}");
             assert!(Stored::decode(&bytes[..rng.random_range(1..bytes.len())], None).is_err());
-            let fates = vec![(1..3, Fate::DeadLettered), (3..4, Fate::Expired), (9..12, Fate::Dropped)];
-            let pending = Some(PendingLetters { producer_id: stored.end, base_sequence: i32::MAX, fates });
+            let fates = vec![
+                (range(1..3), Fate::DeadLettered),
+                (range(3..4), Fate::Expired),
+                (range(9..12), Fate::Dropped),
+            ];
+            let (producer_id, base_sequence) = (ProducerId::new(stored.end.raw()), Sequence::new(i32::MAX));
+            let pending = Some(PendingLetters { producer_id, base_sequence, fates });
             let stored = Stored { pending, ..stored };
             bytes = stored.encode();
             assert_eq!(Stored::decode(&bytes, None), Ok(Some(stored.clone())), "seed {seed}");
             let at = rng.random_range(0..bytes.len());
             bytes[at] = rng.random();
             if let Ok(Some(other)) = Stored::decode(&bytes, Some(&stored.encode())) {
-                assert!(other.start() <= other.end && other.lag(0..other.end) >= 0);
+                assert!(other.start() <= other.end && other.lag(Offset::ZERO..other.end) >= 0);
             }
         }
     }
 
     #[test]
     fn lag_counts_the_open_offsets_that_the_log_has() {
-        let run = |offsets| OpenRun { offsets, count: 1, next: Next::Deliver { due: 0 } };
-        let mut stored = Stored { runs: vec![run(2..4), run(7..9)], ..Stored::starting_at(10) };
-        assert_eq!([0..10, 3..15, 12..15, 0..8].map(|log| stored.lag(log)), [4, 8, 3, 3]);
-        stored.truncate(8);
-        assert_eq!((stored.start(), stored.end, stored.lag(0..8)), (2, 8, 3));
+        let run = |raw| OpenRun { offsets: range(raw), count: 1, next: Next::Deliver { due: AT_ONCE } };
+        let mut stored = Stored { runs: vec![run(2..4), run(7..9)], ..Stored::starting_at(Offset::new(10)) };
+        assert_eq!([0..10, 3..15, 12..15, 0..8].map(|log| stored.lag(range(log))), [4, 8, 3, 3]);
+        stored.truncate(Offset::new(8));
+        assert_eq!((stored.start().raw(), stored.end.raw(), stored.lag(range(0..8))), (2, 8, 3));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! What has become of how many records. Each finished record is accepted, or has one [`Fate`].
 
-use crate::Offsets;
+use loggos_protocol::ids::Offset;
+
+use crate::{Offsets, len};
 
 /// The end of a record that no member has accepted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,17 +25,19 @@ pub struct Tally {
     pub dead_lettered: u64,
     pub discarded: u64,
     pub dropped: u64,
-    pub last_dropped: i64,
+    pub last_dropped: Offset,
     pub expired: u64,
 }
 
 impl Tally {
-    pub(crate) const fn count(&mut self, fate: Fate, offsets: &Offsets) {
-        let records = offsets.end.abs_diff(offsets.start);
+    pub(crate) fn count(&mut self, fate: Fate, offsets: &Offsets) {
+        let records = len(offsets) as u64;
         match fate {
             Fate::DeadLettered => self.dead_lettered += records,
             Fate::Discarded => self.discarded += records,
-            Fate::Dropped => (self.dropped, self.last_dropped) = (self.dropped + records, offsets.end - 1),
+            Fate::Dropped => {
+                (self.dropped, self.last_dropped) = (self.dropped + records, offsets.end.plus(-1))
+            }
             Fate::Expired => self.expired += records,
         }
     }

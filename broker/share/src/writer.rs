@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use loggos_protocol::ids::Offset;
+
 use crate::Offsets;
 use crate::runs::Runs;
 use crate::stored::{Overlay, PendingLetters, Stored};
@@ -11,6 +13,13 @@ use crate::stored::{Overlay, PendingLetters, Stored};
 const NODE_BYTES: usize = 1 << 10;
 /// So few runs need no base.
 const FEW_RUNS: usize = 32;
+
+/// What the next write must know of a state's node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NodeStat {
+    pub version: i32,
+    pub has_base: bool,
+}
 
 /// What a write does to the child `base`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,9 +71,9 @@ impl Write {
 #[derive(Debug)]
 struct Base {
     sequence: u64,
-    end: i64,
+    end: Offset,
     /// The ends of the ranges that have changed since, by their starts.
-    changed: BTreeMap<i64, i64>,
+    changed: BTreeMap<Offset, Offset>,
 }
 
 #[derive(Debug)]
@@ -75,15 +84,14 @@ pub(crate) struct Writer {
     taken: u64,
     is_dirty: bool,
     is_claimed: bool,
-    version: i32,
-    has_base_node: bool,
+    node: NodeStat,
     base: Option<Base>,
 }
 
 impl Writer {
-    pub const fn new(sequence: u64, version: i32, has_base_node: bool) -> Self {
+    pub const fn new(sequence: u64, node: NodeStat) -> Self {
         let (durable, taken) = (sequence, sequence);
-        Self { durable, taken, is_dirty: true, is_claimed: false, version, has_base_node, base: None }
+        Self { durable, taken, is_dirty: true, is_claimed: false, node, base: None }
     }
 
     pub const fn durable(&self) -> u64 {
@@ -133,18 +141,19 @@ impl Writer {
             None => self.rewrite(head, runs),
         };
         node.extend(pending.iter().flat_map(PendingLetters::encode));
-        Write { sequence: self.taken, version: self.version, node, base, is_claim: !self.is_claimed }
+        Write { sequence: self.taken, version: self.node.version, node, base, is_claim: !self.is_claimed }
     }
 
     fn rewrite(&mut self, head: Stored, runs: &Runs) -> (Vec<u8>, BaseChange) {
         let whole =
-            Stored { runs: runs.stored(std::iter::once(0..head.end)), pending: None, ..head }.encode();
+            Stored { runs: runs.stored(std::iter::once(Offset::ZERO..head.end)), pending: None, ..head }
+                .encode();
         let is_large = whole.len() > NODE_BYTES;
         self.base =
             is_large.then(|| Base { sequence: head.sequence, end: head.end, changed: BTreeMap::new() });
         let no_changes =
             || head.encode_over(Some(&Overlay { base_sequence: head.sequence, replaced: Vec::new() }));
-        match (std::mem::replace(&mut self.has_base_node, is_large), is_large) {
+        match (std::mem::replace(&mut self.node.has_base, is_large), is_large) {
             (false, false) => (whole, BaseChange::None),
             (true, false) => (whole, BaseChange::Delete),
             (false, true) => (no_changes(), BaseChange::Create(whole)),
@@ -154,6 +163,7 @@ impl Writer {
 
     pub fn written(&mut self, sequence: u64) {
         assert!(sequence == self.taken && sequence == self.durable + 1, "writes complete once and in order");
-        (self.durable, self.version, self.is_claimed) = (sequence, self.version.wrapping_add(1), true);
+        (self.durable, self.is_claimed) = (sequence, true);
+        self.node.version = self.node.version.wrapping_add(1);
     }
 }

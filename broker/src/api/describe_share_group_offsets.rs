@@ -109,7 +109,9 @@ async fn describe(
             Some(Err(error)) => return failed(result, ErrorCode::UNKNOWN_SERVER_ERROR, &error.to_string()),
             _ => return result,
         };
-        let result = result.with_start_offset(stored.start()).with_leader_epoch(stored.leader_epoch.max(0));
+        let result = result
+            .with_start_offset(stored.start().raw())
+            .with_leader_epoch(stored.leader_epoch.raw().max(0));
         match logs.get(&key) {
             Some(log) => result.with_lag(stored.lag(log.clone())),
             None if context.version() < LAG => result,

@@ -190,8 +190,8 @@ fn respond(
         let delivery = result.unwrap_or_default();
         let acquired = delivery.acquired.iter().map(|acquired| {
             AcquiredRecords::default()
-                .with_first_offset(acquired.offsets.start)
-                .with_last_offset(acquired.offsets.end - 1)
+                .with_first_offset(acquired.offsets.start.raw())
+                .with_last_offset(acquired.offsets.end.raw() - 1)
                 .with_delivery_count(i16::try_from(acquired.delivery_count).unwrap_or(i16::MAX))
         });
         let data = PartitionData::default()

@@ -1,14 +1,14 @@
 //! The facts about a share partition.
 
 use loggos_protocol::facts::{OpenRecord, ShareFacts};
-use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
+use loggos_protocol::ids::TopicPartition;
 
 use crate::share_delivery::ShareStatus;
 
 pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     let ShareStatus { partition, status, dead_letter_error, is_over_budget, idle_ms } = share;
     let mut facts = ShareFacts::default();
-    (facts.start_offset, facts.delivery_end) = (Offset::new(status.start), Offset::new(status.end));
+    (facts.start_offset, facts.delivery_end) = (status.start, status.end);
     [facts.acquired, facts.waiting, facts.archiving] =
         [status.acquired, status.waiting, status.archiving].map(i64::unsigned_abs);
     let undelivered =
@@ -19,7 +19,7 @@ pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
         (dead_letter_error, is_over_budget, idle_ms);
     facts.oldest = status.oldest.map(|open| {
         let mut record = OpenRecord::default();
-        (record.offset, record.timestamp) = (Offset::new(open.offset), Some(Timestamp::new(open.since)));
+        (record.offset, record.timestamp) = (open.offset, Some(open.since));
         (record.holder, record.delivery_count) = (open.holder.map(|id| id.to_string()), open.delivery_count);
         record
     });

@@ -108,7 +108,7 @@ impl Account {
         let (group, topic, partition) = (&self.group, partition.topic(), partition.id());
         self.totals.lock().entry(topic.clone()).or_default().add(tally);
         if tally.dropped > 0 {
-            tracing::warn!(%group, %topic, %partition, records = tally.dropped, last_offset = tally.last_dropped, "dropped records at the delivery count limit or after their rejection; no dead letter keeps them");
+            tracing::warn!(%group, %topic, %partition, records = tally.dropped, last_offset = tally.last_dropped.raw(), "dropped records at the delivery count limit or after their rejection; no dead letter keeps them");
         }
         if tally.discarded > 0 {
             tracing::info!(%group, %topic, %partition, records = tally.discarded, "dropped rejected records; a dead-letter topic would keep them");

@@ -3,13 +3,12 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::Part;
-use loggos_share::{Acquired, LogBatch, Portion};
+use loggos_share::{Acquired, LogBatch, Portion, len};
 
 use super::claim::{Claim, LOST};
 use super::excerpts::Excerpt;
@@ -61,7 +60,7 @@ pub struct Delivery {
 
 /// Checked batches from the one with `offset` on. The offsets before the first of them have no record.
 struct Window {
-    offset: i64,
+    offset: Offset,
     slice: LogSlice,
     aborted: Vec<AbortedTransaction>,
 }
@@ -77,12 +76,12 @@ struct Piece {
 pub(super) fn read(
     cold: &ColdReads,
     claim: &Claim,
-    offset: i64,
+    offset: Offset,
     max_bytes: usize,
     read_committed: bool,
 ) -> Result<Read, Unready> {
     let request = ReadRequest {
-        offset: Offset::new(offset),
+        offset,
         last_epoch: LeaderEpoch::NONE,
         is_ahead: false,
         log_start: Offset::new(-1),
@@ -109,9 +108,9 @@ impl Shares {
     ) -> Result<Delivery, Unready> {
         let claim = self.ready_claim(session, partition)?;
         self.configure(&claim);
-        let time = now().monotonic;
-        claim.used_at.store(time, Ordering::Relaxed);
-        budget.portion.session_age_ms = time - session.opened_at;
+        let now = now();
+        claim.touch(now);
+        budget.portion.session_age_ms = now.ms_since(session.opened_at);
         let (mut delivery, bytes_before) = (Delivery::default(), budget.bytes);
         let result = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
@@ -136,12 +135,12 @@ impl Shares {
         budget: &mut Budget,
         delivery: &mut Delivery,
     ) -> Result<(), Unready> {
-        let mut from = Some(0);
+        let mut from = Some(Offset::ZERO);
         while let Some(at_least) = from.filter(|_| !budget.is_spent())
             && let Some(window) = self.window(claim, at_least, budget).await?
         {
             let mut pieces = Vec::new();
-            let walked = walk(&window, (session, claim), budget, &mut delivery.acquired, &mut pieces);
+            let walked = walk(&window, session, claim, budget, &mut delivery.acquired, &mut pieces);
             for Piece { bytes, excerpt } in pieces {
                 let slice = window.slice.narrow(bytes);
                 let excerpt = match excerpt {
@@ -159,11 +158,11 @@ impl Shares {
     async fn window(
         &self,
         claim: &Arc<Claim>,
-        from: i64,
+        from: Offset,
         budget: &mut Budget,
     ) -> Result<Option<Window>, Unready> {
         let (partition, now) = (&claim.partition, now());
-        let log_start = partition.log_start().raw();
+        let log_start = partition.log_start();
         let mut offset = claim.change(|state| {
             state.advance(now);
             state.next_offset(from)
@@ -172,7 +171,7 @@ impl Shares {
             claim.advance();
             offset = claim.change(|state| state.next_offset(from))?;
         }
-        let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark().raw()) else {
+        let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark()) else {
             return Ok(None);
         };
         let read_committed =
@@ -198,11 +197,12 @@ impl Shares {
 /// Acquires from a window's batches. Returns the offset at which the fetch may go on.
 fn walk(
     window: &Window,
-    (session, claim): (&Session, &Arc<Claim>),
+    session: &Session,
+    claim: &Arc<Claim>,
     budget: &mut Budget,
     acquired: &mut Vec<Acquired>,
     pieces: &mut Vec<Piece>,
-) -> Result<Option<i64>, ErrorCode> {
+) -> Result<Option<Offset>, ErrorCode> {
     let (mut position, now) = (window.offset, now());
     for batch in window.slice.batches() {
         let (header, bytes) = batch.map_err(|_| {
@@ -213,8 +213,7 @@ fn walk(
         if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
             return Ok(None);
         }
-        let (offsets, leader_epoch) =
-            (header.base_offset.raw()..header.next_offset().raw(), header.leader_epoch.raw());
+        let (offsets, leader_epoch) = (header.base_offset..header.next_offset(), header.leader_epoch);
         let is_deliverable = window.is_deliverable(&header);
         let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
         let (batch, mut taken) = (LogBatch { offsets: offsets.clone(), leader_epoch }, Vec::new());
@@ -240,9 +239,7 @@ fn walk(
         }
         for range in taken {
             match acquired.last() {
-                Some(last) if last.offsets.end - last.offsets.start >= budget.batch_size => {
-                    acquired.push(range)
-                }
+                Some(last) if len(&last.offsets) >= budget.batch_size => acquired.push(range),
                 _ => range.append_to(acquired),
             }
         }

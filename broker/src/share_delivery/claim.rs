@@ -8,7 +8,9 @@ use std::time::Duration;
 use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_share::{AcknowledgeError, Acknowledgements, MemberId, SharePartition, Tally, Write};
+use loggos_share::{
+    AcknowledgeError, Acknowledgements, MemberId, Now, OFFSET_MAX, SharePartition, Tally, Uptime, Write,
+};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
@@ -109,8 +111,8 @@ pub struct Claim {
     /// The leader epoch in which it began.
     first_epoch: LeaderEpoch,
     pub(super) account: Arc<Account>,
-    /// The monotonic time at which a member last fetched or acknowledged.
-    pub(super) used_at: AtomicI64,
+    /// The [`Uptime`] at which a member last fetched or acknowledged.
+    used_at: AtomicI64,
     /// The version of the settings that its policy is from.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
@@ -134,7 +136,7 @@ impl Claim {
             partition,
             first_epoch,
             account,
-            used_at: AtomicI64::new(now().monotonic),
+            used_at: AtomicI64::new(now().monotonic.0),
             configured_at: AtomicU64::new(0),
             letters: Mutex::default(),
             producer: Mutex::default(),
@@ -156,7 +158,7 @@ impl Claim {
         let Some((state, _)) = &mut inner.loaded else {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
-        let next = |state: &SharePartition| state.next_offset(0).unwrap_or(i64::MAX);
+        let next = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
         let (before, result) = (next(state), change(state));
         let has_more = next(state) < before;
         if state.can_write() && !std::mem::replace(&mut inner.is_queued, true) {
@@ -177,6 +179,14 @@ impl Claim {
             inner.wake();
         }
         Ok(result)
+    }
+
+    pub(super) fn touch(&self, now: Now) {
+        self.used_at.store(now.monotonic.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn used_at(&self) -> Uptime {
+        Uptime(self.used_at.load(Ordering::Relaxed))
     }
 
     pub(super) fn schedule(&self, delay: Duration) {
@@ -225,7 +235,7 @@ impl Claim {
         acknowledgements: &Acknowledgements,
     ) -> Result<u64, Failure> {
         let now = now();
-        self.used_at.store(now.monotonic, Ordering::Relaxed);
+        self.touch(now);
         let applied = self.change(|state| {
             state.advance(now);
             state.acknowledge(member, acknowledgements, now)
@@ -246,7 +256,7 @@ impl Claim {
             return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
         }
         if let Some(first) = ranges.ranges().next() {
-            self.partition.retention.extend_holds(Offset::new(first.start));
+            self.partition.retention.extend_holds(first.start);
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
         Ok(self.wait_until_durable(sequence, arrived).await?)
@@ -347,10 +357,9 @@ impl Claim {
     }
 
     /// Only a serving leader knows it: another log may start after records that the tier has.
-    pub(super) fn log_start(&self) -> Option<i64> {
+    pub(super) fn log_start(&self) -> Option<Offset> {
         let epoch = self.partition.leader.check_committed(self.epoch()).ok()?;
-        Some(self.partition.log_start().raw())
-            .filter(|_| self.partition.leader.check_committed(epoch).is_ok())
+        Some(self.partition.log_start()).filter(|_| self.partition.leader.check_committed(epoch).is_ok())
     }
 
     /// Whether nothing is locked, archiving or unwritten.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use loggos_control::features::Feature;
 use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{PartitionId, Sequence, TopicName, TopicPartition};
+use loggos_protocol::ids::{PartitionId, ProducerId, Sequence, TopicName, TopicPartition};
 use loggos_protocol::kafka::{ErrorCode, produce, redrive};
 use loggos_share::{Fate, SharePartition};
 use tokio::sync::{Semaphore, mpsc};
@@ -169,14 +169,14 @@ impl Writer {
         };
         let _ = claim.change(|state| state.set_stores_pending(is_supported));
         let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
-        let producer = match letters.take_producer(claim) {
+        let (producer_id, sequence) = match letters.take_producer(claim) {
             Some(producer) => producer,
             None => (
                 self.services.admin.next_producer_id().await.map_err(LetterError::ProducerId)?,
                 Sequence::new(0),
             ),
         };
-        let Some(write) = letters.prepare(claim, producer) else { return Ok(()) };
+        let Some(write) = letters.prepare(claim, producer_id, sequence) else { return Ok(()) };
         match claim.wait_until_durable(write, Instant::now()).await {
             Err(_) if claim.has_ended() => return Ok(()),
             stored => stored.map_err(LetterError::Store)?,

@@ -10,6 +10,7 @@ use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchHeader, BatchOptions, Record, RecordHeader, RecordStream, RecordView,
     TimestampType,
 };
+use loggos_protocol::ids::Offset;
 use loggos_share::Offsets;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -42,7 +43,7 @@ impl Excerpt {
     /// `None` if the whole batch is to be sent: it is small, or a quarter of it is acquired.
     pub fn of(header: BatchHeader, acquired: impl Iterator<Item = Offsets>) -> Option<Self> {
         let ranges: Vec<_> = (header.total_len() > LARGE_BATCH_BYTES).then(|| acquired.collect())?;
-        let records: i64 = ranges.iter().map(|range| range.end - range.start).sum();
+        let records: i64 = ranges.iter().map(loggos_share::len).sum();
         (records * 4 < header.record_count.into()).then_some(Self {
             header,
             ranges,
@@ -76,10 +77,10 @@ impl Window {
         let mut records = Vec::new();
         while let Some(raw) = stream.next_record().ok()? {
             if self.bytes >= WINDOW_BYTES {
-                self.offsets.end = raw.offset.raw();
+                self.offsets.end = raw.offset;
                 break;
             }
-            if raw.offset.raw() >= self.offsets.start {
+            if raw.offset >= self.offsets.start {
                 let [key, value] = [raw.key, raw.value()].map(|bytes| bytes.map(Bytes::copy_from_slice));
                 let (headers, len) =
                     (raw.headers(HEADERS_MAX)?, |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len));
@@ -109,20 +110,21 @@ impl Excerpts {
     /// A batch with only the excerpt's records; `None` if the whole batch, `slice`, must be sent after all.
     pub async fn encode(&self, partition: &Partition, slice: &LogSlice, excerpt: &Excerpt) -> Option<Bytes> {
         let header = excerpt.header;
-        let (mut builder, mut next) = (BatchBuilder::new(BatchOptions::default()), header.base_offset.raw());
+        let (mut builder, mut next) = (BatchBuilder::new(BatchOptions::default()), header.base_offset);
         for mut range in excerpt.ranges.clone() {
             while !range.is_empty() {
                 let window =
                     self.window((partition.topic_id(), partition.id()), header, slice, range.start).await?;
                 let records = window.records.as_ref()?;
-                let first = records.partition_point(|record| record.offset.raw() < range.start);
-                for record in records[first..].iter().take_while(|record| record.offset.raw() < range.end) {
-                    builder.skip(i32::try_from(record.offset.raw() - next).ok().filter(|gap| *gap >= 0)?);
+                let first = records.partition_point(|record| record.offset < range.start);
+                for record in records[first..].iter().take_while(|record| record.offset < range.end) {
+                    builder
+                        .skip(i32::try_from(record.offset.raw() - next.raw()).ok().filter(|gap| *gap >= 0)?);
                     let (key, value) = (record.key.as_deref(), record.value.as_deref());
                     let view =
                         RecordView { timestamp: record.timestamp, key, value, headers: &record.headers };
                     (builder.len() + builder.record_len(&view) < slice.len()).then(|| builder.push(&view))?;
-                    next = record.offset.raw() + 1;
+                    next = record.offset.next();
                 }
                 range.start = window.offsets.end;
             }
@@ -141,7 +143,7 @@ impl Excerpts {
         partition: PartitionKey,
         header: BatchHeader,
         slice: &LogSlice,
-        offset: i64,
+        offset: Offset,
     ) -> Option<Arc<Window>> {
         let has_it = |one: &&Arc<Window>| {
             (one.partition, one.header) == (partition, header) && one.offsets.contains(&offset)
@@ -156,7 +158,7 @@ impl Excerpts {
             return Some(window);
         }
         let decoding = tokio::task::spawn_blocking(move || {
-            let offsets = offset..header.next_offset().raw();
+            let offsets = offset..header.next_offset();
             let mut window = Window {
                 partition,
                 header,

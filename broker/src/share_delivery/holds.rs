@@ -49,7 +49,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
                 Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
                     continue;
                 }
-                Some(Some(Ok(Some(stored)))) => Offset::new(stored.start()),
+                Some(Some(Ok(Some(stored)))) => stored.start(),
                 _ => Offset::ZERO,
             };
             holds.entry(key).or_default().push(Hold {

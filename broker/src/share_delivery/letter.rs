@@ -7,10 +7,10 @@ use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT, RawRecord, RecordHeader,
     RecordStream, RecordView,
 };
-use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp, TopicName};
+use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use loggos_share::{Cause, Fate, Letters};
+use loggos_share::{Cause, Fate, Letters, len};
 
 use super::claim::{Claim, LOST};
 use super::{Shares, acquire};
@@ -35,20 +35,16 @@ impl LetterBatch {
     /// The producer id and sequence to send it with; `None` if it needs a new producer.
     pub fn take_producer(&self, claim: &Claim) -> Option<(ProducerId, Sequence)> {
         match &self.letters.pending {
-            Some(pending) => {
-                Some((ProducerId::new(pending.producer_id), Sequence::new(pending.base_sequence)))
-            }
+            Some(pending) => Some((pending.producer_id, pending.base_sequence)),
             None => claim.producer.lock().take(),
         }
     }
 
     /// Stores the batch as pending. Returns the write that must be durable before it is sent, or `None` if it
     /// is outdated.
-    pub fn prepare(&mut self, claim: &Arc<Claim>, (id, sequence): (ProducerId, Sequence)) -> Option<u64> {
+    pub fn prepare(&mut self, claim: &Arc<Claim>, id: ProducerId, sequence: Sequence) -> Option<u64> {
         self.batch.restamp_producer(id, ProducerEpoch::new(0), sequence);
-        claim
-            .change(|state| state.prepare_letters(&self.letters, &self.fates, id.raw(), sequence.raw()))
-            .ok()?
+        claim.change(|state| state.prepare_letters(&self.letters, &self.fates, id, sequence)).ok()?
     }
 
     /// Finishes the records, once the target has the batch.
@@ -86,7 +82,7 @@ impl Shares {
         let batch_bytes = if is_repeated { BATCH_BYTES } else { batch_bytes.min(BATCH_BYTES) };
         // The target may keep an earlier attempt, so a copy that it lacked stays lost.
         let earlier = letters.pending.iter().flat_map(|pending| &pending.fates);
-        let earlier = earlier.flat_map(|(offsets, fate)| offsets.clone().map(move |_| *fate));
+        let earlier = earlier.flat_map(|(offsets, fate)| (0..len(offsets)).map(move |_| *fate));
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
         let log_start = claim.log_start().ok_or(LOST)?;
         let mut draft = Draft {
@@ -122,7 +118,7 @@ impl Shares {
     }
 
     /// The first batch that ends after `offset`.
-    fn read_batch(&self, claim: &Claim, offset: i64) -> Result<Batch, Unready> {
+    fn read_batch(&self, claim: &Claim, offset: Offset) -> Result<Batch, Unready> {
         // Just after an election, the high watermark may be behind.
         let mut slice = acquire::read(&self.cold, claim, offset, 1, false)?
             .slice
@@ -130,8 +126,7 @@ impl Shares {
         claim.partition.check(&mut slice)?;
         let batch = Batch::from_bytes(&slice.read().or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?).ok();
         // The letter's new checksum must not hide a corruption.
-        let batch =
-            batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset().raw() > offset);
+        let batch = batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset() > offset);
         batch.ok_or_else(|| {
             slice.invalidate();
             ErrorCode::CORRUPT_MESSAGE.into()
@@ -142,7 +137,7 @@ impl Shares {
 struct Draft<'a> {
     claim: &'a Claim,
     /// The letters that may still be added.
-    left: &'a [(i64, u16, Cause)],
+    left: &'a [(Offset, u16, Cause)],
     /// The fates in the pending batch.
     earlier: Vec<Fate>,
     /// The same for all, so that a repeated batch is no larger.
@@ -156,13 +151,13 @@ struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    fn next_offset(&self) -> Option<i64> {
+    fn next_offset(&self) -> Option<Offset> {
         self.left.first().map(|(offset, ..)| *offset)
     }
 
     /// Adds the letters up to the end of a source batch.
     fn copy(&mut self, source: &Batch) {
-        let end = source.header.next_offset().raw();
+        let end = source.header.next_offset();
         let Ok(mut stream) = RecordStream::new(source, DEFAULT_RECORDS_LIMIT) else {
             return self.lose(end, Fate::Dropped);
         };
@@ -170,8 +165,8 @@ impl Draft<'_> {
             match stream.next_record() {
                 Ok(Some(record)) => {
                     // Compaction has removed these.
-                    self.lose(record.offset.raw(), Fate::Expired);
-                    if self.next_offset() == Some(record.offset.raw()) {
+                    self.lose(record.offset, Fate::Expired);
+                    if self.next_offset() == Some(record.offset) {
                         self.push(Some(&record), Fate::DeadLettered);
                     }
                 }
@@ -182,7 +177,7 @@ impl Draft<'_> {
     }
 
     /// Adds the letters before `end`, without copies.
-    fn lose(&mut self, end: i64, fate: Fate) {
+    fn lose(&mut self, end: Offset, fate: Fate) {
         while self.next_offset().is_some_and(|next| next < end) {
             self.push(None, fate);
         }
@@ -217,7 +212,7 @@ impl Draft<'_> {
             let (plain_bytes, batch) = (builder.len(), builder.build());
             if record.is_some() && (batch.len() > self.max_bytes || plain_bytes > DEFAULT_RECORDS_LIMIT) {
                 let Claim { group, partition, .. } = self.claim;
-                tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset, "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");
+                tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset = offset.raw(), "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");
                 return self.push(None, Fate::Dropped);
             }
             self.single = Some(batch);
@@ -227,7 +222,7 @@ impl Draft<'_> {
     }
 }
 
-fn headers(claim: &Claim, offset: i64, count: u16, cause: Cause) -> Vec<RecordHeader> {
+fn headers(claim: &Claim, offset: Offset, count: u16, cause: Cause) -> Vec<RecordHeader> {
     let message = match cause {
         Cause::Rejected => "The consumer rejected the record.",
         Cause::DeliveryLimit => "The record reached the delivery count limit.",

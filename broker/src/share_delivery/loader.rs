@@ -10,7 +10,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::{Registry, RegistryError, Znode, clock};
-use loggos_share::{SharePartition, Stored, StoredError};
+use loggos_share::{NodeStat, SharePartition, Stored, StoredError};
 use tokio::sync::mpsc;
 
 use super::claim::{Claim, LOST};
@@ -56,14 +56,9 @@ pub(super) async fn run(
             match Stored::decode(&nodes.node.data, nodes.base.as_ref().map(|base| &base.data[..])) {
                 Ok(stored) => {
                     let shares = Arc::clone(shares);
-                    let task = tasks::spawn_blocking(move || {
-                        shares.activate(
-                            &claim,
-                            stored,
-                            (nodes.node.version, nodes.base.is_some()),
-                            nodes.path,
-                        )
-                    });
+                    let node = NodeStat { version: nodes.node.version, has_base: nodes.base.is_some() };
+                    let task =
+                        tasks::spawn_blocking(move || shares.activate(&claim, stored, node, nodes.path));
                     let _ = tokio::time::timeout(DISK_WAIT, task).await;
                 }
                 Err(error) => {
@@ -106,24 +101,22 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
 }
 
 impl Shares {
-    /// Gives a claim the state of its `node`: a version, and whether it has a base. Waits for the disk.
-    pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: (i32, bool), path: String) {
+    /// Gives a claim the state of its `node`. Waits for the disk.
+    pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
         let fitted = match stored {
             Some(stored) => fit(&self.cold, claim, stored),
             None => {
                 resolve_start(&self.cold, claim, claim.account.config(&self.table).share_auto_offset_reset)
-                    .map(|start| Stored::starting_at(start.raw()))
+                    .map(Stored::starting_at)
             }
         };
         match fitted {
             Ok(mut stored) => {
                 // A successor needs the epoch to detect a truncation.
-                let epoch = claim.partition.log().epoch_of(Offset::new(stored.end - 1));
-                stored.end_epoch = epoch.map_or(stored.end_epoch, LeaderEpoch::raw);
-                claim.activate(
-                    SharePartition::new(stored, node, claim.epoch().raw(), self.policy(claim), now()),
-                    path,
-                );
+                let epoch = claim.partition.log().epoch_of(stored.end.plus(-1));
+                stored.end_epoch = epoch.unwrap_or(stored.end_epoch);
+                let state = SharePartition::new(stored, node, claim.epoch(), self.policy(claim), now());
+                claim.activate(state, path);
                 claim.advance();
             }
             Err(Unready::Failed(code)) => claim.end(code),
@@ -154,18 +147,18 @@ fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<
 fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
-    if stored.end_epoch >= 0 && stored.end_epoch < claim.epoch().raw() {
-        end = end.min(cold.epoch_end(partition, LeaderEpoch::new(stored.end_epoch))?.1);
+    if stored.end_epoch > LeaderEpoch::NONE && stored.end_epoch < claim.epoch() {
+        end = end.min(cold.epoch_end(partition, stored.end_epoch)?.1);
     }
-    if end.raw() < stored.end {
+    if end < stored.end {
         // A leader that is about to yield to a longer log knows nothing about the end.
         partition.leader.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
         if !partition.replica.knows_high_watermark() {
             return Err(Unready::Pending);
         }
         let (group, topic) = (&claim.group, partition.topic());
-        tracing::warn!(%group, %topic, partition = %partition.id(), stored = stored.end, log = %end, "a share group is ahead of the log, which was truncated; delivery continues at the truncation");
-        stored.truncate(end.raw());
+        tracing::warn!(%group, %topic, partition = %partition.id(), stored = stored.end.raw(), log = %end, "a share group is ahead of the log, which was truncated; delivery continues at the truncation");
+        stored.truncate(end);
     }
     Ok(stored)
 }

@@ -38,7 +38,7 @@ use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Registry, clock, lease::Moment};
-use loggos_share::{Now, Policy, Status, WAITING_MAX};
+use loggos_share::{Now, Policy, Status, Turn, Uptime, WAITING_MAX};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -104,7 +104,7 @@ pub struct Shares {
 }
 
 fn now() -> Now {
-    Now { wall: clock::now().raw(), monotonic: clock::moment().since(Moment::new(0)) }
+    Now { wall: clock::now(), monotonic: Uptime(clock::moment().since(Moment::new(0))) }
 }
 
 impl Shares {
@@ -178,7 +178,7 @@ impl Shares {
                 status: claim.change(|state| state.status()).ok()?,
                 dead_letter_error: claim.letters.lock().error.clone(),
                 is_over_budget: claim.account.is_over_budget.load(Ordering::Relaxed),
-                idle_ms: now().monotonic - claim.used_at.load(Ordering::Relaxed),
+                idle_ms: now().ms_since(claim.used_at()),
             })
         };
         claims.iter().filter(|claim| claim.is_current()).filter_map(status).collect()
@@ -244,7 +244,10 @@ impl Shares {
             has_dead_letters: letter::target(&config, &claim.partition).is_some(),
             waiting_max: if claim.account.is_over_budget.load(Ordering::Relaxed) { 1 } else { WAITING_MAX },
             extra_attempts: config.loggos_share_extra_attempts as u16,
-            turn: (view.brokers.range(..self.table.me()).count() as u16, view.brokers.len() as u16),
+            turn: Turn {
+                position: view.brokers.range(..self.table.me()).count() as u16,
+                brokers: view.brokers.len() as u16,
+            },
         }
     }
 

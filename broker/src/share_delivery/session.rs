@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::disk_health::DiskState;
-use loggos_share::MemberId;
+use loggos_share::{MemberId, Uptime};
 use parking_lot::Mutex;
 
 use super::claim::{Attachment, Claim, Failure, LOST};
@@ -31,7 +31,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct State {
+struct SessionState {
     /// The epoch of the last request.
     epoch: i32,
     has_ended: bool,
@@ -45,9 +45,8 @@ pub struct Session {
     pub member: MemberId,
     /// Notified when a partition may have records to acquire.
     pub watch: Arc<FetchWatch>,
-    /// A monotonic time.
-    pub(super) opened_at: i64,
-    state: Mutex<State>,
+    pub(super) opened_at: Uptime,
+    state: Mutex<SessionState>,
 }
 
 /// Closes a session when it is dropped with its connection.
@@ -79,7 +78,7 @@ impl Shares {
         }
         let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
-        let state = Mutex::new(State { entries, ..State::default() });
+        let state = Mutex::new(SessionState { entries, ..SessionState::default() });
         let session =
             Arc::new(Session { group, member, watch: Arc::default(), opened_at: now().monotonic, state });
         sessions.insert(key, Arc::clone(&session));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use loggos_protocol::ids::{BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
@@ -96,7 +96,7 @@ pub(crate) async fn log_offsets(
                 if own.leader.check_latest(LeaderEpoch::NONE).is_ok()
                     && own.replica.knows_high_watermark() =>
             {
-                offsets.insert(key, own.log_start().raw()..own.high_watermark().raw());
+                offsets.insert(key, own.log_start()..own.high_watermark());
             }
             _ => remote.push(key),
         }
@@ -112,7 +112,7 @@ async fn list_offsets(
     peers: &Peers,
     partitions: &[PartitionKey],
     timestamp: i64,
-) -> BTreeMap<PartitionKey, i64> {
+) -> BTreeMap<PartitionKey, Offset> {
     let view = table.view();
     let mut requests: BTreeMap<BrokerId, ListOffsetsRequest> = BTreeMap::new();
     for (id, index) in partitions {
@@ -137,10 +137,9 @@ async fn list_offsets(
     let mut offsets = BTreeMap::new();
     for topic in join_all(calls).await.into_iter().flat_map(|response| response.topics) {
         let Some(known) = view.topics.get(&TopicName::new(topic.name.as_str())) else { continue };
-        let listed = topic.partitions.iter().filter(|listed| listed.error_code == 0);
-        offsets.extend(
-            listed.map(|listed| ((known.id, PartitionId::new(listed.partition_index)), listed.offset)),
-        );
+        for listed in topic.partitions.iter().filter(|listed| listed.error_code == 0) {
+            offsets.insert((known.id, PartitionId::new(listed.partition_index)), Offset::new(listed.offset));
+        }
     }
     offsets
 }

@@ -62,7 +62,7 @@ async fn find_backlogs(
             continue;
         };
         let backlog = |(key, state): (_, Result<Option<loggos_share::Stored>, _>)| {
-            let records = state.ok()??.backlog(logs.get(&key)?.clone(), clock::now().raw());
+            let records = state.ok()??.backlog(logs.get(&key)?.clone(), clock::now());
             (records > 0).then_some((key, records))
         };
         let backlogs: Backlogs = states.into_iter().filter_map(backlog).collect();

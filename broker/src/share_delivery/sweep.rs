@@ -111,7 +111,7 @@ impl Shares {
 
     /// Claims a state that needs its leader. The claim's timer does the rest.
     pub fn sweep(&self, group: &GroupId, partition: &Arc<Partition>, stored: &Stored) {
-        if stored.needs_leader(partition.log_start().raw()) {
+        if stored.needs_leader(partition.log_start()) {
             match self.claim(group, partition) {
                 Ok(claim) => claim.advance(),
                 Err(_) => self.sweep_again(partition),

@@ -1,13 +1,20 @@
 //! What users of other queues have reported, each on the state machine alone.
 
+use std::ops::Range;
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_share::{
-    AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, Now, Offsets, Outcome, Policy,
-    Portion, SharePartition, Stored, WAITING_MAX,
+    AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, NodeStat, Now, Outcome, Policy,
+    Portion, SharePartition, Stored, Turn, WAITING_MAX,
 };
+
+use crate::{range, time};
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
+const PRODUCER: ProducerId = ProducerId::new(7);
+const SEQUENCE: Sequence = Sequence::new(20);
 const POLICY: Policy = Policy {
     lock_ms: 30_000,
     delivery_limit: 5,
@@ -18,7 +25,7 @@ const POLICY: Policy = Policy {
     has_dead_letters: false,
     waiting_max: WAITING_MAX,
     extra_attempts: 2,
-    turn: (0, 1),
+    turn: Turn { position: 0, brokers: 1 },
 };
 
 /// A leader whose writes succeed at once, and an endless log of equal batches.
@@ -32,8 +39,14 @@ struct Queue {
 
 impl Queue {
     fn new(batch_len: i64, policy: Policy) -> Self {
-        let now = Now { wall: 1_000_000, monotonic: 0 };
-        let state = SharePartition::new(Stored::starting_at(0), (0, false), 0, policy, now);
+        let now = time(1_000_000, 0);
+        let state = SharePartition::new(
+            Stored::starting_at(Offset::ZERO),
+            NodeStat::default(),
+            LeaderEpoch::new(0),
+            policy,
+            now,
+        );
         Self { state, batch_len, now, node: Vec::new(), base: None }
     }
 
@@ -54,12 +67,12 @@ impl Queue {
     }
 
     fn fail_over(&mut self) {
-        self.state =
-            SharePartition::new(self.stored(), (0, self.base.is_some()), 1, self.state.policy, self.now);
+        let (stored, node) = (self.stored(), NodeStat { version: 0, has_base: self.base.is_some() });
+        self.state = SharePartition::new(stored, node, LeaderEpoch::new(1), self.state.policy, self.now);
     }
 
     fn wait(&mut self, ms: i64) {
-        self.now = Now { wall: self.now.wall + ms, monotonic: self.now.monotonic + ms };
+        self.now = time(self.now.wall.raw() + ms, self.now.monotonic.0 + ms);
         self.state.advance(self.now);
     }
 
@@ -67,27 +80,27 @@ impl Queue {
     fn fetch(&mut self, member: &str, records: i64) -> Vec<(i64, i64, u16)> {
         self.write();
         let (mut portion, mut acquired, mut from) = (Portion::new(records, true), Vec::new(), 0);
-        portion.session_age_ms = self.now.monotonic;
-        while let Some(offset) = self.state.next_offset(from) {
+        portion.session_age_ms = self.now.monotonic.0;
+        while let Some(offset) = self.state.next_offset(Offset::new(from)).map(Offset::raw) {
             let start = offset - offset % self.batch_len;
             from = start + self.batch_len;
-            let batch = LogBatch { offsets: start..from, leader_epoch: 0 };
+            let batch = LogBatch { offsets: range(start..from), leader_epoch: LeaderEpoch::new(0) };
             if !self.state.acquire(&member.into(), &batch, &mut portion, &mut acquired, self.now) {
                 break;
             }
         }
         acquired
             .iter()
-            .map(|range| (range.offsets.start, range.offsets.end - 1, range.delivery_count))
+            .map(|range| (range.offsets.start.raw(), range.offsets.end.raw() - 1, range.delivery_count))
             .collect()
     }
 
-    fn acknowledge(&mut self, member: &str, offsets: Offsets, kind: i8) -> Result<(), AcknowledgeError> {
+    fn acknowledge(&mut self, member: &str, offsets: Range<i64>, kind: i8) -> Result<(), AcknowledgeError> {
         let parsed = Acknowledgements::parse([(offsets.start, offsets.end - 1, &[kind][..])], false)?;
         self.state.acknowledge(&member.into(), &parsed, self.now).map(drop)
     }
 
-    fn finish(&mut self, member: &str, offsets: Offsets, kind: i8) {
+    fn finish(&mut self, member: &str, offsets: Range<i64>, kind: i8) {
         self.acknowledge(member, offsets, kind).expect("the member holds them");
     }
 }
@@ -100,7 +113,7 @@ fn one_open_record_stalls_nothing() {
         assert_eq!(queue.fetch("fast", 500), [(first, first + 499, 1)]);
         queue.finish("fast", first..first + 500, ACCEPT);
     }
-    assert_eq!((queue.stored().start(), queue.stored().lag(0..100_001)), (0, 1));
+    assert_eq!((queue.stored().start().raw(), queue.stored().lag(range(0..100_001))), (0, 1));
     assert!(queue.node.len() < 20);
 }
 
@@ -110,8 +123,8 @@ fn the_start_passes_a_released_batch_that_compaction_has_removed() {
     queue.fetch("a", 20);
     queue.finish("a", 0..10, RELEASE);
     queue.finish("a", 10..20, ACCEPT);
-    queue.state.skip(&LogBatch { offsets: 0..10, leader_epoch: 0 });
-    assert_eq!(queue.stored().start(), 20);
+    queue.state.skip(&LogBatch { offsets: range(0..10), leader_epoch: LeaderEpoch::new(0) });
+    assert_eq!(queue.stored().start().raw(), 20);
 }
 
 #[test]
@@ -142,7 +155,7 @@ fn exactly_the_records_of_a_member_that_leaves_a_shared_batch_return() {
     queue.fetch("b", 6);
     queue.state.release_all(&"a".into(), queue.now);
     assert_eq!(queue.fetch("c", 5), [(0, 3, 2), (10, 10, 1)]);
-    assert_eq!(queue.acknowledge("c", 0..5, ACCEPT), Err(AcknowledgeError::NotHeld(4)));
+    assert_eq!(queue.acknowledge("c", 0..5, ACCEPT), Err(AcknowledgeError::NotHeld(Offset::new(4))));
     queue.finish("b", 4..10, ACCEPT);
     assert_eq!(queue.state.status().acquired, 5, "a rejected request changes nothing");
 }
@@ -151,11 +164,11 @@ fn exactly_the_records_of_a_member_that_leaves_a_shared_batch_return() {
 fn finished_stays_finished_when_expiry_and_retention_race_an_acknowledgement() {
     let mut queue = Queue::new(10, POLICY);
     queue.fetch("a", 10);
-    queue.state.retain_from(20);
+    queue.state.retain_from(Offset::new(20));
     queue.finish("a", 2..5, ACCEPT);
     queue.wait(POLICY.lock_ms);
-    assert_eq!(queue.acknowledge("a", 5..6, ACCEPT), Err(AcknowledgeError::NotHeld(5)));
-    queue.state.retain_from(20);
+    assert_eq!(queue.acknowledge("a", 5..6, ACCEPT), Err(AcknowledgeError::NotHeld(Offset::new(5))));
+    queue.state.retain_from(Offset::new(20));
     let tally = queue.state.tally;
     assert_eq!((tally.accepted, tally.timed_out, tally.expired), (3, 7, 17));
     assert_eq!(queue.fetch("b", 1), [(20, 20, 1)]);
@@ -165,7 +178,7 @@ fn finished_stays_finished_when_expiry_and_retention_race_an_acknowledgement() {
 fn a_record_that_crashes_each_consumer_is_dropped_alone() {
     let mut queue = Queue::new(100, POLICY);
     let mut attempts = Vec::new();
-    while queue.stored().start() < 100 {
+    while queue.stored().start().raw() < 100 {
         let acquired = queue.fetch("a", 100);
         if let Some((.., count)) = acquired.iter().find(|(first, last, _)| (*first..=*last).contains(&37)) {
             attempts.push(*count);
@@ -175,7 +188,7 @@ fn a_record_that_crashes_each_consumer_is_dropped_alone() {
         }
     }
     assert_eq!(attempts, [1, 2, 3, 4, 5]);
-    assert_eq!((queue.state.tally.dropped, queue.state.tally.last_dropped), (1, 37));
+    assert_eq!((queue.state.tally.dropped, queue.state.tally.last_dropped.raw()), (1, 37));
 }
 
 #[test]
@@ -194,15 +207,17 @@ fn at_a_limit_of_two_a_crash_costs_the_neighbours_nothing() {
 fn brokers_take_turns_at_extra_attempts_which_are_bounded_across_failovers() {
     let mut times = Vec::new();
     for position in 0..3 {
-        let mut queue =
-            Queue::new(1, Policy { turn: (position, 3), waiting_max: 1, backoff_max_ms: 0, ..POLICY });
+        let mut queue = Queue::new(
+            1,
+            Policy { turn: Turn { position, brokers: 3 }, waiting_max: 1, backoff_max_ms: 0, ..POLICY },
+        );
         let mut counts = Vec::new();
-        while queue.stored().start() == 0 {
+        while queue.stored().start().raw() == 0 {
             queue.fail_over();
             queue.wait(100);
             for (.., count) in queue.fetch("a", 1) {
                 counts.push(count);
-                times.extend((count > 5).then_some(queue.now.monotonic));
+                times.extend((count > 5).then_some(queue.now.monotonic.0));
             }
             queue.state.release_all(&"a".into(), queue.now);
         }
@@ -217,7 +232,7 @@ fn a_reset_fences_an_older_writer() {
     let mut queue = Queue::new(10, POLICY);
     let write = queue.state.take_write().expect("the claim");
     assert_eq!(write.outcome(Some((1, &write.node))), Outcome::Written);
-    assert_eq!(write.outcome(Some((1, &Stored::starting_at(0).encode()))), Outcome::Fenced);
+    assert_eq!(write.outcome(Some((1, &Stored::starting_at(Offset::ZERO).encode()))), Outcome::Fenced);
     assert_eq!(write.outcome(None), Outcome::Fenced);
 }
 
@@ -231,7 +246,10 @@ fn a_letter_has_its_true_cause_after_a_failover_while_archiving() {
     queue.finish("a", 1..2, RELEASE);
     assert_eq!(queue.state.letters(10).records, [], "not before the cause is durable");
     queue.fail_over();
-    assert_eq!(queue.state.letters(10).records, [(0, 2, Cause::Rejected), (1, 2, Cause::DeliveryLimit)]);
+    assert_eq!(
+        queue.state.letters(10).records,
+        [(Offset::new(0), 2, Cause::Rejected), (Offset::new(1), 2, Cause::DeliveryLimit)]
+    );
 }
 
 #[test]
@@ -242,7 +260,10 @@ fn pending_letters_stay_in_memory_while_an_older_broker_may_take_over() {
     queue.write();
     queue.state.set_stores_pending(false);
     let letters = queue.state.letters(10);
-    queue.state.prepare_letters(&letters, &[Fate::DeadLettered], 7, 20).expect("it is archiving");
+    queue
+        .state
+        .prepare_letters(&letters, &[Fate::DeadLettered], PRODUCER, SEQUENCE)
+        .expect("it is archiving");
     queue.write();
     assert_eq!(queue.stored().pending, None);
     assert!(queue.state.letters(10).pending.is_some(), "a retry keeps its sequence");
@@ -255,25 +276,27 @@ fn a_new_leader_repeats_exactly_the_pending_letters_unless_they_are_redriven_or_
     queue.finish("a", 1..4, REJECT);
     queue.write();
     let (letters, fates) = (queue.state.letters(10), [Fate::Expired, Fate::DeadLettered]);
-    assert!(queue.state.prepare_letters(&letters, &fates, 7, 20) > Some(queue.state.durable()));
+    assert!(queue.state.prepare_letters(&letters, &fates, PRODUCER, SEQUENCE) > Some(queue.state.durable()));
     queue.finish("a", 0..1, REJECT);
     queue.fail_over();
     let repeated = queue.state.letters(10);
     let pending = repeated.pending.clone().expect("the batch");
     assert_eq!(repeated.records, letters.records[..2]);
-    assert_eq!((pending.producer_id, pending.base_sequence), (7, 20));
-    assert_eq!(pending.fates, [(1..2, fates[0]), (2..3, fates[1])]);
+    assert_eq!((pending.producer_id, pending.base_sequence), (PRODUCER, SEQUENCE));
+    assert_eq!(pending.fates, [(range(1..2), fates[0]), (range(2..3), fates[1])]);
 
     let mut truncated = queue.stored();
-    truncated.truncate(2);
-    assert_eq!(SharePartition::new(truncated, (0, false), 2, POLICY, queue.now).letters(10).pending, None);
+    truncated.truncate(Offset::new(2));
+    let successor =
+        SharePartition::new(truncated, NodeStat::default(), LeaderEpoch::new(2), POLICY, queue.now);
+    assert_eq!(successor.letters(10).pending, None);
 
     let reopened = Acknowledgements::parse([(2, 2, &[RELEASE][..])], false).expect("well formed");
     queue.state.redrive(&reopened, queue.now).expect("few wait");
     assert_eq!(queue.fetch("a", 1), [(2, 2, 1)]);
     queue.finish("a", 2..3, REJECT);
     assert_eq!(queue.stored().pending, None, "its second letter must not pass for the first");
-    assert_eq!(queue.state.prepare_letters(&repeated, &fates, 7, 20), None);
+    assert_eq!(queue.state.prepare_letters(&repeated, &fates, PRODUCER, SEQUENCE), None);
 }
 
 #[test]
@@ -286,7 +309,7 @@ fn no_accepted_record_returns_after_too_many_holes_and_a_restart() {
     queue.fail_over();
     queue.wait(72_000);
     let odd: Vec<_> = (0..2000).map(|n| (2 * n + 1, 2 * n + 1, 2)).collect();
-    assert_eq!((queue.stored().lag(0..20_000), queue.fetch("a", 2000)), (WAITING_MAX, odd));
+    assert_eq!((queue.stored().lag(range(0..20_000)), queue.fetch("a", 2000)), (WAITING_MAX, odd));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use loggos_broker::log::{Producers, Verdict};
 use loggos_protocol::batch::{Batch, records};
 use loggos_protocol::ids::Offset;
-use loggos_share::{BaseChange, Stored, Write};
+use loggos_share::{BaseChange, OFFSET_MAX, Offsets, Stored, Write};
 
 use crate::invariant::{Invariant, ensure};
 
@@ -28,9 +28,13 @@ pub struct Books {
     letters: BTreeSet<i64>,
 }
 
+pub fn raw(offsets: &Offsets) -> std::ops::Range<i64> {
+    offsets.start.raw()..offsets.end.raw()
+}
+
 impl Books {
     pub fn new() -> Self {
-        Self { node: Stored::starting_at(0).encode(), ..Self::default() }
+        Self { node: Stored::starting_at(Offset::ZERO).encode(), ..Self::default() }
     }
 
     pub fn stored(&self) -> Stored {
@@ -40,8 +44,8 @@ impl Books {
     fn unfinished(&self) -> BTreeSet<i64> {
         let stored = self.stored();
         let ranges =
-            stored.runs.into_iter().map(|run| run.offsets).chain(std::iter::once(stored.end..i64::MAX));
-        ranges.flat_map(|range| self.records.range(range)).map(|(offset, _)| *offset).collect()
+            stored.runs.into_iter().map(|run| run.offsets).chain(std::iter::once(stored.end..OFFSET_MAX));
+        ranges.flat_map(|range| self.records.range(raw(&range))).map(|(offset, _)| *offset).collect()
     }
 
     pub fn is_settled(&self) -> bool {
@@ -78,7 +82,7 @@ impl Books {
         ensure!(FinishedStaysFinished, after.is_subset(&before), "{:?} are open again", &after - &before);
         for run in self.stored().runs {
             let has_failed = |offset| self.failures.get(&offset).copied().unwrap_or(0) >= run.count;
-            ensure!(OnlyFailuresUseAttempts, run.offsets.clone().all(has_failed), "{run:?}");
+            ensure!(OnlyFailuresUseAttempts, raw(&run.offsets).all(has_failed), "{run:?}");
         }
         before.difference(&after).filter(|offset| !self.explained.contains(offset)).count() as u64
     }

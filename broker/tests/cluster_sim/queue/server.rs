@@ -7,13 +7,14 @@ use loggos_broker::partition::holds::Hold;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::LetterBatch;
 use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
-use loggos_protocol::ids::{Offset, PartitionId, ProducerId, Sequence};
+use loggos_protocol::ids::{PartitionId, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_share::{Acknowledgements, Tally, Write};
+use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
 use loggos_tier::History;
 use loggos_tier::store::MemoryStore;
 use rand::RngExt;
 
+use super::books::raw;
 use super::{Bug, Queue};
 use crate::clients::consume;
 use crate::invariant::ensure;
@@ -87,7 +88,8 @@ impl Queue {
             let books = &self.books[&claim.partition.id()];
             let mut stored = books.stored();
             stored.pending.take_if(|_| self.bug == Some(Bug::ForgetsPendingLetters));
-            shares.activate(&claim, Some(stored), (books.version, books.base.is_some()), String::new());
+            let node = NodeStat { version: books.version, has_base: books.base.is_some() };
+            shares.activate(&claim, Some(stored), node, String::new());
         }
         self.send_writes(server);
     }
@@ -117,8 +119,7 @@ impl Queue {
 
     fn expire(&mut self, partition: &Partition) {
         let history = self.world.histories.get_mut(&partition.id()).unwrap();
-        let (before, start) =
-            (partition.log_start(), Offset::new(self.books[&partition.id()].stored().start()));
+        let (before, start) = (partition.log_start(), self.books[&partition.id()].stored().start());
         let hold = Hold {
             group: self.group.clone(),
             start,
@@ -172,7 +173,8 @@ impl Queue {
             }
             let mut budget = Budget::new(self.world.rng.random_range(1..8), 0, self.world.rng.random(), 4096);
             let delivery = self.runtime.block_on(shares.acquire(&connection.session, partition, &mut budget));
-            let offsets = delivery.unwrap_or_default().acquired.into_iter().flat_map(|range| range.offsets);
+            let offsets =
+                delivery.unwrap_or_default().acquired.into_iter().flat_map(|range| raw(&range.offsets));
             held.extend(offsets.map(|offset| (id, offset)));
         }
     }
@@ -184,8 +186,8 @@ impl Queue {
         let batch_bytes = self.world.rng.random_range(500..4000);
         let Ok(Some(mut letters)) = server.shares.build_letters(claim, batch_bytes, 4000) else { return };
         let new = (ProducerId::new(self.world.next_serial() as i64), Sequence::new(0));
-        let producer = letters.take_producer(claim).unwrap_or(new);
-        if let Some(write) = letters.prepare(claim, producer) {
+        let (producer_id, sequence) = letters.take_producer(claim).unwrap_or(new);
+        if let Some(write) = letters.prepare(claim, producer_id, sequence) {
             server.letters.push((Arc::clone(claim), letters, write));
         }
     }

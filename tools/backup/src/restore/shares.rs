@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
 use loggos_share::{Stored, StoredError};
 use loggos_tier::snapshot::Nodes;
@@ -44,7 +44,7 @@ impl Shares {
             };
             let stored = stored.ok().flatten().unwrap_or_else(|| {
                 unreadable.push(format!("{group} in {partition}"));
-                Stored::starting_at(0)
+                Stored::starting_at(Offset::ZERO)
             });
             shares.states.insert(path.clone(), (group.to_string(), partition, stored));
         }
@@ -55,9 +55,10 @@ impl Shares {
     pub fn nodes(&self, ends: &BTreeMap<TopicPartition, Offset>) -> (Nodes, Vec<String>) {
         let (mut nodes, mut lowered) = (self.unchanged.clone(), Vec::new());
         for (path, (group, partition, stored)) in &self.states {
-            let end = ends.get(partition).copied().unwrap_or_default().raw();
+            let end = ends.get(partition).copied().unwrap_or_default();
             // The old cluster's epochs must neither fence a new leader nor look like a truncation.
-            let mut stored = Stored { leader_epoch: -1, end_epoch: -1, pending: None, ..stored.clone() };
+            let (leader_epoch, end_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
+            let mut stored = Stored { leader_epoch, end_epoch, pending: None, ..stored.clone() };
             if stored.end > end {
                 lowered.push(format!("{group} in {partition} from {} to {end}", stored.end));
                 stored.truncate(end);
@@ -71,7 +72,7 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use loggos_protocol::ids::GroupId;
-    use loggos_share::{Next, OpenRun};
+    use loggos_share::{AT_ONCE, Next, OpenRun};
 
     use super::*;
 
@@ -80,8 +81,13 @@ mod tests {
         let (group, name, id) = (GroupId::new("g"), TopicName::new("t"), TopicId::from_bytes([7; 16]));
         let [topic, deleted] = [id, TopicId::from_bytes([8; 16])].map(|id| path::share_topic_name(id, 1));
         let node = |topic: &str, partition| path::share_partition(&group, topic, PartitionId::new(partition));
-        let run = |offsets| OpenRun { offsets, count: 2, next: Next::Deliver { due: 0 } };
-        let old = Stored { leader_epoch: 9, end_epoch: 9, runs: vec![run(3..8)], ..Stored::starting_at(20) };
+        let run = |offsets| OpenRun { offsets, count: 2, next: Next::Deliver { due: AT_ONCE } };
+        let old = Stored {
+            leader_epoch: LeaderEpoch::new(9),
+            end_epoch: LeaderEpoch::new(9),
+            runs: vec![run(Offset::new(3)..Offset::new(8))],
+            ..Stored::starting_at(Offset::new(20))
+        };
         let nodes = Nodes::from([
             (path::share_topic(&group, &topic), b"{}".to_vec()),
             (node(&topic, 0), old.encode()),
@@ -98,7 +104,8 @@ mod tests {
             shares.nodes(&[(TopicPartition::new("t", PartitionId::new(0)), Offset::new(5))].into());
         assert_eq!((restored.len(), lowered), (4, vec!["g in t-0 from 20 to 5".to_owned()]));
         let states = [0, 1, 2].map(|partition| Stored::decode(&restored[&node(&topic, partition)], None));
-        let cut = Stored { runs: vec![run(3..5)], ..Stored::starting_at(5) };
-        assert_eq!(states, [Ok(Some(cut)), Ok(None), Ok(Some(Stored::starting_at(0)))]);
+        let cut =
+            Stored { runs: vec![run(Offset::new(3)..Offset::new(5))], ..Stored::starting_at(Offset::new(5)) };
+        assert_eq!(states, [Ok(Some(cut)), Ok(None), Ok(Some(Stored::starting_at(Offset::ZERO)))]);
     }
 }

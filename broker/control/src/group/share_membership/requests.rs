@@ -331,7 +331,7 @@ impl Groups {
 }
 
 fn starting_at(offset: Offset) -> Vec<u8> {
-    Stored::starting_at(offset.raw()).encode()
+    Stored::starting_at(offset).encode()
 }
 
 fn at_zero() -> Vec<u8> {

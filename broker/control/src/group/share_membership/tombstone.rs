@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupSession, RegistryError};
@@ -26,7 +26,7 @@ pub(super) struct Tombstone {
 struct TopicStarts {
     id: String,
     /// For each partition, the offset and the leader epoch before it, unless the group never fetched there.
-    starts: Vec<Option<(i64, i32)>>,
+    starts: Vec<Option<(Offset, LeaderEpoch)>>,
 }
 
 impl Record for Tombstone {
@@ -65,7 +65,7 @@ impl Tombstone {
                         Stored { end_epoch, ..Stored::starting_at(end) }.encode()
                     }
                     Some(None) => Vec::new(),
-                    None => Stored::starting_at(0).encode(),
+                    None => Stored::starting_at(Offset::ZERO).encode(),
                 };
                 nodes.insert((id, PartitionId::new(index)), value);
             }
@@ -104,12 +104,12 @@ mod tests {
     fn a_group_resumes_where_it_was_and_at_zero_in_newer_partitions() {
         let (name, [old, new]) = (TopicName::new("jobs"), [1, 2].map(|byte| TopicId::from_bytes([byte; 16])));
         let topics = |id, partitions| Topics::new(std::iter::once((name.clone(), id, partitions)));
-        let state = Stored { end_epoch: 3, ..Stored::starting_at(7) };
+        let state = Stored { end_epoch: LeaderEpoch::new(3), ..Stored::starting_at(Offset::new(7)) };
         let states = BTreeMap::from([((old, PartitionId::new(0)), state.clone())]);
         let tombstone = Tombstone::new(vec![name.clone()], &states, &topics(old, 2)).expect("it has a start");
         let tombstone = Tombstone::from_bytes(&tombstone.to_bytes()).expect("its own bytes");
         let values = |id, partitions| Vec::from_iter(tombstone.nodes(&topics(id, partitions)).into_values());
-        let at_zero = || Stored::starting_at(0).encode();
+        let at_zero = || Stored::starting_at(Offset::ZERO).encode();
         assert_eq!(values(old, 3), [state.encode(), Vec::new(), at_zero()]);
         assert_eq!(values(new, 2), [at_zero(), at_zero()]);
         assert!(Tombstone::new(vec![name.clone()], &BTreeMap::new(), &topics(old, 2)).is_none());

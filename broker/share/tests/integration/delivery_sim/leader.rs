@@ -1,14 +1,16 @@
 //! One claim of a leader: the shell around the state machine, its members, and the checks of each step.
 
+use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_share::{
-    Acknowledgements, Acquired, Cause, Letters, LogBatch, MemberId, Next, Now, Outcome, Portion,
-    SharePartition,
+    AT_ONCE, Acknowledgements, Acquired, Cause, Letters, LogBatch, MemberId, Next, NodeStat, Now, Outcome,
+    Portion, SharePartition, Uptime, len,
 };
 use rand::prelude::*;
 
 use super::model::{Model, State};
 use super::world::{Kind, Life, Request, World};
 use super::{Bug, Invariant};
+use crate::{range, raw};
 
 pub const MEMBERS: usize = 3;
 
@@ -37,7 +39,7 @@ fn name(member: usize) -> MemberId {
 /// The time as the state machine gets it.
 fn now(world: &World) -> Now {
     let is_wrong = world.bug == Some(Bug::LocksByWallClock);
-    Now { monotonic: if is_wrong { world.now.wall } else { world.now.monotonic }, ..world.now }
+    Now { monotonic: if is_wrong { Uptime(world.now.wall.raw()) } else { world.now.monotonic }, ..world.now }
 }
 
 impl Leader {
@@ -46,27 +48,27 @@ impl Leader {
         for (_, offset) in world.truncations.range(model.epoch + 1..) {
             model.truncate(world.log_start.max(*offset));
         }
-        let newer = world.log.iter().find(|batch| batch.epoch > stored.end_epoch);
+        let newer = world.log.iter().find(|batch| batch.epoch > stored.end_epoch.raw());
         let epoch_end = newer.map_or(world.log_end(), |batch| batch.offsets.start).max(world.log_start);
-        if epoch_end < stored.end && world.bug != Some(Bug::ClaimIgnoresTruncation) {
-            stored.truncate(epoch_end);
+        if epoch_end < stored.end.raw() && world.bug != Some(Bug::ClaimIgnoresTruncation) {
+            stored.truncate(Offset::new(epoch_end));
             stored.end_epoch = world.epoch_before(epoch_end);
             world.seen.insert("truncated");
         }
         for run in &mut stored.runs {
             match (world.bug, &mut run.next) {
                 (Some(Bug::ClaimForgetsCounts), _) => run.count = 0,
-                (Some(Bug::ClaimForgetsDueTimes), Next::Deliver { due }) => *due = 0,
+                (Some(Bug::ClaimForgetsDueTimes), Next::Deliver { due }) => *due = AT_ONCE,
                 _ => {}
             }
         }
-        let (epoch, ready_at, node) =
-            (world.epoch, stored.sequence + 1, (world.version, world.base.is_some()));
+        let (epoch, ready_at) = (world.epoch, stored.sequence + 1);
+        let node = NodeStat { version: world.version, has_base: world.base.is_some() };
         world.claims += 1;
         Self {
             epoch,
             claim: world.claims,
-            state: SharePartition::new(stored, node, epoch, world.policy, now(world)),
+            state: SharePartition::new(stored, node, LeaderEpoch::new(epoch), world.policy, now(world)),
             model: Model { epoch, ..model },
             ready_at,
             in_flight: None,
@@ -82,7 +84,7 @@ impl Leader {
         let (time, is_ready) =
             (world.now, self.epoch == world.epoch && self.state.durable() >= self.ready_at);
         self.state.advance(now(world));
-        self.model.release(|_, deadline| deadline <= time.monotonic, &world.policy, time);
+        self.model.release(|_, deadline| deadline <= time.monotonic.0, &world.policy, time);
         match world.rng.random_range(0..100) {
             0..30 if is_ready => self.fetch(world, member),
             30..60 => self.acknowledge(world, member),
@@ -143,31 +145,36 @@ impl Leader {
     }
 
     fn fetch(&mut self, world: &mut World, member: usize) {
-        self.state.retain_from(world.log_start);
+        self.state.retain_from(Offset::new(world.log_start));
         self.model.skip(0..world.log_start);
         world.seen.extend((self.state.tally.expired > 0).then_some("expired"));
         world.seen.extend(self.state.status().is_waiting_full.then_some("waiting full"));
         let (max_records, is_strict) =
             (world.rng.random_range(1..=world.policy.max_locks), world.rng.random());
-        let (mut portion, mut from, mut total) = (Portion::new(max_records, is_strict), 0, 0);
+        let (mut portion, mut from, mut total) = (Portion::new(max_records, is_strict), Offset::ZERO, 0);
         while let Some(offset) = self.state.next_offset(from) {
             let mut stable = world.log.iter().take_while(|batch| batch.kind != Kind::Open);
-            let Some(found) = stable.find(|batch| batch.offsets.contains(&offset)).cloned() else { break };
-            let batch = LogBatch { offsets: found.offsets.clone(), leader_epoch: found.epoch };
+            let Some(found) = stable.find(|batch| batch.offsets.contains(&offset.raw())).cloned() else {
+                break;
+            };
+            let batch = LogBatch {
+                offsets: range(found.offsets.clone()),
+                leader_epoch: LeaderEpoch::new(found.epoch),
+            };
             from = batch.offsets.end;
             if found.kind == Kind::Empty
                 || found.kind == Kind::Aborted && world.bug != Some(Bug::AbortedNotSkipped)
             {
                 self.state.skip(&batch);
-                self.model.skip(batch.offsets);
+                self.model.skip(found.offsets);
                 continue;
             }
             let mut acquired = Vec::new();
             let goes_on = self.state.acquire(&name(member), &batch, &mut portion, &mut acquired, now(world));
             for Acquired { offsets, delivery_count } in acquired {
                 world.check(found.kind == Kind::Committed, Invariant::OnlyCommitted, || format!("{found:?}"));
-                total += offsets.end - offsets.start;
-                offsets.for_each(|offset| self.deliver(world, member, offset, delivery_count));
+                total += len(&offsets);
+                raw(&offsets).for_each(|offset| self.deliver(world, member, offset, delivery_count));
             }
             if !goes_on {
                 break;
@@ -184,9 +191,13 @@ impl Leader {
         let what = || format!("{offset} was {known:?}, and got count {delivery_count}");
         world.check(matches!(known, Some((_, State::Available { .. }))), Invariant::OneHolder, what);
         if let Some((count, State::Available { not_before })) = known {
-            world.check(!world.is_clock_steady || world.now.wall >= not_before, Invariant::BackOff, what);
+            world.check(
+                !world.is_clock_steady || world.now.wall.raw() >= not_before,
+                Invariant::BackOff,
+                what,
+            );
             world.check(delivery_count == count + 1, Invariant::StoredState, what);
-            let deadline = world.now.monotonic + world.policy.lock_ms;
+            let deadline = world.now.monotonic.0 + world.policy.lock_ms;
             self.model.open.insert(offset, (count, State::Held { member, deadline }));
         }
         let first = Life { id: world.rng.random(), first_claim: self.claim, ..Life::default() };
@@ -225,7 +236,7 @@ impl Leader {
         });
         let Ok(sequence) = result else { return };
         for (offset, [kind]) in offsets.into_iter().zip(kinds).filter(|(offset, _)| *offset >= start) {
-            let deadline = world.now.monotonic + world.policy.lock_ms;
+            let deadline = world.now.monotonic.0 + world.policy.lock_ms;
             match kind {
                 1 => drop(self.model.open.remove(&offset)),
                 2 | 3 => {
@@ -256,15 +267,16 @@ impl Leader {
                 self.state.archive_letters(&letters, &[loggos_share::Fate::DeadLettered; 50]);
                 // One that was redriven meanwhile needs another letter if it fails again.
                 for (offset, ..) in
-                    letters.records.iter().filter(|(offset, ..)| !self.redriven.contains(offset))
+                    letters.records.iter().filter(|(offset, ..)| !self.redriven.contains(&offset.raw()))
                 {
-                    self.model.open.remove(offset);
+                    self.model.open.remove(&offset.raw());
                 }
             }
             return;
         }
         let (letters, arrives) = (self.state.letters(50), !world.fails(0.3));
         for &(offset, count, cause) in &letters.records {
+            let offset = offset.raw();
             let stored = world.stored_model.open.get(&offset).copied();
             let is_due = stored == Some((count, State::Archiving(cause)));
             world.check(is_due, Invariant::Letters, || format!("{offset} got a letter as {stored:?}"));

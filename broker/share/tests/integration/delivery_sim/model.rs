@@ -1,8 +1,11 @@
 //! The rules of delivery with one entry per offset, and no runs, indexes or encodings.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use loggos_share::{Cause, Next, Now, Offsets, Policy, Stored};
+use loggos_share::{Cause, Next, Now, Policy, Stored};
+
+use crate::{range, raw};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -40,7 +43,7 @@ impl Model {
         let state = match cause.or((count + 1 >= policy.delivery_limit).then_some(Cause::DeliveryLimit)) {
             Some(_) if !policy.has_dead_letters => return,
             Some(cause) => State::Archiving(cause),
-            None => State::Available { not_before: now.wall + delay },
+            None => State::Available { not_before: now.wall.raw() + delay },
         };
         self.open.insert(offset, (count + 1, state));
     }
@@ -56,7 +59,7 @@ impl Model {
     }
 
     /// Finishes offsets that have no record, or none any more.
-    pub fn skip(&mut self, offsets: Offsets) {
+    pub fn skip(&mut self, offsets: Range<i64>) {
         self.open.retain(|offset, (_, state)| {
             !offsets.contains(offset) || !matches!(state, State::Available { .. })
         });
@@ -79,15 +82,17 @@ impl Model {
         durable
     }
 
-    pub fn equals(&self, stored: &Stored, log: Offsets) -> bool {
+    pub fn equals(&self, stored: &Stored, log: Range<i64>) -> bool {
         let theirs = stored.runs.iter().flat_map(|run| {
             let cause = if let Next::DeadLetter(cause) = run.next { Some(cause) } else { None };
-            run.offsets.clone().map(move |offset| (offset, run.count, cause))
+            raw(&run.offsets).map(move |offset| (offset, run.count, cause))
         });
         let ours = self.open.iter().map(|(offset, (count, state))| {
             (*offset, *count, if let State::Archiving(cause) = state { Some(*cause) } else { None })
         });
         let lag = self.open.range(log.clone()).count() as i64 + (log.end - self.end.max(log.start)).max(0);
-        ours.eq(theirs) && (self.end, self.start(), lag) == (stored.end, stored.start(), stored.lag(log))
+        ours.eq(theirs)
+            && (self.end, self.start(), lag)
+                == (stored.end.raw(), stored.start().raw(), stored.lag(range(log)))
     }
 }

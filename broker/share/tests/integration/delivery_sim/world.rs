@@ -1,13 +1,16 @@
 //! The log, the registry and the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use loggos_share::{BaseChange, Now, Offsets, Policy, Stored, Write};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_share::{BaseChange, Now, Policy, Stored, Turn, Write};
 use rand::prelude::*;
 
 use super::leader::{Leader, MEMBERS};
 use super::model::{Model, State};
 use super::{Bug, Invariant};
+use crate::{range, time};
 
 const FAULTY_STEPS: usize = 1500;
 const CALM_ROUNDS: usize = 5000;
@@ -23,7 +26,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug)]
 pub struct Batch {
-    pub offsets: Offsets,
+    pub offsets: Range<i64>,
     pub epoch: i32,
     pub kind: Kind,
 }
@@ -93,7 +96,7 @@ impl World {
             }
             world.pass(200);
             (0..20).for_each(|_| world.step(&mut leaders));
-            if bug.is_some() && world.stored().lag(0..world.log_end()) == 0 {
+            if bug.is_some() && world.stored().lag(range(0..world.log_end())) == 0 {
                 break;
             }
         }
@@ -107,7 +110,7 @@ impl World {
         let (mut rng, is_large) = (StdRng::seed_from_u64(seed), seed % 4 == 3);
         let policy = Policy {
             extra_attempts: 0,
-            turn: (0, 1),
+            turn: Turn { position: 0, brokers: 1 },
             lock_ms: 3000,
             delivery_limit: rng.random_range(2..=6),
             max_locks: if is_large { 800 } else { rng.random_range(3..30) },
@@ -122,14 +125,14 @@ impl World {
             rng,
             bug,
             policy,
-            now: Now { wall: 1_000_000_000, monotonic: 0 },
+            now: time(1_000_000_000, 0),
             is_calm: false,
             log: Vec::new(),
             log_start: 0,
             epoch: 0,
             truncations: BTreeMap::new(),
             version: 0,
-            node: Stored::starting_at(0).encode(),
+            node: Stored::starting_at(Offset::ZERO).encode(),
             base: None,
             stored_model: Model::default(),
             owner: 0,
@@ -157,8 +160,9 @@ impl World {
         self.log.last().map_or(0, |batch| batch.offsets.end)
     }
 
-    pub fn epoch_before(&self, offset: i64) -> i32 {
-        self.log.iter().find(|batch| batch.offsets.contains(&(offset - 1))).map_or(-1, |batch| batch.epoch)
+    pub fn epoch_before(&self, offset: i64) -> LeaderEpoch {
+        let batch = self.log.iter().find(|batch| batch.offsets.contains(&(offset - 1)));
+        batch.map_or(LeaderEpoch::NONE, |batch| LeaderEpoch::new(batch.epoch))
     }
 
     pub fn stored(&self) -> Stored {
@@ -168,7 +172,7 @@ impl World {
     }
 
     fn pass(&mut self, ms: i64) {
-        self.now = Now { wall: self.now.wall + ms, monotonic: self.now.monotonic + ms };
+        self.now = time(self.now.wall.raw() + ms, self.now.monotonic.0 + ms);
     }
 
     fn fault(&mut self, leaders: &mut Vec<Leader>, batch_max: i64) {
@@ -200,7 +204,9 @@ impl World {
                 self.lives.split_off(&start);
                 self.truncations.insert(self.epoch, start);
             }
-            (104..108, _) if !self.is_clock_steady => self.now.wall += self.rng.random_range(-60_000..60_000),
+            (104..108, _) if !self.is_clock_steady => {
+                self.now.wall = Timestamp::new(self.now.wall.raw() + self.rng.random_range(-60_000..60_000))
+            }
             (108, Some(start)) => self.reset(leaders, start),
             (109..112, _) => drop(leaders.pop()),
             _ => {}
@@ -210,7 +216,8 @@ impl World {
     /// Alters the offsets of the group, whose members have left.
     fn reset(&mut self, leaders: &mut [Leader], start: i64) {
         leaders.iter_mut().for_each(|leader| leader.lose_members(self));
-        self.node = Stored { end_epoch: self.epoch_before(start), ..Stored::starting_at(start) }.encode();
+        self.node = Stored { end_epoch: self.epoch_before(start), ..Stored::starting_at(Offset::new(start)) }
+            .encode();
         (self.version, self.base) = (self.version + 1, None);
         self.stored_model = Model { end: start, open: BTreeMap::new(), epoch: self.epoch };
         self.lives.clear();
