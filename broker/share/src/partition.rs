@@ -178,21 +178,37 @@ impl SharePartition {
                 (most, portion.left) = (most.min(suspects), 0);
             }
             let offsets = start..start.plus(most.min(len(&(start..end))));
-            let before = self.runs.take(offsets.clone(), |_| true).pop();
-            let (count, since) = before.map_or((1, now.wall), |run| (run.count.saturating_add(1), run.since));
-            if offsets.end > self.end {
-                (self.end, self.end_epoch) = (offsets.end, batch.leader_epoch);
-            }
+            let count = self.deliver(offsets.clone(), batch.leader_epoch, member, now);
             Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
             (portion.left, portion.is_empty) = (portion.left - len(&offsets), false);
-            let state = self.lock(member, now);
-            self.runs.insert(Run { offsets: offsets.clone(), count, state, sequence: 0, since });
             if suspects.is_some() || portion.is_strict && portion.is_full() {
                 return false;
             }
             next = self.next_offset(offsets.end);
         }
         next.is_some() && !portion.is_full()
+    }
+
+    /// Locks a part of one run, or the next new offsets. Returns their delivery count.
+    fn deliver(&mut self, offsets: Offsets, epoch: LeaderEpoch, member: &MemberId, now: Now) -> u16 {
+        let (count, since) = if let Some(run) = self.runs.take(offsets.clone(), |_| true).pop() {
+            assert_eq!(run.offsets, offsets, "finished records are not delivered again");
+            assert_eq!(run.state, RecordState::Available { due: AT_ONCE }, "no lock or back-off is ignored");
+            assert!(run.sequence <= self.durable(), "a failed attempt is durable before the next");
+            (run.count.saturating_add(1), run.since)
+        } else {
+            assert_eq!(offsets.start, self.end, "delivery skips no record");
+            self.advance_end(offsets.end, epoch);
+            (1, now.wall)
+        };
+        self.runs.insert(Run { offsets, count, state: self.lock(member, now), sequence: 0, since });
+        assert!(self.runs.acquired <= 2 * self.policy.max_locks, "locks are bounded");
+        count
+    }
+
+    fn advance_end(&mut self, end: Offset, epoch: LeaderEpoch) {
+        assert!(end > self.end, "the end never moves back under one leader");
+        (self.end, self.end_epoch) = (end, epoch);
     }
 
     fn lock(&self, member: &MemberId, now: Now) -> RecordState {
@@ -207,7 +223,7 @@ impl SharePartition {
         self.finish_available(batch.offsets.clone());
         if batch.offsets.contains(&self.end) {
             self.writer.change(self.end..batch.offsets.end);
-            (self.end, self.end_epoch) = (batch.offsets.end, batch.leader_epoch);
+            self.advance_end(batch.offsets.end, batch.leader_epoch);
         }
     }
 
@@ -218,7 +234,7 @@ impl SharePartition {
             self.tally.expired += len(&(self.end..log_start)) as u64;
             self.writer.change(self.end..log_start);
             // With the epoch of the old end, a successor that has deleted less would see a truncation.
-            (self.end, self.end_epoch) = (log_start, self.leader_epoch);
+            self.advance_end(log_start, self.leader_epoch);
         }
     }
 
@@ -268,6 +284,7 @@ impl SharePartition {
     }
 
     fn apply(&mut self, run: Run, kind: AcknowledgeType, member: &MemberId, now: Now) {
+        assert_eq!(run.holder(), Some(member), "only its holder acknowledges a record");
         let records = len(&run.offsets) as u64;
         match kind {
             AcknowledgeType::Gap => _ = self.writer.change(run.offsets),
@@ -344,11 +361,13 @@ impl SharePartition {
 
     fn set_due(&mut self, offsets: Offsets, due: Timestamp) {
         for run in self.runs.take(offsets, |_| true) {
+            assert!(run.is_available(), "a back-off ends no lock and cancels no letter");
             self.runs.insert(Run { state: RecordState::Available { due }, ..run });
         }
     }
 
     fn release(&mut self, run: Run, extra_attempts: u16, now: Now) {
+        assert!(run.holder().is_some(), "only a delivery can fail");
         if run.count >= self.policy.delivery_limit.saturating_add(extra_attempts) {
             return self.archive(run, Cause::DeliveryLimit);
         }
@@ -366,6 +385,7 @@ impl SharePartition {
     }
 
     fn store(&mut self, run: Run) {
+        assert!(run.offsets.end <= self.end, "unfinished records lie before the end");
         let sequence = self.writer.change(run.offsets.clone());
         self.runs.insert(Run { sequence, ..run });
     }
@@ -479,6 +499,7 @@ impl SharePartition {
     }
 
     pub fn take_write(&mut self) -> Option<Write> {
+        debug_assert!(self.pending.iter().all(|batch| are_archiving(&self.runs, batch, u64::MAX)));
         let (leader_epoch, end_epoch) = (self.leader_epoch, self.end_epoch);
         let head = Stored {
             leader_epoch,

@@ -174,9 +174,11 @@ impl Runs {
 
     fn add(&mut self, run: Run) {
         assert!(!run.offsets.is_empty(), "a run has a record");
+        assert!(run.holder().is_none() || run.count > 0, "a lock counts as a delivery");
         *self.records_in(&run.state) += len(&run.offsets);
         self.index.insert(self.key(&run));
         self.by_start.insert(run.offsets.start, run);
+        assert_eq!(self.index.len(), self.by_start.len(), "each run is in one queue");
     }
 
     fn remove(&mut self, start: Offset) -> Run {
