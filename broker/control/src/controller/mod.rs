@@ -3,7 +3,8 @@
 //!
 //! | File | Job |
 //! |---|---|
-//! | `mod` | [`Admin`]: requests on topics, configs and producer ids |
+//! | `mod` | [`Admin`]: requests on topics and producer ids |
+//! | `configs` | Changes of configs, and the checks across their keys |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
 //! | `defaults` | A new topic's defaults; replicas that are added later |
 //! | `tiering` | Which topics may be tiered, and which are by default |
@@ -15,6 +16,7 @@
 
 mod active;
 mod balance;
+mod configs;
 mod defaults;
 mod durability;
 pub mod election;
@@ -33,11 +35,10 @@ use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{
-    BrokerId, GroupId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
+    BrokerId, LeaderEpoch, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName,
 };
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::registry::path;
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -49,6 +50,7 @@ use loggos_config::{ChangeError, Configs};
 use placement::{LeaderCounts, Leads};
 
 pub use active::Controller;
+pub use configs::Entity;
 pub use moves::{Target, TopicPartition};
 pub use upgrade::FeatureError;
 
@@ -344,61 +346,6 @@ impl Admin {
         }
     }
 
-    /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
-    ///
-    /// # Errors
-    ///
-    /// Those of `change` and of the registry.
-    pub async fn change_configs(
-        &self,
-        entity: &Entity,
-        change: impl Fn(Configs) -> Result<Configs, AdminError>,
-        validate_only: bool,
-    ) -> Result<Option<Configs>, AdminError> {
-        let topic = if let Entity::Topic(name) = entity { Some(name) } else { None };
-        self.change_node(&entity.path(), topic, change, validate_only).await
-    }
-
-    /// The same for the configs in the node at `path`.
-    pub async fn change_configs_at(
-        &self,
-        path: &str,
-        change: impl Fn(Configs) -> Result<Configs, AdminError>,
-        validate_only: bool,
-    ) -> Result<Option<Configs>, AdminError> {
-        self.change_node(path, None, change, validate_only).await
-    }
-
-    async fn change_node(
-        &self,
-        path: &str,
-        topic: Option<&TopicName>,
-        change: impl Fn(Configs) -> Result<Configs, AdminError>,
-        validate_only: bool,
-    ) -> Result<Option<Configs>, AdminError> {
-        for _ in 0..ATTEMPTS {
-            let (before, version) = self.registry.configs_at(path).await?;
-            let mut after = change(before.clone())?;
-            if let Some(topic) = topic {
-                let partitions =
-                    self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
-                schemas::pin(topic, partitions, &before, &mut after)?;
-                tiering::keep_enabled(&before, &mut after);
-                self.check_tiering(topic, &before, &after).await?;
-            }
-            self.require_for_configs(&before, &after).await?;
-            if validate_only || (after == before && version.is_some()) {
-                return Ok(None);
-            }
-            match self.registry.set_configs(path, &after, version).await {
-                Ok(()) => return Ok(Some(after)),
-                Err(RegistryError::Conflict) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing these configs; try again"))
-    }
-
     /// A producer id that was never assigned before.
     #[boxed]
     pub async fn next_producer_id(&self) -> Result<ProducerId, AdminError> {
@@ -419,42 +366,6 @@ pub fn check_topic_name(name: &str) -> Result<(), AdminError> {
         return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
     Ok(())
-}
-
-static NO_CONFIGS: Configs = Configs::new();
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entity {
-    Topic(TopicName),
-    /// A broker, or all of them.
-    Broker(Option<BrokerId>),
-    Group(GroupId),
-}
-
-impl Entity {
-    pub fn configs<'a>(&self, view: &'a View) -> Option<&'a Configs> {
-        match self {
-            Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
-            Self::Broker(id) => view.broker_configs.get(id),
-            Self::Group(id) => Some(view.group_configs.get(id).unwrap_or(&NO_CONFIGS)),
-        }
-    }
-
-    pub const fn of(&self) -> ConfigResourceType {
-        match self {
-            Self::Topic(_) => ConfigResourceType::Topic,
-            Self::Broker(_) => ConfigResourceType::Broker,
-            Self::Group(_) => ConfigResourceType::Group,
-        }
-    }
-
-    fn path(&self) -> String {
-        match self {
-            Self::Topic(name) => path::topic_config(name),
-            Self::Broker(id) => path::broker_config(*id),
-            Self::Group(id) => path::group_config(id),
-        }
-    }
 }
 
 /// The reason why a topic name is invalid, if it is.

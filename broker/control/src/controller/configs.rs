@@ -1,0 +1,104 @@
+//! Changes the configs of topics, brokers and groups in the registry.
+
+use loggos_config::Configs;
+use loggos_config::change::ConfigResourceType;
+use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::RegistryError;
+
+use super::{ATTEMPTS, Admin, AdminError, schemas, tiering};
+use crate::metadata::View;
+
+static NO_CONFIGS: Configs = Configs::new();
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entity {
+    Topic(TopicName),
+    /// A broker, or all of them.
+    Broker(Option<BrokerId>),
+    Group(GroupId),
+}
+
+impl Entity {
+    pub fn configs<'a>(&self, view: &'a View) -> Option<&'a Configs> {
+        match self {
+            Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
+            Self::Broker(id) => view.broker_configs.get(id),
+            Self::Group(id) => Some(view.group_configs.get(id).unwrap_or(&NO_CONFIGS)),
+        }
+    }
+
+    pub const fn of(&self) -> ConfigResourceType {
+        match self {
+            Self::Topic(_) => ConfigResourceType::Topic,
+            Self::Broker(_) => ConfigResourceType::Broker,
+            Self::Group(_) => ConfigResourceType::Group,
+        }
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::Topic(name) => path::topic_config(name),
+            Self::Broker(id) => path::broker_config(*id),
+            Self::Group(id) => path::group_config(id),
+        }
+    }
+}
+
+impl Admin {
+    /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
+    ///
+    /// # Errors
+    ///
+    /// Those of `change` and of the registry.
+    pub async fn change_configs(
+        &self,
+        entity: &Entity,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
+        let topic = if let Entity::Topic(name) = entity { Some(name) } else { None };
+        self.change_node(&entity.path(), topic, change, validate_only).await
+    }
+
+    /// The same for the configs in the node at `path`.
+    pub async fn change_configs_at(
+        &self,
+        path: &str,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
+        self.change_node(path, None, change, validate_only).await
+    }
+
+    async fn change_node(
+        &self,
+        path: &str,
+        topic: Option<&TopicName>,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
+        for _ in 0..ATTEMPTS {
+            let (before, version) = self.registry.configs_at(path).await?;
+            let mut after = change(before.clone())?;
+            if let Some(topic) = topic {
+                let partitions =
+                    self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
+                schemas::pin(topic, partitions, &before, &mut after)?;
+                tiering::keep_enabled(&before, &mut after);
+                self.check_tiering(topic, &before, &after).await?;
+            }
+            self.require_for_configs(&before, &after).await?;
+            if validate_only || (after == before && version.is_some()) {
+                return Ok(None);
+            }
+            match self.registry.set_configs(path, &after, version).await {
+                Ok(()) => return Ok(Some(after)),
+                Err(RegistryError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing these configs; try again"))
+    }
+}
