@@ -47,6 +47,21 @@ impl Entity {
 }
 
 impl Admin {
+    /// Checks a topic's configs against each other and against the cluster, and adds those that they imply.
+    /// A new topic had none `before`.
+    pub(super) async fn check_topic_configs(
+        &self,
+        topic: &TopicName,
+        partitions: usize,
+        before: &Configs,
+        after: &mut Configs,
+    ) -> Result<(), AdminError> {
+        schemas::pin(topic, partitions, before, after)?;
+        tiering::keep_enabled(before, after);
+        self.check_tiering(topic, before, after).await?;
+        self.require_for_configs(before, after).await
+    }
+
     /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
     ///
     /// # Errors
@@ -85,11 +100,10 @@ impl Admin {
             if let Some(topic) = topic {
                 let partitions =
                     self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
-                schemas::pin(topic, partitions, &before, &mut after)?;
-                tiering::keep_enabled(&before, &mut after);
-                self.check_tiering(topic, &before, &after).await?;
+                self.check_topic_configs(topic, partitions, &before, &mut after).await?;
+            } else {
+                self.require_for_configs(&before, &after).await?;
             }
-            self.require_for_configs(&before, &after).await?;
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);
             }

@@ -182,11 +182,13 @@ impl Admin {
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
         self.tier_by_default(&spec.name, &mut configs).await?;
-        self.check_tiering(&spec.name, &Configs::new(), &configs).await?;
-        self.require_for_configs(&Configs::new(), &configs).await?;
+        let partitions = match &spec.placement {
+            Placement::Automatic { partitions, .. } => usize::try_from(*partitions).unwrap_or(0),
+            Placement::Explicit(assigned) => assigned.len(),
+        };
+        self.check_topic_configs(&spec.name, partitions, &Configs::new(), &mut configs).await?;
         let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
-        schemas::pin(&spec.name, replicas.len(), &Configs::new(), &mut configs)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
     }
