@@ -10,9 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use loggos_control::features::Feature;
-use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{PartitionId, ProducerId, Sequence, TopicName, TopicPartition};
-use loggos_protocol::kafka::{ErrorCode, produce, redrive};
+use loggos_protocol::ids::{PartitionId, Sequence, TopicName};
+use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_share::{Fate, SharePartition};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -23,10 +22,11 @@ use super::letter::{self, LetterBatch};
 use super::{Services, Shares};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
-use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
+use crate::controller::{AdminError, FeatureError, TopicSpec};
 use crate::metadata::TopicView;
 use crate::partition::remote_log::cold::Unready;
 use crate::tasks;
+use crate::transaction::PeerError;
 
 /// The batches that are built at the same time, each in the memory of one source batch and one record.
 const BUILDERS: usize = 2;
@@ -34,8 +34,6 @@ const BUILDERS: usize = 2;
 const ALL_BATCHES_BYTES: usize = 16 << 20;
 /// How long a target's task is kept without letters.
 const IDLE_TIME: Duration = Duration::from_secs(600);
-const PRODUCE_VERSION: i16 = 9;
-/// Below the deadline of a call to a peer.
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -181,7 +179,11 @@ impl Writer {
             Err(_) if claim.has_ended() => return Ok(()),
             stored => stored.map_err(LetterError::Store)?,
         }
-        let result = self.produce(&topic, *partition, &letters.batch).await;
+        let sent = self.services.peers.produce(&topic, *partition, letters.batch.to_bytes(), PRODUCE_TIMEOUT);
+        let result = sent.await.map_err(|error| match error {
+            PeerError::Rejected(code) => LetterError::Rejected(name.clone(), code),
+            _ => LetterError::Unreachable(name.clone()),
+        });
         match &result {
             Ok(()) => letters.confirm(claim),
             Err(error) if error.is_outage() => {}
@@ -206,25 +208,16 @@ impl Writer {
 
     /// The target, and the largest batch that it takes.
     async fn topic(&self, name: &TopicName) -> Result<(Arc<TopicView>, usize), LetterError> {
-        let (admin, metadata, broker) =
-            (&self.services.admin, &self.services.groups.metadata, self.shares.table.configs());
-        let mut view = metadata.view();
-        if !view.topics.contains_key(name) && broker.errors_deadletterqueue_auto_create_topics_enable {
-            let spec = TopicSpec {
-                name: name.clone(),
-                placement: Placement::Automatic { partitions: 1, factor: -1 },
-                configs: [
-                    (ENABLE.name.to_owned(), "true".to_owned()),
-                    (max_message_bytes.name.to_owned(), redrive::LETTER_BYTES_MAX.to_string()),
-                ]
-                .into(),
-                is_internal: false,
-            };
-            admin.create_topic(&admin.check_topic(&spec).await?).await?;
-            view =
-                metadata.wait_for(RETRY_PAUSE, |view| view.topics.contains_key(name)).await.unwrap_or(view);
-        }
-        let topic = view.topics.get(name).ok_or_else(|| LetterError::NoTopic(name.clone()))?;
+        let broker = self.shares.table.configs();
+        let topic = if broker.errors_deadletterqueue_auto_create_topics_enable {
+            let max_bytes = redrive::LETTER_BYTES_MAX.to_string();
+            let configs = [(ENABLE.name, "true"), (max_message_bytes.name, &max_bytes)];
+            let spec = TopicSpec::single_partition(name.clone(), &configs, false);
+            self.services.admin.ensure_topic(&spec, RETRY_PAUSE).await?
+        } else {
+            self.services.groups.metadata.view().topics.get(name).cloned()
+        };
+        let topic = topic.ok_or_else(|| LetterError::NoTopic(name.clone()))?;
         let config = TopicConfig::new(&topic.configs, &broker);
         if !config.errors_deadletterqueue_group_enable {
             return Err(LetterError::NotEnabled(name.clone()));
@@ -232,22 +225,6 @@ impl Writer {
         if config.cleanup_policy.compact {
             return Err(LetterError::Compacted(name.clone()));
         }
-        Ok((Arc::clone(topic), config.max_message_bytes))
-    }
-
-    async fn produce(
-        &self,
-        topic: &TopicView,
-        partition: PartitionId,
-        batch: &Batch,
-    ) -> Result<(), LetterError> {
-        let unreachable = || LetterError::Unreachable(topic.name.clone());
-        let leader = topic.partitions.get(&partition).ok_or_else(unreachable)?.leader;
-        let target = TopicPartition::new(topic.name.clone(), partition);
-        let request = produce::request([(&target, batch.to_bytes())], PRODUCE_TIMEOUT);
-        let response =
-            self.services.peers.call(leader, &request, PRODUCE_VERSION).await.ok_or_else(unreachable)?;
-        let code = ErrorCode::new(produce::only_result(response).ok_or_else(unreachable)?.error_code);
-        code.ok().map_err(|code| LetterError::Rejected(topic.name.clone(), code))
+        Ok((topic, config.max_message_bytes))
     }
 }

@@ -44,7 +44,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::group::offsets_topic;
-use crate::metadata::{Metadata, View};
+use crate::metadata::{Metadata, TopicView, View};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::{ChangeError, Configs};
 use placement::{LeaderCounts, Leads};
@@ -128,6 +128,14 @@ pub struct TopicSpec {
     pub is_internal: bool,
 }
 
+impl TopicSpec {
+    /// A topic with one partition and the default replication factor.
+    pub fn single_partition(name: TopicName, configs: &[(&str, &str)], is_internal: bool) -> Self {
+        let configs = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        Self { name, placement: Placement::Automatic { partitions: 1, factor: -1 }, configs, is_internal }
+    }
+}
+
 #[derive(Clone)]
 pub struct Admin {
     me: BrokerId,
@@ -204,7 +212,26 @@ impl Admin {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[]).await
     }
 
-    /// The same with the first leaders in `epoch`, if `checks` hold.
+    /// A topic that the broker writes itself, which is created if it is missing. `None` if it is not in the
+    /// view after `timeout`.
+    #[boxed]
+    pub async fn ensure_topic(
+        &self,
+        spec: &TopicSpec,
+        timeout: Duration,
+    ) -> Result<Option<Arc<TopicView>>, AdminError> {
+        let exists = |view: &View| view.topics.contains_key(&spec.name);
+        if !exists(&self.metadata.view()) {
+            self.create_topic(&self.check_topic(spec).await?).await?;
+        }
+        Ok(self
+            .metadata
+            .wait_for(timeout, exists)
+            .await
+            .and_then(|view| view.topics.get(&spec.name).cloned()))
+    }
+
+    /// Creates a validated topic with the first leaders in `epoch`, if `checks` hold.
     #[boxed]
     pub async fn create_topic_in(
         &self,

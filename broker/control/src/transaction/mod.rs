@@ -28,6 +28,6 @@ pub use forwarder::Enlist;
 pub use inventory::OpenTransaction;
 pub use loggos_protocol::registry::transaction::{Outcome, Participant, Producer};
 pub use offsets::{FetchedOffsets, TransactionalCommit};
-pub use peers::Peers;
+pub use peers::{PeerError, Peers};
 pub use service::Transactions;
 pub use service::{CLIENT_WAIT, is_valid_name};

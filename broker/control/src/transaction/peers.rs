@@ -4,19 +4,35 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::connection::Connection;
-use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::{KafkaRequest, StrBytes, messages};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicPartition};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, messages, produce};
 use loggos_protocol::registry::transaction::Participant;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::dialer::Dialer;
-use crate::metadata::{Metadata, View};
+use crate::metadata::{Metadata, TopicView, View};
 
 /// How long a call may take, connecting included.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
+
+const PRODUCE_VERSION: i16 = 9;
+/// The time for a Produce response to arrive after the leader's own timeout.
+const PRODUCE_MARGIN: Duration = Duration::from_millis(500);
+
+#[derive(Debug, thiserror::Error)]
+pub enum PeerError {
+    #[error("the broker is not registered or doesn't respond")]
+    NoResponse,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{0}")]
+    Rejected(ErrorCode),
+}
 
 /// A pool of connections. There are at most three per broker, one for each kind of request.
 pub struct Peers {
@@ -37,31 +53,53 @@ impl Peers {
         request: &T,
         version: i16,
     ) -> Option<T::Response> {
-        let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
-        let epoch = epoch_in(&self.metadata.view())?;
-        let call = async {
-            let connection = self.connection(broker).await?;
-            let response = connection.call_at(request, version, CALL_DEADLINE).await?;
-            self.idle.lock().entry(broker).or_default().push(connection);
-            Ok::<_, ClientError>(response)
-        };
-        tokio::select! {
-            result = call => match result {
-                Ok(response) => return Some(response),
-                Err(error) => tracing::debug!(%broker, %error, "a request to another broker failed"),
-            },
-            _ = self.metadata.wait_for(CALL_DEADLINE, |view| epoch_in(view) != Some(epoch)) => {}
-        }
-        self.idle.lock().remove(&broker);
-        None
+        let result = self.call_within(broker, request, version, CALL_DEADLINE).await;
+        result
+            .inspect_err(|error| tracing::debug!(%broker, %error, "a request to another broker failed"))
+            .ok()
     }
 
-    async fn connection(&self, broker: BrokerId) -> Result<Connection, ClientError> {
-        let idle = self.idle.lock().get_mut(&broker).and_then(Vec::pop);
-        if let Some(connection) = idle.filter(|connection| !connection.is_broken()) {
-            return Ok(connection);
-        }
-        self.dialer.connect(broker, Instant::now() + CALL_DEADLINE).await
+    /// Sends one batch to a partition's leader, and waits until all in-sync replicas have it.
+    #[boxed]
+    pub async fn produce(
+        &self,
+        topic: &TopicView,
+        partition: PartitionId,
+        batch: Bytes,
+        timeout: Duration,
+    ) -> Result<(), PeerError> {
+        let leader = topic.partitions.get(&partition).ok_or(PeerError::NoResponse)?.leader;
+        let target = TopicPartition::new(topic.name.clone(), partition);
+        let request = produce::request([(&target, batch)], timeout);
+        let response = self.call_within(leader, &request, PRODUCE_VERSION, timeout + PRODUCE_MARGIN).await?;
+        let result = produce::only_result(response).ok_or(PeerError::NoResponse)?;
+        ErrorCode::new(result.error_code).ok().map_err(PeerError::Rejected)
+    }
+
+    async fn call_within<T: KafkaRequest>(
+        &self,
+        broker: BrokerId,
+        request: &T,
+        version: i16,
+        timeout: Duration,
+    ) -> Result<T::Response, PeerError> {
+        let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
+        let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
+        let call = async {
+            let idle = self.idle.lock().get_mut(&broker).and_then(Vec::pop);
+            let connection = match idle.filter(|connection| !connection.is_broken()) {
+                Some(connection) => connection,
+                None => self.dialer.connect(broker, Instant::now() + timeout).await?,
+            };
+            let response = connection.call_at(request, version, timeout).await?;
+            self.idle.lock().entry(broker).or_default().push(connection);
+            Ok(response)
+        };
+        let result = tokio::select! {
+            result = call => result,
+            _ = self.metadata.wait_for(timeout, |view| epoch_in(view) != Some(epoch)) => Err(PeerError::NoResponse),
+        };
+        result.inspect_err(|_| drop(self.idle.lock().remove(&broker)))
     }
 }
 

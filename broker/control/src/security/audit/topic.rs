@@ -6,22 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_boxed::boxed;
-use loggos_client::{ClientError, Connection};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
-use loggos_protocol::ids::{
-    BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName, TopicPartition,
-};
-use loggos_protocol::kafka::{ErrorCode, produce};
+use loggos_protocol::ids::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName};
 use loggos_registry::clock;
-use tokio::time::Instant;
 
 use super::chain::BATCH_ENTRIES;
 use super::{Queue, TOPIC};
-use crate::controller::{Admin, AdminError, Placement, TopicSpec};
+use crate::controller::{Admin, AdminError, TopicSpec};
 use crate::dialer::Dialer;
-use crate::metadata::{Metadata, TopicView};
+use crate::metadata::Metadata;
 use crate::security::Security;
-use loggos_config::Configs;
+use crate::transaction::{PeerError, Peers};
 
 /// How long each step of a write may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,31 +40,23 @@ enum WriteError {
     Create(#[from] AdminError),
     #[error("the new topic is not visible yet")]
     NotVisible,
-    #[error("the topic has no partition")]
-    NoPartition,
     #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error("an empty response")]
-    EmptyResponse,
-    #[error("{0}")]
-    Rejected(ErrorCode),
+    Produce(#[from] PeerError),
 }
 
 pub struct TopicWriter {
-    metadata: Metadata,
     admin: Admin,
-    dialer: Dialer,
-    leader: Option<(BrokerId, Connection)>,
+    peers: Peers,
 }
 
 impl TopicWriter {
-    pub const fn new(metadata: Metadata, admin: Admin, dialer: Dialer) -> Self {
-        Self { metadata, admin, dialer, leader: None }
+    pub fn new(metadata: Metadata, admin: Admin, dialer: Dialer) -> Self {
+        Self { admin, peers: Peers::new(dialer, metadata) }
     }
 
     /// Drains the queue until it is aborted.
     #[boxed]
-    pub async fn run(mut self, security: Arc<Security>) {
+    pub async fn run(self, security: Arc<Security>) {
         let queue = &security.audit.queue;
         let (mut changes, mut producer, mut failures) = (queue.subscribe(), new_producer(), 0);
         let mut unacknowledged = None;
@@ -85,7 +72,9 @@ impl TopicWriter {
             };
             match error {
                 // As after an unclean election, this batch will never be accepted.
-                WriteError::Rejected(code) if !code.retriable() => producer = new_producer(),
+                WriteError::Produce(PeerError::Rejected(code)) if !code.retriable() => {
+                    producer = new_producer()
+                }
                 // The leader may have it, and recognises only the same batch as a retry.
                 _ => unacknowledged = Some((count, batch)),
             }
@@ -97,38 +86,10 @@ impl TopicWriter {
         }
     }
 
-    async fn write(&mut self, batch: Bytes) -> Result<(), WriteError> {
-        let topic = self.topic().await?;
-        let leader = topic.partitions.values().next().ok_or(WriteError::NoPartition)?.leader;
-        let connection = match self.leader.take() {
-            Some((known, connection)) if known == leader && !connection.is_broken() => connection,
-            _ => self.dialer.connect(leader, Instant::now() + TIMEOUT).await?,
-        };
-        let target = TopicPartition::new(TOPIC, PartitionId::new(0));
-        let request = produce::request([(&target, batch)], TIMEOUT);
-        let result = produce::only_result(connection.call(&request, 2 * TIMEOUT).await?);
-        ErrorCode::new(result.ok_or(WriteError::EmptyResponse)?.error_code)
-            .ok()
-            .map_err(WriteError::Rejected)?;
-        self.leader = Some((leader, connection));
-        Ok(())
-    }
-
-    async fn topic(&self) -> Result<Arc<TopicView>, WriteError> {
-        let (name, view) = (TopicName::new(TOPIC), self.metadata.view());
-        if !view.topics.contains_key(&name) {
-            let configs: Configs =
-                CONFIGS.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-            let spec = TopicSpec {
-                name: name.clone(),
-                placement: Placement::Automatic { partitions: 1, factor: -1 },
-                configs,
-                is_internal: true,
-            };
-            self.admin.create_topic(&self.admin.check_topic(&spec).await?).await?;
-        }
-        let view = self.metadata.wait_for(TIMEOUT, |view| view.topics.contains_key(&name)).await;
-        view.and_then(|view| view.topics.get(&name).cloned()).ok_or(WriteError::NotVisible)
+    async fn write(&self, batch: Bytes) -> Result<(), WriteError> {
+        let spec = TopicSpec::single_partition(TopicName::new(TOPIC), &CONFIGS, true);
+        let topic = self.admin.ensure_topic(&spec, TIMEOUT).await?.ok_or(WriteError::NotVisible)?;
+        Ok(self.peers.produce(&topic, PartitionId::new(0), batch, TIMEOUT).await?)
     }
 }
 
