@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResp
 
 use super::guard::{Check, Verdict, restrict, take_denied};
 use super::{RequestContext, names, operations};
-use crate::group::classic::state::{Phase, State};
+use crate::group::classic::state::{ClassicState, Phase};
 use crate::group::machine::Machine;
 
 /// The first version with `group_instance_id`.
@@ -64,7 +64,7 @@ fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedG
     group.with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw()).with_error_message(Some(names::text(&message)))
 }
 
-fn describe(group: DescribedGroup, state: &State, version: i16) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ClassicState, version: i16) -> DescribedGroup {
     let is_stable = state.phase() == Phase::Stable;
     let protocol = state.protocol().filter(|_| is_stable).unwrap_or_default().to_owned();
     let members = state.members().map(|member| {

@@ -184,7 +184,7 @@ async fn states(
     // Read after the states: a broker that isn't registered now has led in none of them since.
     let live = registry.brokers().await?;
     let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
-        let state = election::disown(&stored.state, last, |broker| live.contains_key(&broker))?;
+        let state = election::disown(&stored.state, last.0, last.1, |broker| live.contains_key(&broker))?;
         Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
     });
     Ok(states.collect())

@@ -274,7 +274,7 @@ impl World {
                     election::distrust(state, broker, is_alive)
                         .filter(|_| process.corrupt.contains(&topic(view).name, TOPIC_ID, id))
                 } else {
-                    election::disown(state, (broker, &incarnation), is_alive)
+                    election::disown(state, broker, &incarnation, is_alive)
                 }
             });
         } else {

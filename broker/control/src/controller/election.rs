@@ -66,7 +66,8 @@ pub fn elect(
 /// awaited, since it has all acknowledged records. `None` if the broker was in neither set.
 pub fn disown(
     state: &PartitionState,
-    (broker, incarnation): (BrokerId, &str),
+    broker: BrokerId,
+    incarnation: &str,
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
     let mut next = without(state, broker)?;
@@ -276,7 +277,7 @@ mod tests {
     fn a_replica_that_may_lack_records_is_not_eligible() {
         let [one, two, three] = [1, 2, 3].map(BrokerId::new);
         let state = PartitionState::new(one, LeaderEpoch::new(5), 0, vec![one]).with_elr(elr(&[2, 3]));
-        assert_eq!(disown(&state, (two, "last"), |_| true).map(|next| next.elr), Some(elr(&[3])));
+        assert_eq!(disown(&state, two, "last", |_| true).map(|next| next.elr), Some(elr(&[3])));
         let next = distrust(&state, one, |_| true).expect("others are eligible");
         assert_eq!((next.leader, next.isr.len()), (BrokerId::NONE, 0));
         let last = distrust(&next, two, |_| true).expect("one is left");
@@ -295,7 +296,7 @@ mod tests {
     fn disowned(leader: i32, isr: &[i32], alive: &[i32]) -> Option<(i32, Vec<i32>, Vec<i32>)> {
         let isr = isr.iter().copied().map(BrokerId::new).collect();
         let state = PartitionState::new(BrokerId::new(leader), LeaderEpoch::new(5), 0, isr);
-        let state = disown(&state, (BrokerId::new(1), "last"), |broker| alive.contains(&broker.raw()))?;
+        let state = disown(&state, BrokerId::new(1), "last", |broker| alive.contains(&broker.raw()))?;
         assert_eq!(state.leader_epoch.raw(), 6);
         let raw = |broker: &BrokerId| broker.raw();
         Some((

@@ -330,25 +330,7 @@ impl Admin {
         let added = total - had;
         let factor = topic.partitions.values().next().map_or(1, |partition| partition.replicas.len());
         let added = match assigned {
-            None => {
-                let first = topic.partitions.values().map(|partition| partition.replicas.first());
-                let leaders: Vec<BrokerId> =
-                    first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
-                let mut leader_counts = self.leader_counts.lock();
-                let live = factor.min(view.brokers.len());
-                let mut lists =
-                    placement::assign(&racks(&view), leader_counts.at(&view), &leaders, added, live)
-                        .ok_or_else(|| too_few(&view, factor))?;
-                // The topic's stopped brokers follow where the live ones are too few.
-                let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
-                let stopped: Vec<BrokerId> = replicas
-                    .copied()
-                    .filter(|id| !view.brokers.contains_key(id))
-                    .take(factor - live)
-                    .collect();
-                lists.values_mut().for_each(|list| list.extend(&stopped));
-                lists
-            }
+            None => assign_added(&view, self.leader_counts.lock().at(&view), topic, added, factor)?,
             Some(lists) if i32::try_from(lists.len()).ok() == Some(added) => {
                 placement::check(&lists, Some(factor), |broker| view.brokers.contains_key(broker))
                     .map_err(unassignable)?;
@@ -478,4 +460,25 @@ fn assign_replicas(
             placement::numbered(assigned, |broker| view.brokers.contains_key(broker)).map_err(unassignable)
         }
     }
+}
+
+/// The replicas of the partitions that a topic gains.
+fn assign_added(
+    view: &View,
+    leads: &mut Leads,
+    topic: &TopicView,
+    added: i32,
+    factor: usize,
+) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
+    let first = topic.partitions.values().map(|partition| partition.replicas.first());
+    let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
+    let live = factor.min(view.brokers.len());
+    let mut lists =
+        placement::assign(&racks(view), leads, &leaders, added, live).ok_or_else(|| too_few(view, factor))?;
+    // The topic's stopped brokers follow where the live ones are too few.
+    let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
+    let stopped =
+        Vec::from_iter(replicas.copied().filter(|id| !view.brokers.contains_key(id)).take(factor - live));
+    lists.values_mut().for_each(|list| list.extend(&stopped));
+    Ok(lists)
 }

@@ -54,7 +54,7 @@ pub fn assign(
     for number in first..first.checked_add(count)? {
         let start = (0..order.len()).min_by_key(|at| led[*at])?;
         let (of_topic, of_all) = led[start];
-        assignment.insert(PartitionId::new(number), replicas(brokers, &order, (start, of_all), factor));
+        assignment.insert(PartitionId::new(number), replicas(brokers, &order, start, of_all, factor));
         led[start] = (of_topic + 1, of_all + 1);
         leads.insert(order[start], of_all + 1);
     }
@@ -156,7 +156,8 @@ pub(super) fn numbered(
 fn replicas(
     brokers: &BTreeMap<BrokerId, Option<String>>,
     order: &[BrokerId],
-    (start, shift): (usize, usize),
+    start: usize,
+    shift: usize,
     factor: usize,
 ) -> Vec<BrokerId> {
     let leader = order[start % order.len()];

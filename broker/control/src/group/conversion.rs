@@ -13,7 +13,7 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::assignor::{PartitionSet, Topics};
 use super::classic::member::Member;
-use super::classic::state::{Phase, State};
+use super::classic::state::{ClassicState, Phase};
 use super::config::{ConsumerLimits, GroupConfig, Limits, Migration};
 use super::consumer::member::{ClassicSide, ConsumerMember, Profile, Progress};
 use super::consumer::state::ConsumerState;
@@ -188,14 +188,14 @@ impl ConsumerState {
     }
 
     /// Converts to a classic group once only classic members are left. They must rejoin.
-    pub(super) fn downgraded(&self, now: Instant, limits: &Limits) -> Option<State> {
+    pub(super) fn downgraded(&self, now: Instant, limits: &Limits) -> Option<ClassicState> {
         if self.members.is_empty() || self.members.len() > limits.members {
             return None;
         }
         if self.members.values().any(|member| member.classic.is_none() || member.epoch == LEAVING_STATIC) {
             return None;
         }
-        let mut state = State::new(limits.clone());
+        let mut state = ClassicState::new(limits.clone());
         state.generation = Generation::new(self.epoch);
         state.protocol_type = Some(CONSUMER.to_owned());
         for current in self.members.values() {
@@ -225,7 +225,7 @@ impl ConsumerState {
     /// Converts a classic group; `None` unless all its members are consumers. Members that waited for a
     /// rebalance must rejoin.
     pub(super) fn upgraded(
-        state: &mut State,
+        state: &mut ClassicState,
         limits: ConsumerLimits,
         topics: Arc<Topics>,
         now: Instant,
@@ -268,7 +268,7 @@ impl ConsumerState {
 }
 
 /// Checks that a classic group can become a consumer group.
-pub(super) fn check_upgrade(state: &State, migration: Migration) -> Result<(), UpgradeError> {
+pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Result<(), UpgradeError> {
     let is_consumer = |member: &Member| subscription_of(&member.info).is_some();
     if state.phase() == Phase::Empty {
         Ok(())

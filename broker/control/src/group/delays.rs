@@ -6,7 +6,7 @@ use std::time::Instant;
 use loggos_protocol::ids::MemberId;
 
 use super::classic::member::Member;
-use super::classic::state::{Phase, State};
+use super::classic::state::{ClassicState, Phase};
 use super::consumer::member::{ConsumerMember, Progress};
 use super::machine::Machine;
 use super::roster::Expiring;
@@ -87,7 +87,7 @@ impl Machine {
     }
 }
 
-fn classic<'a>(state: &State, member: &'a Member, now: Instant) -> Option<Delay<'a>> {
+fn classic<'a>(state: &ClassicState, member: &'a Member, now: Instant) -> Option<Delay<'a>> {
     let omission = match state.phase {
         _ if member.is_expired(now) => Omission::Heartbeat,
         Phase::PreparingRebalance if member.joining.is_none() => Omission::Join,

@@ -9,7 +9,7 @@ use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::classic::state::{Phase, State};
+use super::classic::state::{ClassicState, Phase};
 use super::config::GroupConfig;
 use super::consumer;
 use super::consumer::member::ConsumerMember;
@@ -25,7 +25,7 @@ use crate::group::TopicNamePartition;
 #[derive(Clone, Debug)]
 pub enum Machine {
     /// Members assign.
-    Classic(State),
+    Classic(ClassicState),
     /// The broker assigns.
     Consumer(ConsumerState),
     /// The broker assigns each partition to several members.
@@ -36,14 +36,14 @@ pub enum Machine {
 
 impl Machine {
     pub fn new(config: &GroupConfig) -> Self {
-        Self::Classic(State::new(config.classic.clone()))
+        Self::Classic(ClassicState::new(config.classic.clone()))
     }
 
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
             // With its topology, `StreamsState::restore` restores a streams group. Without, members rejoin.
             Kind::Classic | Kind::Streams => {
-                Self::Classic(State::restore(config.classic.clone(), head, members, now))
+                Self::Classic(ClassicState::restore(config.classic.clone(), head, members, now))
             }
             Kind::Consumer => Self::Consumer(consumer::record::restore(config, &head, members, now)),
             Kind::Share => Self::Share(ShareState::restore(&head, members, now)),
@@ -93,7 +93,7 @@ impl Machine {
                 }
             }
             (Self::Consumer(group), Event::Join(..)) if group.members.is_empty() => {
-                let mut state = State::new(config.classic.clone());
+                let mut state = ClassicState::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
                 state.dirty.extend(group.members.dirty.iter().cloned());
                 *self = Self::Classic(state);
@@ -105,7 +105,7 @@ impl Machine {
                 *self = Self::Streams(group);
             }
             (Self::Streams(group), Event::Join(..)) if group.members.is_empty() => {
-                let mut state = State::new(config.classic.clone());
+                let mut state = ClassicState::new(config.classic.clone());
                 state.generation = group.head().generation;
                 *self = Self::Classic(state);
             }

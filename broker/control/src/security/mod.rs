@@ -41,7 +41,7 @@ pub use identity::{Identity, Principal};
 use quotas::Quotas;
 pub use quotas::Throttle;
 use report::UnenforcedDenials;
-pub use store::{AclChange, ConfigChange, State, Store};
+pub use store::{AclChange, ConfigChange, SecurityState, Store};
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {

@@ -9,7 +9,7 @@ use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::Member;
-use super::state::{Phase, State};
+use super::state::{ClassicState, Phase};
 use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, RequestId, Sync};
 use crate::group::record::{CONSUMER, Change};
 
@@ -17,7 +17,7 @@ use crate::group::record::{CONSUMER, Change};
 /// dropped it; the id stays valid for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
-impl State {
+impl ClassicState {
     pub fn join(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
         let timeout = join.info.session_timeout;
         if timeout < self.limits.session_min || timeout > self.limits.session_max {

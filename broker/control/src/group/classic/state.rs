@@ -42,7 +42,7 @@ impl Phase {
 }
 
 #[derive(Clone, Debug)]
-pub struct State {
+pub struct ClassicState {
     pub limits: Limits,
     pub phase: Phase,
     pub generation: Generation,
@@ -64,7 +64,7 @@ pub struct State {
     pub(crate) dirty: BTreeSet<MemberId>,
 }
 
-impl State {
+impl ClassicState {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,

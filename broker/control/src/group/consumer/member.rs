@@ -164,7 +164,8 @@ impl ConsumerMember {
     pub fn reconcile(
         &mut self,
         now: Instant,
-        (epoch, target): (i32, &PartitionSet),
+        epoch: i32,
+        target: &PartitionSet,
         owned: Option<&PartitionSet>,
         owners: &BTreeMap<TopicIdPartition, MemberId>,
     ) -> bool {

@@ -242,7 +242,7 @@ impl ConsumerState {
         let target = self.target.get(id).unwrap_or(&empty);
         let Some(member) = self.members.get_mut(id) else { return };
         let owned_before: Vec<TopicIdPartition> = member.holds().copied().collect();
-        if !member.reconcile(now, (self.assignment_epoch, target), owned, &self.owners) {
+        if !member.reconcile(now, self.assignment_epoch, target, owned, &self.owners) {
             return;
         }
         for topic_partition in owned_before {

@@ -67,7 +67,7 @@ impl Committer {
         let mut commits = self.commits.lock();
         let changes =
             changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
-        commits.submit(ticket, (group, &InFlightGuard::new(committed)), changes)?;
+        commits.submit(ticket, group, &InFlightGuard::new(committed), changes)?;
         self.responders.lock().insert(ticket, sender);
         drop(commits);
         self.wake.notify_one();

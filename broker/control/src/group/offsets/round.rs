@@ -63,7 +63,8 @@ impl<S: Clone> Commits<S> {
     pub fn submit(
         &mut self,
         ticket: Ticket,
-        (group, committed): (&GroupId, &S),
+        group: &GroupId,
+        committed: &S,
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<(), ErrorCode> {
         assert!(changes.len() > 0, "the caller completes an empty commit");
@@ -158,7 +159,7 @@ mod tests {
         let group = GroupId::new("g");
         for (ticket, offset) in [(1, 10), (2, 20)] {
             let changes = [(partition(0), at(offset))].into_iter();
-            commits.submit(Ticket(ticket), (&group, &()), changes).expect("queued");
+            commits.submit(Ticket(ticket), &group, &(), changes).expect("queued");
         }
         let round = commits.take_round();
         assert_eq!((round.len(), commits.queued()), (1, 1));
@@ -174,7 +175,7 @@ mod tests {
         // Between the two, another broker coordinated the group and accepted a later commit of partition 0.
         for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
             let changes = [(partition(index), at(10))].into_iter();
-            commits.submit(Ticket(ticket), (&group, &claim), changes).expect("queued");
+            commits.submit(Ticket(ticket), &group, &claim, changes).expect("queued");
         }
         let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.committed).collect();
         assert_eq!(claims, ["old", "new", "new"]);
@@ -188,11 +189,12 @@ mod tests {
         commits
             .submit(
                 Ticket(1),
-                (&group, &()),
+                &group,
+                &(),
                 (0..many).map(|n| (partition(n), at(1))).collect::<Vec<_>>().into_iter(),
             )
             .expect("taken");
-        let more = commits.submit(Ticket(2), (&group, &()), [(partition(-1), at(1))].into_iter());
+        let more = commits.submit(Ticket(2), &group, &(), [(partition(-1), at(1))].into_iter());
         assert_eq!(more, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     }
 
@@ -232,7 +234,7 @@ mod tests {
                 for (partition, _) in &changes {
                     last.insert((group.clone(), partition.clone()), offset);
                 }
-                commits.submit(Ticket(next), (&group, &()), changes.into_iter()).expect("queued");
+                commits.submit(Ticket(next), &group, &(), changes.into_iter()).expect("queued");
                 open.insert(Ticket(next));
             }
             while play(&mut commits, &mut open, &mut stored, false) > 0 {}

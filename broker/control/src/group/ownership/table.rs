@@ -327,40 +327,20 @@ impl Groups {
         };
         let committed =
             Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.offset_count)));
-        let malformed = |error| {
-            tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
-            ErrorCode::UNKNOWN_SERVER_ERROR
-        };
         let mut is_empty_since_assumed = false;
         let (machine, head) = if head.is_empty() {
             let machine = Machine::new(&config);
             let head = machine.head();
             (machine, head)
         } else {
-            let mut head = HeadRecord::from_bytes(&head).map_err(malformed)?;
+            let mut head = HeadRecord::from_bytes(&head).map_err(|error| corrupt(id, &error))?;
             // An imported group has no such time, and its members need one retention period to return.
             if nodes.members().is_empty() {
                 is_empty_since_assumed = head.empty_since.is_none();
                 head.empty_since
                     .get_or_insert_with(|| summary.map_or_else(clock::now, |summary| summary.empty_since));
             }
-            let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
-            let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
-            let topology = match head.kind {
-                Kind::Streams => {
-                    self.store.load_topology(&mut nodes).await.map_err(|error| code_of(&error))?
-                }
-                _ => None,
-            };
-            let machine = match topology {
-                Some(bytes) => {
-                    let topology = Topology::from_stored(bytes.into())
-                        .map_err(|(_, reason)| malformed(RecordError { what: "a topology", reason }))?;
-                    Machine::Streams(StreamsState::restore(&config, &head, topology, members, Instant::now()))
-                }
-                None => Machine::restore(&config, head.clone(), members, Instant::now()),
-            };
-            (machine, head)
+            (self.restore(id, &config, &head, &mut nodes).await?, head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
         let may_be_in_use = is_takeover && has_recent_standalone_commit(&head, &committed);
@@ -381,6 +361,27 @@ impl Groups {
             connection,
             session,
         })
+    }
+
+    /// The state machine that a group's nodes store.
+    async fn restore(
+        &self,
+        id: &GroupId,
+        config: &GroupConfig,
+        head: &HeadRecord,
+        nodes: &mut GroupNodes,
+    ) -> Result<Machine, ErrorCode> {
+        let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
+        let members = members.collect::<Result<Vec<_>, _>>().map_err(|error| corrupt(id, &error))?;
+        if head.kind == Kind::Streams
+            && let Some(bytes) = self.store.load_topology(nodes).await.map_err(|error| code_of(&error))?
+        {
+            let topology = Topology::from_stored(bytes.into())
+                .map_err(|(_, reason)| corrupt(id, &RecordError { what: "a topology", reason }))?;
+            let state = StreamsState::restore(config, head, topology, members, Instant::now());
+            return Ok(Machine::Streams(state));
+        }
+        Ok(Machine::restore(config, head.clone(), members, Instant::now()))
     }
 
     /// Passes a request to its group, and waits for the response.
@@ -473,4 +474,9 @@ fn has_recent_standalone_commit(head: &HeadRecord, committed: &Committed) -> boo
     let mut is_recent = false;
     committed.for_each(|_, record| is_recent |= record.timestamp.raw() > after);
     is_recent
+}
+
+fn corrupt(id: &GroupId, error: &RecordError) -> ErrorCode {
+    tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
+    ErrorCode::UNKNOWN_SERVER_ERROR
 }

@@ -163,7 +163,8 @@ impl ShareNodes {
     /// Stores the deleted topics: with `added`, and without those that have nodes again.
     pub(super) async fn update_deleted(
         &mut self,
-        (store, claimed): (&GroupStore, &GroupNodes),
+        store: &GroupStore,
+        claimed: &GroupNodes,
         added: Option<TopicName>,
     ) -> Result<(), RegistryError> {
         let is_absent = |name: &&TopicName| self.topics.values().all(|known| known.record.topic != **name);
@@ -180,7 +181,8 @@ impl ShareNodes {
     /// Creates nodes, with their parents. After an error this cache is of no use.
     pub(super) async fn create(
         &mut self,
-        (store, claimed): (&GroupStore, &GroupNodes),
+        store: &GroupStore,
+        claimed: &GroupNodes,
         new: NewNodes,
         topics: &Topics,
         is_awaited: bool,
@@ -214,7 +216,8 @@ impl ShareNodes {
     /// Deletes a topic's nodes. Returns whether it had any.
     pub(super) async fn delete(
         &mut self,
-        (store, claimed): (&GroupStore, &GroupNodes),
+        store: &GroupStore,
+        claimed: &GroupNodes,
         topic: TopicId,
     ) -> Result<bool, RegistryError> {
         let Some(known) = self.topics.remove(&topic) else { return Ok(false) };
@@ -226,7 +229,8 @@ impl ShareNodes {
     /// Deletes the nodes of deleted topics. `topics` may be older than a topic, so the registry must confirm.
     pub(super) async fn purge(
         &mut self,
-        (store, claimed): (&GroupStore, &GroupNodes),
+        store: &GroupStore,
+        claimed: &GroupNodes,
         topics: &Topics,
     ) -> Result<(), RegistryError> {
         let unknown = self.topics.iter().filter(|(id, _)| topics.name(**id).is_none());
@@ -236,8 +240,8 @@ impl ShareNodes {
             let node = store.session().get(&path::topic(&name)).await?;
             let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());
             if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
-                self.update_deleted((store, claimed), Some(name.clone())).await?;
-                self.delete((store, claimed), id).await?;
+                self.update_deleted(store, claimed, Some(name.clone())).await?;
+                self.delete(store, claimed, id).await?;
                 tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
             }
         }

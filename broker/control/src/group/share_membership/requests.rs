@@ -176,7 +176,7 @@ impl Groups {
         let mut nodes = self.take_nodes(id, &mut group).await?;
         let mut deleted = Vec::with_capacity(topics.len());
         for topic in topics {
-            let had_state = nodes.delete((&self.store, &group.nodes), *topic).await;
+            let had_state = nodes.delete(&self.store, &group.nodes, *topic).await;
             deleted.push(had_state.map_err(|error| failed(&group, &error))?);
         }
         state_of(&mut group).set_topics(&Arc::new(nodes.assignable(&self.config(id).topics)));
@@ -218,7 +218,7 @@ impl Groups {
             // The time before an upgrade doesn't count.
             self.postpone_expiry(group).await?;
         }
-        nodes.purge((&self.store, &group.nodes), &topics).await.map_err(|error| failed(group, &error))?;
+        nodes.purge(&self.store, &group.nodes, &topics).await.map_err(|error| failed(group, &error))?;
         // A subscription is stored after its nodes, so a partition without one is younger.
         let mut missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
         missing.append(&mut nodes.gained(&topics, &at_zero()));
@@ -226,9 +226,9 @@ impl Groups {
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
-                let created = nodes.create((&self.store, &group.nodes), missing, &topics, true).await;
+                let created = nodes.create(&self.store, &group.nodes, missing, &topics, true).await;
                 created.map_err(|error| failed(group, &error))?;
-                let updated = nodes.update_deleted((&self.store, &group.nodes), None).await;
+                let updated = nodes.update_deleted(&self.store, &group.nodes, None).await;
                 updated.map_err(|error| failed(group, &error))?;
             }
             Err(_) if was_blocked => {}
@@ -284,7 +284,7 @@ impl Groups {
         } else if missing.is_empty() {
             return Ok(());
         }
-        let created = nodes.create((&self.store, &group.nodes), missing, topics, false).await;
+        let created = nodes.create(&self.store, &group.nodes, missing, topics, false).await;
         created.map_err(|error| failed(group, &error))?;
         state_of(group).set_topics(&Arc::new(nodes.assignable(topics)));
         Ok(())

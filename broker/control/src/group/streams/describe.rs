@@ -54,7 +54,7 @@ impl StreamsState {
             .with_client_host(text(&info.client_host))
             .with_topology_epoch(stored.topology_epoch)
             .with_process_id(text(&stored.process))
-            .with_user_endpoint(stored.endpoint.as_ref().map(endpoint))
+            .with_user_endpoint(stored.endpoint.as_ref().map(|(host, port)| endpoint(host, *port)))
             .with_client_tags(tags.collect())
             .with_assignment(self.assignment(&member.assigned()))
             .with_target_assignment(self.assignment(target))
@@ -95,7 +95,7 @@ impl StreamsState {
             let (mut checksum, mut all) = (crc32fast::Hasher::new(), Vec::new());
             for (address, tasks) in by_endpoint {
                 let entry = EndpointToPartitions::default()
-                    .with_user_endpoint(endpoint(address))
+                    .with_user_endpoint(endpoint(&address.0, address.1))
                     .with_active_partitions(self.input_partitions(&tasks, Role::Active))
                     .with_standby_partitions(self.input_partitions(&tasks, Role::Standby));
                 checksum.update(&encode_body("an endpoint", 0, &entry).expect("version 0 has all fields"));
@@ -124,8 +124,8 @@ impl StreamsState {
     }
 }
 
-fn endpoint((host, port): &(String, u16)) -> Endpoint {
-    Endpoint::default().with_host(text(host)).with_port(*port)
+fn endpoint(host: &str, port: u16) -> Endpoint {
+    Endpoint::default().with_host(text(host)).with_port(port)
 }
 
 fn text(text: &str) -> StrBytes {

@@ -29,7 +29,7 @@ use super::audit::Transitions;
 use super::authorizer::Policy;
 use crate::controller::AdminError;
 use loggos_config::Configs;
-pub use state::State;
+pub use state::SecurityState;
 
 /// How long a refresh is waited for. After that, the known state decides.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ pub enum AclChange {
 
 struct Shared {
     cluster_id: String,
-    state: RwLock<State>,
+    state: RwLock<SecurityState>,
     has_quotas: AtomicBool,
     version: watch::Sender<u64>,
     /// Counts the requests for a refresh.
@@ -67,7 +67,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut SecurityState)) {
         let mut state = self.state.write();
         change(&mut state);
         self.has_quotas.store(!state.quotas.is_empty(), Ordering::Release);
@@ -97,7 +97,7 @@ impl Store {
                 loaded => break loaded?,
             }
         };
-        let state = State::new(policy, nodes);
+        let state = SecurityState::new(policy, nodes);
         let shared = Arc::new(Shared {
             cluster_id,
             has_quotas: AtomicBool::new(!state.quotas.is_empty()),
@@ -114,7 +114,7 @@ impl Store {
     }
 
     /// The ACLs and quotas. Changes wait while the guard is held.
-    pub fn state(&self) -> RwLockReadGuard<'_, State> {
+    pub fn state(&self) -> RwLockReadGuard<'_, SecurityState> {
         self.shared.state.read()
     }
 

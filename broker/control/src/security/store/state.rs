@@ -16,7 +16,7 @@ use loggos_config::Configs;
 /// Paths with their nodes, or `None` for deleted ones.
 pub(super) type Nodes = Vec<(String, Option<Znode>)>;
 
-pub struct State {
+pub struct SecurityState {
     pub authorizer: Authorizer,
     /// The quotas of the entities that have any.
     pub quotas: BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>,
@@ -28,7 +28,7 @@ pub struct State {
     pub(crate) former_registry_users: BTreeMap<String, Vec<u8>>,
 }
 
-impl State {
+impl SecurityState {
     pub(super) fn new(policy: Policy, nodes: Nodes) -> Self {
         let authorizer = Authorizer::new(policy, Vec::new());
         let mut state = Self {

@@ -13,7 +13,7 @@ use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::time::Instant;
 
 use super::Shared;
-use super::state::{Nodes, State};
+use super::state::{Nodes, SecurityState};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two syncs that denied clients cause.
@@ -107,7 +107,7 @@ async fn reload(shared: &Shared, registry: &Registry) -> Watches {
         match loaded.await {
             Ok((watches, nodes)) => {
                 let policy = shared.state.read().authorizer.policy().clone();
-                let mut other = State::new(policy, nodes);
+                let mut other = SecurityState::new(policy, nodes);
                 shared.update(|state| std::mem::swap(state, &mut other));
                 shared.served.send_replace(ticket);
                 return watches;

@@ -221,13 +221,10 @@ impl Entry {
         }
         let mut needs_producer_id = false;
         for waiter in &mut self.waiters {
-            let request = (&waiter.request, waiter.arrived);
-            let result = match OngoingTransaction::admit(
-                self.ongoing.as_ref(),
-                draft.as_ref(),
-                request,
-                now.instant,
-            ) {
+            let (ongoing, request) = (self.ongoing.as_ref(), &waiter.request);
+            let admission =
+                OngoingTransaction::admit(ongoing, draft.as_ref(), request, waiter.arrived, now.instant);
+            let result = match admission {
                 Admission::Accept => transition.apply(draft, &waiter.request.operation),
                 Admission::Reject => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
                 Admission::HoldUntil(until) => {

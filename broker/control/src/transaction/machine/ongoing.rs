@@ -72,7 +72,8 @@ impl OngoingTransaction {
     pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
-        (request, arrived): (&Request, Instant),
+        request: &Request,
+        arrived: Instant,
         now: Instant,
     ) -> Admission {
         let (Operation::End(producer, _, Protocol::V1), Some(connection)) =
