@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::acl::Operation::{Alter, Describe};
+use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::{
     ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, InvalidValue, Operation, PatternFilter, PatternType,
     Permission, Resource, ResourcePattern, ResourceType,
@@ -20,7 +20,8 @@ use loggos_protocol::kafka::messages::{
 
 use super::audit::{Audited, numbered_failures};
 use super::guard::{Check, Verdict};
-use super::{Context, RequestContext, code_and_message, invalid_request, names};
+use super::results::WithError;
+use super::{Context, RequestContext, invalid_request, names};
 use crate::controller::AdminError;
 use crate::security::AclChange;
 use crate::security::authorizer::why_ineffective;
@@ -40,15 +41,6 @@ enum InvalidAcl {
     Code(#[from] InvalidValue),
 }
 
-pub(super) fn guard_describe(
-    _: &DescribeAclsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeAclsResponse> {
-    check.whole(Describe, Resource::CLUSTER, |denial| {
-        DescribeAclsResponse::default().with_error_code(denial.code).with_error_message(denial.message)
-    })
-}
-
 pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(request.resource_type_filter)
@@ -62,11 +54,7 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
     let selected = select(context, &filter);
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
     let resources = patterns.map(described).collect();
-    let (code, message) = code_and_message(selected.map(drop));
-    DescribeAclsResponse::default()
-        .with_error_code(code)
-        .with_error_message(message)
-        .with_resources(resources)
+    DescribeAclsResponse::from_result(selected).with_resources(resources)
 }
 
 /// `acls` share one pattern.
@@ -91,8 +79,7 @@ pub(super) fn guard_create(
     check: &mut Check<'_>,
 ) -> Verdict<CreateAclsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
-        let failed =
-            AclCreationResult::default().with_error_code(denial.code).with_error_message(denial.message);
+        let failed = AclCreationResult::failed(denial);
         CreateAclsResponse::default().with_results(vec![failed; request.creations.len()])
     })
 }
@@ -121,8 +108,7 @@ pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest)
     let failures = context.security.store.alter_acls(AclChange::Create, valid, &context.transitions()).await;
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
-        let (code, message) = code_and_message(acl.map_err(invalid_request).and_then(stored));
-        AclCreationResult::default().with_error_code(code).with_error_message(message)
+        AclCreationResult::from_result(acl.map_err(invalid_request).and_then(stored))
     });
     CreateAclsResponse::default().with_results(results.collect())
 }
@@ -132,8 +118,7 @@ pub(super) fn guard_delete(
     check: &mut Check<'_>,
 ) -> Verdict<DeleteAclsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
-        let failed =
-            DeleteAclsFilterResult::default().with_error_code(denial.code).with_error_message(denial.message);
+        let failed = DeleteAclsFilterResult::failed(denial);
         DeleteAclsResponse::default().with_filter_results(vec![failed; request.filters.len()])
     })
 }
@@ -177,11 +162,7 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
         let acls = || selected.iter().flatten();
         let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();
         let failure = selected.as_ref().err().or_else(|| acls().find_map(|acl| failures.get(&acl.pattern)));
-        let (code, message) = code_and_message(failure.cloned().map_or(Ok(()), Err));
-        DeleteAclsFilterResult::default()
-            .with_error_code(code)
-            .with_error_message(message)
-            .with_matching_acls(matching)
+        DeleteAclsFilterResult::from_result(failure.cloned().map_or(Ok(()), Err)).with_matching_acls(matching)
     });
     DeleteAclsResponse::default().with_filter_results(results.collect())
 }

@@ -8,6 +8,7 @@ use loggos_protocol::kafka::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnRe
 
 use super::RequestContext;
 use super::guard::{Check, Denial, Verdict};
+use super::results::WithError;
 use crate::transaction::machine::Operation;
 use crate::transaction::{Participant, Producer, is_valid_name};
 
@@ -18,28 +19,20 @@ pub(super) fn guard(
     request: &AddOffsetsToTxnRequest,
     check: &mut Check<'_>,
 ) -> Verdict<AddOffsetsToTxnResponse> {
-    match deny_offsets(check, &request.transactional_id, &request.group_id) {
-        Some(denial) => Verdict::Deny(AddOffsetsToTxnResponse::default().with_error_code(denial.code)),
-        None => Verdict::Pass,
-    }
+    Verdict::of(deny_offsets(check, &request.transactional_id, &request.group_id))
 }
 
 pub(super) async fn handle(
     context: &RequestContext,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
-    let code = if is_valid_name(&request.group_id) {
-        let producer = Producer::new(request.producer_id.0, request.producer_epoch);
-        let add = Operation::Add(producer, vec![Participant::Group(GroupId::new(request.group_id.as_str()))]);
-        context
-            .call_transaction_coordinator(&request.transactional_id, add, FENCED)
-            .await
-            .err()
-            .unwrap_or_default()
-    } else {
-        ErrorCode::INVALID_GROUP_ID
-    };
-    AddOffsetsToTxnResponse::default().with_error_code(code.raw())
+    if !is_valid_name(&request.group_id) {
+        return AddOffsetsToTxnResponse::failed(ErrorCode::INVALID_GROUP_ID);
+    }
+    let producer = Producer::new(request.producer_id.0, request.producer_epoch);
+    let add = Operation::Add(producer, vec![Participant::Group(GroupId::new(request.group_id.as_str()))]);
+    let added = context.call_transaction_coordinator(&request.transactional_id, add, FENCED).await;
+    AddOffsetsToTxnResponse::from_result(added)
 }
 
 pub(super) fn deny_offsets(check: &mut Check<'_>, id: &str, group: &str) -> Option<Denial> {

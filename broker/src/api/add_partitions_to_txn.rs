@@ -13,11 +13,12 @@ use loggos_protocol::kafka::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
 use loggos_protocol::kafka::messages::add_partitions_to_txn_response::{
-    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
+    AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
 use loggos_protocol::kafka::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
 
 use super::guard::{Check, Verdict};
+use super::results::WithPartitions;
 use super::{Context, RequestContext};
 use crate::offsets_topic;
 use crate::transaction::machine::{Operation, Request};
@@ -47,12 +48,8 @@ pub(super) fn guard(
         return Verdict::Pass;
     }
     let results = topics.iter().zip(denials).map(|(topic, denial)| {
-        let code = denial.map_or(ErrorCode::OPERATION_NOT_ATTEMPTED.raw(), |denial| denial.code);
-        let failed = AddPartitionsToTxnPartitionResult::default().with_partition_error_code(code);
-        let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_index(*index));
-        AddPartitionsToTxnTopicResult::default()
-            .with_name(topic.name.clone())
-            .with_results_by_partition(partitions.collect())
+        let error = denial.unwrap_or_else(|| ErrorCode::OPERATION_NOT_ATTEMPTED.into());
+        AddPartitionsToTxnTopicResult::denied(&topic.name, &topic.partitions, &error)
     });
     Verdict::Deny(response.with_results_by_topic_v3_and_below(results.collect()))
 }
@@ -76,14 +73,8 @@ pub(super) async fn handle(
     } else {
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
         let (count, id) = (added.len(), &request.v3_and_below_transactional_id);
-        vec![
-            context
-                .call_transaction_coordinator(id, Operation::Add(producer, added), FENCED)
-                .await
-                .err()
-                .unwrap_or_default();
-            count
-        ]
+        let result = context.call_transaction_coordinator(id, Operation::Add(producer, added), FENCED).await;
+        vec![result.err().unwrap_or_default(); count]
     };
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results(topics, codes))
 }
@@ -134,14 +125,9 @@ fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<Er
 fn results(topics: &[AddPartitionsToTxnTopic], codes: Vec<ErrorCode>) -> Vec<AddPartitionsToTxnTopicResult> {
     let mut codes = codes.into_iter();
     let results = topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().zip(&mut codes).map(|(id, code)| {
-            AddPartitionsToTxnPartitionResult::default()
-                .with_partition_index(*id)
-                .with_partition_error_code(code.raw())
-        });
-        AddPartitionsToTxnTopicResult::default()
-            .with_name(topic.name.clone())
-            .with_results_by_partition(partitions.collect())
+        let partitions = topic.partitions.iter().zip(&mut codes);
+        let partitions = partitions.map(|(id, code)| AddPartitionsToTxnTopicResult::partition(*id, code));
+        AddPartitionsToTxnTopicResult::new(&topic.name, partitions)
     });
     results.collect()
 }

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::acl::Operation::Alter;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::ReassignableTopic;
@@ -17,22 +15,11 @@ use loggos_protocol::kafka::messages::{
 
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict};
-use super::{RequestContext, admin_timeout, code_and_message, names};
+use super::audit::{Audited, failure, topic_failures};
+use super::results::{WithError, WithPartitions};
+use super::{RequestContext, admin_timeout, names};
 use crate::controller::{AdminError, Target};
 use crate::metadata::View;
-
-pub(super) fn guard(
-    _: &AlterPartitionReassignmentsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterPartitionReassignmentsResponse> {
-    check.whole(Alter, Resource::CLUSTER, |denial| {
-        AlterPartitionReassignmentsResponse::default()
-            .with_error_code(denial.code)
-            .with_error_message(denial.message)
-    })
-}
 
 impl Audited for AlterPartitionReassignmentsRequest {
     fn actions(&self) -> Vec<String> {
@@ -51,10 +38,7 @@ impl Audited for AlterPartitionReassignmentsRequest {
     }
 
     fn errors(response: &AlterPartitionReassignmentsResponse) -> Vec<String> {
-        let topics = response.responses.iter().filter_map(|topic| {
-            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
-        });
-        topics.chain(failure("request", response.error_code)).collect()
+        topic_failures(&response.responses).chain(failure("request", response.error_code)).collect()
     }
 }
 
@@ -80,17 +64,9 @@ pub(super) async fn handle(
             context.wait_for_view(deadline.saturating_duration_since(Instant::now()), is_applied).await;
         }
         let partitions = results.into_iter().map(|(id, result)| {
-            let (code, message) = code_and_message(result);
-            ReassignablePartitionResponse::default()
-                .with_partition_index(id.raw())
-                .with_error_code(code)
-                .with_error_message(message)
+            ReassignablePartitionResponse::from_result(result).with_partition_index(id.raw())
         });
-        responses.push(
-            ReassignableTopicResponse::default()
-                .with_name(names::wire_topic(&name))
-                .with_partitions(partitions.collect()),
-        );
+        responses.push(ReassignableTopicResponse::new(&topic.name, partitions));
     }
     AlterPartitionReassignmentsResponse::default()
         .with_error_message(None)

@@ -6,14 +6,13 @@ use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::PartitionId;
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::{
-    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
-};
+use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::AlterReplicaLogDirTopicResult;
 use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, topic_failures};
 use super::guard::{Check, Verdict};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{RequestContext, names};
 
 pub(super) fn guard(
@@ -21,13 +20,9 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<AlterReplicaLogDirsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
-        let failed = AlterReplicaLogDirPartitionResult::default().with_error_code(denial.code);
-        let topics = request.dirs.iter().flat_map(|dir| &dir.topics).map(|topic| {
-            let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_index(*index));
-            AlterReplicaLogDirTopicResult::default()
-                .with_topic_name(topic.name.clone())
-                .with_partitions(partitions.collect())
-        });
+        let topics = request.dirs.iter().flat_map(|dir| &dir.topics);
+        let topics = topics
+            .map(|topic| AlterReplicaLogDirTopicResult::denied(&topic.name, &topic.partitions, &denial));
         AlterReplicaLogDirsResponse::default().with_results(topics.collect())
     })
 }
@@ -41,13 +36,7 @@ impl Audited for AlterReplicaLogDirsRequest {
     }
 
     fn errors(response: &AlterReplicaLogDirsResponse) -> Vec<String> {
-        let topics = response.results.iter().filter_map(|topic| {
-            topic
-                .partitions
-                .iter()
-                .find_map(|partition| failure(topic.topic_name.as_str(), partition.error_code))
-        });
-        topics.collect()
+        topic_failures(&response.results).collect()
     }
 }
 
@@ -61,10 +50,8 @@ pub(super) fn handle(
         for topic in dir.topics {
             let name = names::topic(&topic.name);
             let partitions = topic.partitions.iter().map(|index| {
-                let code = match context
-                    .replica(Topic::Name(&name), PartitionId::new(*index))
-                    .map_err(ErrorCode::from)
-                {
+                let replica = context.replica(Topic::Name(&name), PartitionId::new(*index));
+                let code = match replica.map_err(ErrorCode::from) {
                     _ if !is_ours => ErrorCode::LOG_DIR_NOT_FOUND,
                     _ if context.table.dir().failure().is_some() => ErrorCode::KAFKA_STORAGE_ERROR,
                     Ok(_) => ErrorCode::NONE,
@@ -72,15 +59,9 @@ pub(super) fn handle(
                     Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => ErrorCode::REPLICA_NOT_AVAILABLE,
                     Err(code) => code,
                 };
-                AlterReplicaLogDirPartitionResult::default()
-                    .with_partition_index(*index)
-                    .with_error_code(code.raw())
+                AlterReplicaLogDirTopicResult::partition(*index, code)
             });
-            results.push(
-                AlterReplicaLogDirTopicResult::default()
-                    .with_partitions(partitions.collect())
-                    .with_topic_name(topic.name),
-            );
+            results.push(AlterReplicaLogDirTopicResult::new(&topic.name, partitions));
         }
     }
     AlterReplicaLogDirsResponse::default().with_results(results)

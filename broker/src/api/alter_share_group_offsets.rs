@@ -12,9 +12,10 @@ use loggos_protocol::kafka::messages::alter_share_group_offsets_response::{
 };
 use loggos_protocol::kafka::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, code_and_message, invalid_request, names};
+use super::audit::{Audited, failure, topic_failures};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::{WithError, WithPartitions};
+use super::{RequestContext, invalid_request, names};
 use crate::controller::AdminError;
 use crate::controller::FeatureError;
 use crate::features::Feature;
@@ -23,21 +24,15 @@ pub(super) fn guard(
     request: &mut AlterShareGroupOffsetsRequest,
     check: &mut Check<'_>,
 ) -> Verdict<AlterShareGroupOffsetsResponse> {
-    if let Some(Denial { code, message }) = check.deny(Read, Resource::group(&request.group_id)) {
-        return Verdict::Deny(
-            AlterShareGroupOffsetsResponse::default().with_error_code(code).with_error_message(message),
-        );
+    if let Some(denial) = check.deny(Read, Resource::group(&request.group_id)) {
+        return Verdict::Deny(AlterShareGroupOffsetsResponse::failed(denial));
     }
     let denied = take_denied(&mut request.topics, |topic| {
-        let Denial { code, message } = check.deny_topic(Read, &topic.topic_name)?;
-        let failed = PartitionResult::default().with_error_code(code).with_error_message(message);
+        let denial = check.deny_topic(Read, &topic.topic_name)?;
+        let failed = PartitionResult::failed(denial);
         let partitions =
             topic.partitions.iter().map(|one| failed.clone().with_partition_index(one.partition_index));
-        Some(
-            TopicResult::default()
-                .with_topic_name(topic.topic_name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        Some(TopicResult::new(&topic.topic_name, partitions))
     });
     Verdict::append(denied, |response| &mut response.responses)
 }
@@ -51,13 +46,7 @@ impl Audited for AlterShareGroupOffsetsRequest {
     }
 
     fn errors(response: &AlterShareGroupOffsetsResponse) -> Vec<String> {
-        let topics = response.responses.iter().filter_map(|topic| {
-            topic
-                .partitions
-                .iter()
-                .find_map(|partition| failure(topic.topic_name.as_str(), partition.error_code))
-        });
-        topics.chain(failure("request", response.error_code)).collect()
+        topic_failures(&response.responses).chain(failure("request", response.error_code)).collect()
     }
 }
 
@@ -83,15 +72,10 @@ pub(super) async fn handle(
                     Ok(())
                 }
             };
-            let (code, message) = code_and_message(outcome);
-            PartitionResult::default()
-                .with_partition_index(id.raw())
-                .with_error_code(code)
-                .with_error_message(message)
+            PartitionResult::from_result(outcome).with_partition_index(id.raw())
         });
-        let result =
-            TopicResult::default().with_topic_id(known.map(|known| known.id.raw()).unwrap_or_default());
-        results.push(result.with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect()));
+        let id = known.map(|known| known.id.raw()).unwrap_or_default();
+        results.push(TopicResult::new(&topic.topic_name, partitions).with_topic_id(id));
     }
     let altered = match context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable) {
         Ok(()) => context.groups.alter_share_offsets(&GroupId::new(request.group_id.as_str()), starts).await,
@@ -100,6 +84,6 @@ pub(super) async fn handle(
     let response = AlterShareGroupOffsetsResponse::default();
     match altered {
         Ok(()) => response.with_responses(results),
-        Err((code, message)) => response.with_error_code(code.raw()).with_error_message(Some(message.into())),
+        Err(error) => response.with_error(error),
     }
 }

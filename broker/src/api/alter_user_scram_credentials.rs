@@ -15,7 +15,8 @@ use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, code_and_message, names};
+use super::results::WithError;
+use super::{RequestContext, names};
 use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
 use crate::config::Configs;
 use crate::controller::AdminError;
@@ -36,9 +37,7 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<AlterUserScramCredentialsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
-        let failed = AlterUserScramCredentialsResult::default()
-            .with_error_code(denial.code)
-            .with_error_message(denial.message);
+        let failed = AlterUserScramCredentialsResult::failed(denial);
         let deleted = request.deletions.iter().map(|deletion| &deletion.name);
         let users: BTreeSet<_> =
             deleted.chain(request.upsertions.iter().map(|upsertion| &upsertion.name)).collect();
@@ -76,10 +75,8 @@ pub(super) async fn handle(
     }
     let (mut results, mut wait) = (Vec::new(), Duration::ZERO);
     for (user, alterations) in users {
-        let (code, message) =
-            code_and_message(alter(context, user, &alterations).await.map(|until| wait = wait.max(until)));
-        let result = AlterUserScramCredentialsResult::default().with_user(names::text(user));
-        results.push(result.with_error_code(code).with_error_message(message));
+        let altered = alter(context, user, &alterations).await.map(|until| wait = wait.max(until));
+        results.push(AlterUserScramCredentialsResult::from_result(altered).with_user(names::text(user)));
     }
     // A certificate that is issued after the response is valid.
     tokio::time::sleep(wait).await;

@@ -7,7 +7,6 @@ use loggos_protocol::kafka::messages::api_versions_response::{
 };
 use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
-pub(super) use super::guard::allow;
 use super::{RequestContext, names};
 use crate::features::{Feature, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 

@@ -2,6 +2,8 @@
 
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 
+use super::results::WithPartitions;
+
 /// A request that the audit log records.
 pub(super) trait Audited: KafkaRequest {
     /// The requested changes; none if the request only validates.
@@ -13,6 +15,10 @@ pub(super) trait Audited: KafkaRequest {
 
 pub(super) fn failure(subject: &str, code: i16) -> Option<String> {
     (code != 0).then(|| format!("{subject}: {}", ErrorCode::new(code)))
+}
+
+pub(super) fn topic_failures(topics: &[impl WithPartitions]) -> impl Iterator<Item = String> {
+    topics.iter().filter_map(WithPartitions::first_error).filter_map(|(topic, code)| failure(topic, code))
 }
 
 /// For results that have no name, only a position in the request.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use loggos_protocol::acl::Operation::{AlterConfigs, DescribeConfigs};
+use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntryData, OpData};
@@ -19,7 +19,8 @@ use loggos_protocol::quota::{
 
 use super::audit::{Audited, numbered_failures};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, code_and_message, invalid_request, names};
+use super::results::{ApiError, WithError};
+use super::{RequestContext, invalid_request, names};
 use crate::config::Configs;
 use crate::controller::AdminError;
 
@@ -44,25 +45,12 @@ enum InvalidQuota {
     NotWhole { quota: QuotaType, max: i64 },
 }
 
-pub(super) fn guard_describe(
-    _: &DescribeClientQuotasRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeClientQuotasResponse> {
-    check.whole(DescribeConfigs, Resource::CLUSTER, |denial| {
-        DescribeClientQuotasResponse::default()
-            .with_error_code(denial.code)
-            .with_error_message(denial.message)
-    })
-}
-
 pub(super) async fn describe(
     context: &RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let (code, message) = code_and_message(validate_filter(&request.components));
-    let mut response =
-        DescribeClientQuotasResponse::default().with_error_code(code).with_error_message(message);
-    if code != 0 {
+    let mut response = DescribeClientQuotasResponse::from_result(validate_filter(&request.components));
+    if response.error_code != 0 {
         return response.with_entries(None);
     }
     if request.unknown_tagged_fields.contains_key(&Throttled::TAG) {
@@ -125,9 +113,7 @@ pub(super) fn guard_alter(
     check: &mut Check<'_>,
 ) -> Verdict<AlterClientQuotasResponse> {
     check.whole(AlterConfigs, Resource::CLUSTER, |denial| {
-        let entries = request.entries.iter().map(|entry| {
-            result_for(entry).with_error_code(denial.code).with_error_message(denial.message.clone())
-        });
+        let entries = request.entries.iter().map(|entry| result_for(entry, Err(denial.clone())));
         AlterClientQuotasResponse::default().with_entries(entries.collect())
     })
 }
@@ -157,8 +143,7 @@ pub(super) async fn alter(
 ) -> AlterClientQuotasResponse {
     let mut results = Vec::new();
     for entry in &request.entries {
-        let (code, message) = code_and_message(alter_entity(context, entry, request.validate_only).await);
-        results.push(result_for(entry).with_error_code(code).with_error_message(message));
+        results.push(result_for(entry, alter_entity(context, entry, request.validate_only).await));
     }
     AlterClientQuotasResponse::default().with_entries(results)
 }
@@ -222,11 +207,11 @@ fn entity_of(entry: &EntryData) -> Result<ClientEntity, InvalidQuota> {
     }
 }
 
-fn result_for(entry: &EntryData) -> altered::EntryData {
+fn result_for(entry: &EntryData, result: Result<(), impl Into<ApiError>>) -> altered::EntryData {
     let components = entry.entity.iter().map(|part| {
         altered::EntityData::default()
             .with_entity_type(part.entity_type.clone())
             .with_entity_name(part.entity_name.clone())
     });
-    altered::EntryData::default().with_entity(components.collect())
+    altered::EntryData::from_result(result).with_entity(components.collect())
 }

@@ -1,15 +1,12 @@
 //! ConsumerGroupDescribe: a group's epochs and members, with their current and target assignments (KIP-848).
 
-use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::GroupId;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,
 };
 use loggos_protocol::kafka::messages::{self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, restrict, take_denied};
+use super::group_describe::{self, Description, describe_all};
+use super::guard::{Check, Verdict};
 use super::{RequestContext, names, operations};
 use crate::group::assignor::{PartitionSet, Topics};
 use crate::group::consumer::member::ConsumerMember;
@@ -23,30 +20,20 @@ pub(super) fn guard(
     request: &mut ConsumerGroupDescribeRequest,
     check: &mut Check<'_>,
 ) -> Verdict<ConsumerGroupDescribeResponse> {
-    let denied_group = |group: &messages::GroupId, Denial { code, message }: Denial| {
-        DescribedGroup::default()
-            .with_group_id(group.clone())
-            .with_error_code(code)
-            .with_error_message(message)
-    };
-    let denied = take_denied(&mut request.group_ids, |group| {
-        Some(denied_group(group, check.deny(Describe, Resource::group(group))?))
-    });
-    Verdict::amend(move |response: &mut ConsumerGroupDescribeResponse, access| {
-        for group in &mut response.groups {
-            restrict(&mut group.authorized_operations, access, Resource::group(&group.group_id));
-            let assignments =
-                group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
-            if assignments
-                .flat_map(|assignment| &assignment.topic_partitions)
-                .any(|topic| !access.allows(Describe, Resource::topic(&topic.topic_name)))
-            {
-                let message = Some(names::text("The group reads a topic that the client may not describe."));
-                *group = denied_group(&group.group_id, Denial { code: TOPIC_DENIED, message });
-            }
-        }
-        response.groups.extend(denied);
-    })
+    group_describe::guard(&mut request.group_ids, check, |response| &mut response.groups)
+}
+
+impl Description for DescribedGroup {
+    const KIND: &str = "consumer";
+
+    fn id_and_operations(&mut self) -> (&mut messages::GroupId, &mut i32) {
+        (&mut self.group_id, &mut self.authorized_operations)
+    }
+
+    fn topics(&self) -> impl Iterator<Item = &messages::TopicName> {
+        let assignments = self.members.iter().flat_map(|one| [&one.assignment, &one.target_assignment]);
+        assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &topic.topic_name)
+    }
 }
 
 pub(super) async fn handle(
@@ -54,27 +41,12 @@ pub(super) async fn handle(
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
-    let mut groups = Vec::with_capacity(request.group_ids.len());
-    for id in request.group_ids {
-        let group = DescribedGroup::default().with_authorized_operations(authorized);
-        let found = context.groups.describe(&GroupId::new(id.0.as_str())).await;
-        let described = match found {
-            _ if id.is_empty() => group.with_error_code(ErrorCode::INVALID_GROUP_ID.raw()),
-            Ok(found) => match found.machine {
-                Machine::Consumer(state) => describe(group, &state, context.version()),
-                _ => {
-                    let why = if found.exists { "is not a consumer group" } else { "not found" };
-                    let message = format!("Group {} {why}.", id.0);
-                    group
-                        .with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw())
-                        .with_error_message(Some(names::text(&message)))
-                }
-            },
-            Err(code) => group.with_error_code(code.raw()),
-        };
-        groups.push(described.with_group_id(id));
-    }
-    ConsumerGroupDescribeResponse::default().with_groups(groups)
+    let blank = DescribedGroup::default().with_authorized_operations(authorized);
+    let groups = describe_all(context, request.group_ids, &blank, |machine| match machine {
+        Machine::Consumer(state) => Some(describe(blank.clone(), &state, context.version())),
+        _ => None,
+    });
+    ConsumerGroupDescribeResponse::default().with_groups(groups.await)
 }
 
 fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> DescribedGroup {
@@ -110,12 +82,8 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
 fn assignment(held: &PartitionSet, topics: &Topics) -> Assignment {
     let assigned = names::by_topic(held).into_iter().filter_map(|(id, partitions)| {
         let name = names::wire_topic(topics.name(id)?);
-        Some(
-            TopicPartitions::default()
-                .with_topic_id(id.raw())
-                .with_topic_name(name)
-                .with_partitions(partitions),
-        )
+        let topic = TopicPartitions::default().with_topic_id(id.raw()).with_topic_name(name);
+        Some(topic.with_partitions(partitions))
     });
     Assignment::default().with_topic_partitions(assigned.collect())
 }

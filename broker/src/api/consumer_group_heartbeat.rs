@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::acl::Operation::{Describe, Read};
+use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, MemberId, PartitionId, TopicId};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::guard::{Check, Denial, Verdict};
+use super::guard::{Check, Verdict};
+use super::results::WithError;
 use super::{RequestContext, names};
 use crate::group::assignor::PartitionSet;
 use crate::group::consumer::state::whole_name_regex;
 use crate::group::event::{
-    ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Rejection, Reply, TopicFilter,
+    ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Reply, TopicFilter,
 };
 use crate::group::ownership::table::Groups;
 use crate::offsets_topic;
@@ -30,12 +31,8 @@ pub(super) fn guard(
     request: &ConsumerGroupHeartbeatRequest,
     check: &mut Check<'_>,
 ) -> Verdict<ConsumerGroupHeartbeatResponse> {
-    let mut topics = request.subscribed_topic_names.iter().flatten();
-    let denial = check
-        .deny(Read, Resource::group(&request.group_id))
-        .or_else(|| topics.find_map(|topic| check.deny_topic(Describe, topic)));
-    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
-    Verdict::Deny(ConsumerGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message))
+    let topics = request.subscribed_topic_names.iter().flatten().map(|topic| topic.as_str());
+    Verdict::of(check.deny_member(&request.group_id, topics))
 }
 
 pub(super) async fn handle(
@@ -43,22 +40,23 @@ pub(super) async fn handle(
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
     if let Err(code) = check_enabled(context, "consumer") {
-        return ConsumerGroupHeartbeatResponse::default().with_error_code(code.raw());
+        return ConsumerGroupHeartbeatResponse::failed(code);
     }
     let group = GroupId::new(request.group_id.0.as_str());
     if let Err(message) = check(&request, context.version()) {
-        return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
+        return ConsumerGroupHeartbeatResponse::failed((ErrorCode::INVALID_REQUEST, message));
     }
     if subscribes_to_offsets_topic(context, &request) {
         // The broker assigns only topics that exist.
         context.offsets_topic.create_if_named(offsets_topic::TOPIC).await;
     }
     let heartbeat = heartbeat(request, context);
-    match context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
-        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => success(reply),
+    let reply = context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await;
+    let error = match reply {
+        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => return success(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
-            failure((code, message))
+            (code, message)
         }
         Ok(Reply::NotUpgraded(why)) => {
             let message = format!("Cannot upgrade classic group {group} to consumer group because {why}");
@@ -67,13 +65,12 @@ pub(super) async fn handle(
                 format_args!("a member of group {:?}", group.as_str()),
                 why,
             );
-            failure((ErrorCode::GROUP_ID_NOT_FOUND, message))
+            (ErrorCode::GROUP_ID_NOT_FOUND, message)
         }
-        Ok(_) => {
-            failure((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned()))
-        }
-        Err(code) => failure((code, error_message(code))),
-    }
+        Ok(_) => (ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned()),
+        Err(code) => (code, error_message(code)),
+    };
+    ConsumerGroupHeartbeatResponse::failed(error)
 }
 
 /// Checks that `group.coordinator.rebalance.protocols` has a protocol.
@@ -100,26 +97,14 @@ pub(super) fn error_message(code: ErrorCode) -> String {
 
 /// Validates the required and forbidden fields of a heartbeat.
 fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'static str> {
-    let text_is_empty = |text: &Option<loggos_protocol::kafka::StrBytes>| {
-        text.as_ref().is_some_and(|text| text.trim().is_empty())
-    };
-    if request.group_id.0.trim().is_empty() {
-        return Err("GroupId can't be empty.");
-    }
-    if text_is_empty(&request.instance_id) {
-        return Err("InstanceId can't be empty.");
-    }
-    if text_is_empty(&request.rack_id) {
-        return Err("RackId can't be empty.");
-    }
-    if text_is_empty(&request.server_assignor) {
-        return Err("ServerAssignor can't be empty.");
-    }
+    let is_blank = |text: &Option<StrBytes>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     let needs_id = version >= OWN_IDS || request.member_epoch != JOINING;
-    if needs_id && request.member_id.trim().is_empty() {
-        return Err("MemberId can't be empty.");
-    }
     match request.member_epoch {
+        _ if request.group_id.trim().is_empty() => Err("GroupId can't be empty."),
+        _ if is_blank(&request.instance_id) => Err("InstanceId can't be empty."),
+        _ if is_blank(&request.rack_id) => Err("RackId can't be empty."),
+        _ if is_blank(&request.server_assignor) => Err("ServerAssignor can't be empty."),
+        _ if needs_id && request.member_id.trim().is_empty() => Err("MemberId can't be empty."),
         JOINING if request.rebalance_timeout_ms == -1 => {
             Err("RebalanceTimeoutMs must be provided in first request.")
         }
@@ -177,14 +162,6 @@ fn subscribes_to_offsets_topic(context: &RequestContext, request: &ConsumerGroup
     request.subscribed_topic_names.iter().flatten().any(|topic| topic.as_str() == TOPIC)
         || (request.subscribed_topic_regex.as_deref().is_some_and(matches)
             && context.access.allows(Describe, Resource::topic(TOPIC)))
-}
-
-fn failure((code, message): Rejection) -> ConsumerGroupHeartbeatResponse {
-    ConsumerGroupHeartbeatResponse::default()
-        .with_error_code(code.raw())
-        .with_error_message(Some(names::text(&message)))
-        .with_member_id(None)
-        .with_assignment(None)
 }
 
 fn success(reply: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {

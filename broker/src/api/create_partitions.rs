@@ -8,8 +8,9 @@ use loggos_protocol::kafka::messages::create_partitions_response::CreatePartitio
 use loggos_protocol::kafka::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
 use super::audit::{Audited, failure};
-use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, admin_timeout, code_and_message, names};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::WithError;
+use super::{RequestContext, admin_timeout, names};
 use crate::controller::AdminError;
 
 pub(super) fn guard(
@@ -17,8 +18,8 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<CreatePartitionsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
-        let Denial { code, message } = check.deny_topic(Alter, &topic.name)?;
-        Some(result_for(topic).with_error_code(code).with_error_message(message))
+        let denial = check.deny_topic(Alter, &topic.name)?;
+        Some(CreatePartitionsTopicResult::failed(denial).with_name(topic.name.clone()))
     });
     Verdict::append(denied, |response| &mut response.results)
 }
@@ -57,13 +58,12 @@ pub(super) async fn handle(
         } else {
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
         };
-        let (code, message) = code_and_message(done);
-        if code == 0 && !request.validate_only {
+        if done.is_ok() && !request.validate_only {
             let count = usize::try_from(topic.count).unwrap_or(0);
             context.charge_mutations(count.saturating_sub(before));
             grown.push((name, count));
         }
-        results.push(result_for(topic).with_error_code(code).with_error_message(message));
+        results.push(CreatePartitionsTopicResult::from_result(done).with_name(topic.name.clone()));
     }
     if !grown.is_empty() {
         let all = |view: &crate::metadata::View| {
@@ -74,8 +74,4 @@ pub(super) async fn handle(
         context.wait_for_view(admin_timeout(request.timeout_ms), all).await;
     }
     CreatePartitionsResponse::default().with_results(results)
-}
-
-fn result_for(topic: &CreatePartitionsTopic) -> CreatePartitionsTopicResult {
-    CreatePartitionsTopicResult::default().with_name(topic.name.clone())
 }

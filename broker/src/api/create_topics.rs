@@ -16,7 +16,8 @@ use loggos_registry::NewTopic;
 use tokio::time::Instant;
 
 use super::audit::{Audited, failure};
-use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, take_denied};
+use super::guard::{Check, TOPIC_DENIED, Verdict, take_denied};
+use super::results::WithError;
 use super::{Context, RequestContext, admin_timeout, names};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
@@ -42,14 +43,8 @@ pub(super) fn guard(
 ) -> Verdict<CreateTopicsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic_and_cluster(Create, &topic.name);
-        let Denial { code, message } =
-            denial.or_else(|| sources(topic).find_map(|source| check.deny_topic(Read, source)))?;
-        Some(
-            CreatableTopicResult::default()
-                .with_name(topic.name.clone())
-                .with_error_code(code)
-                .with_error_message(message),
-        )
+        let denial = denial.or_else(|| sources(topic).find_map(|source| check.deny_topic(Read, source)))?;
+        Some(CreatableTopicResult::default().with_name(topic.name.clone()).with_error(denial))
     });
     let has_configs = check.version >= CONFIGS;
     Verdict::amend(move |response: &mut CreateTopicsResponse, access| {
@@ -170,13 +165,7 @@ fn described(
     let mut entry = CreatableTopicResult::default().with_name(requested.name.clone());
     let (topic, report) = match result {
         Ok(created) => created,
-        Err(error) => {
-            return entry
-                .with_error_code(error.code.raw())
-                .with_error_message(Some(names::text(&error.message)))
-                .with_num_partitions(-1)
-                .with_replication_factor(-1);
-        }
+        Err(error) => return entry.with_error(error).with_num_partitions(-1).with_replication_factor(-1),
     };
     entry.unknown_tagged_fields.extend(report.map(|report| (tiering::TAG, report.to_bytes())));
     let brokers = context.table.configs();

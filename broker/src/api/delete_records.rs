@@ -8,18 +8,17 @@ use loggos_protocol::acl::Operation::Delete;
 use loggos_protocol::ids::{Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use loggos_protocol::kafka::messages::delete_records_response::{
-    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
-};
+use loggos_protocol::kafka::messages::delete_records_response::DeleteRecordsTopicResult;
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use loggos_tier::catalog::Purpose;
 use loggos_tier::round::REPARTITION;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, topic_failures};
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{Context, RequestContext, admin_timeout, names};
 use crate::offsets_topic;
 use crate::partition::Partition;
@@ -35,42 +34,27 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<DeleteRecordsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
-        let code = check.deny_topic(Delete, &topic.name)?.code;
-        let failed = DeleteRecordsPartitionResult::default().with_error_code(code).with_low_watermark(-1);
-        let partitions = topic
-            .partitions
-            .iter()
-            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
-        Some(
-            DeleteRecordsTopicResult::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = check.deny_topic(Delete, &topic.name)?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
+        Some(DeleteRecordsTopicResult::denied(&topic.name, indexes, &denial))
     });
     Verdict::append(denied, |response| &mut response.topics)
 }
 
 impl Audited for DeleteRecordsRequest {
     fn actions(&self) -> Vec<String> {
-        let partitions = self
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|requested| (topic.name.as_str(), requested)));
-        partitions
-            .map(|(topic, requested)| {
-                format!(
-                    "delete records of {topic:.249}-{} before {}",
-                    requested.partition_index, requested.offset
-                )
-            })
-            .collect()
+        let mut actions = Vec::new();
+        for topic in &self.topics {
+            let name = topic.name.as_str();
+            for DeleteRecordsPartition { partition_index, offset, .. } in &topic.partitions {
+                actions.push(format!("delete records of {name:.249}-{partition_index} before {offset}"));
+            }
+        }
+        actions
     }
 
     fn errors(response: &DeleteRecordsResponse) -> Vec<String> {
-        let topics = response.topics.iter().filter_map(|topic| {
-            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
-        });
-        topics.collect()
+        topic_failures(&response.topics).collect()
     }
 }
 
@@ -95,14 +79,11 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
         let mut partitions = Vec::with_capacity(deleted.len());
         for (requested, deleted) in topic.partitions.iter().zip(deleted) {
             let low = replicated(deleted, deadline).await;
-            partitions.push(
-                DeleteRecordsPartitionResult::default()
-                    .with_partition_index(requested.partition_index)
-                    .with_low_watermark(low.map_or(-1, Offset::raw))
-                    .with_error_code(low.err().unwrap_or(ErrorCode::NONE).raw()),
-            );
+            let code = low.err().unwrap_or_default();
+            let result = DeleteRecordsTopicResult::partition(requested.partition_index, code);
+            partitions.push(result.with_low_watermark(low.map_or(-1, Offset::raw)));
         }
-        topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
+        topics.push(DeleteRecordsTopicResult::new(&topic.name, partitions));
     }
     DeleteRecordsResponse::default().with_topics(topics)
 }

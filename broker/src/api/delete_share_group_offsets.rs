@@ -8,22 +8,20 @@ use loggos_protocol::kafka::messages::delete_share_group_offsets_response::Delet
 use loggos_protocol::kafka::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
 use super::audit::{Audited, failure};
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::WithError;
 use super::{RequestContext, names};
 
 pub(super) fn guard(
     request: &mut DeleteShareGroupOffsetsRequest,
     check: &mut Check<'_>,
 ) -> Verdict<DeleteShareGroupOffsetsResponse> {
-    if let Some(Denial { code, message }) = check.deny(Delete, Resource::group(&request.group_id)) {
-        return Verdict::Deny(
-            DeleteShareGroupOffsetsResponse::default().with_error_code(code).with_error_message(message),
-        );
+    if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
+        return Verdict::Deny(DeleteShareGroupOffsetsResponse::failed(denial));
     }
     let denied = take_denied(&mut request.topics, |topic| {
-        let Denial { code, message } = check.deny_topic(Read, &topic.topic_name)?;
-        let result = TopicResult::default().with_topic_name(topic.topic_name.clone());
-        Some(result.with_error_code(code).with_error_message(message))
+        let denial = check.deny_topic(Read, &topic.topic_name)?;
+        Some(TopicResult::failed(denial).with_topic_name(topic.topic_name.clone()))
     });
     Verdict::append(denied, |response| &mut response.responses)
 }
@@ -58,9 +56,7 @@ pub(super) async fn handle(
     let deleted =
         match context.groups.delete_share_offsets(&GroupId::new(request.group_id.as_str()), &ids).await {
             Ok(deleted) => deleted,
-            Err((code, message)) => {
-                return response.with_error_code(code.raw()).with_error_message(Some(message.into()));
-            }
+            Err(error) => return response.with_error(error),
         };
     let results = request.topics.into_iter().zip(ids).zip(deleted).map(|((topic, id), is_deleted)| {
         let result = TopicResult::default().with_topic_name(topic.topic_name);
@@ -69,9 +65,7 @@ pub(super) async fn handle(
             true => "There is no such topic.",
             false => "There is no offset information to delete.",
         };
-        result
-            .with_error_code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw())
-            .with_error_message(Some(names::text(message)))
+        result.with_error((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message))
     });
     response.with_responses(results.collect())
 }

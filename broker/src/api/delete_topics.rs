@@ -10,7 +10,8 @@ use loggos_tier::catalog::Purpose;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
+use super::results::WithError;
+use super::{RequestContext, admin_timeout, names, no_topic};
 use crate::controller::{AdminError, schemas};
 use crate::{offsets_topic, tier_tasks};
 
@@ -18,11 +19,8 @@ pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
     check: &mut Check<'_>,
 ) -> Verdict<DeleteTopicsResponse> {
-    let failed = |denial: Denial| {
-        DeletableTopicResult::default().with_error_code(denial.code).with_error_message(denial.message)
-    };
     let mut denied = take_denied(&mut request.topic_names, |name| {
-        Some(failed(deny_by_name(check, name)?).with_name(Some(name.clone())))
+        Some(DeletableTopicResult::failed(deny_by_name(check, name)?).with_name(Some(name.clone())))
     });
     denied.extend(take_denied(&mut request.topics, |topic| {
         let denial = match (&topic.name, check.topic_name(topic.topic_id)) {
@@ -33,7 +31,7 @@ pub(super) fn guard(
             }
             (None, None) => Denial::UNKNOWN_ID,
         };
-        Some(failed(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
+        Some(DeletableTopicResult::failed(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
     }));
     Verdict::append(denied, |response| &mut response.responses)
 }
@@ -43,11 +41,7 @@ fn deny_by_name(check: &mut Check<'_>, name: &messages::TopicName) -> Option<Den
     let denial = check.deny_topic_and_cluster(Delete, name)?;
     let is_missing = check.access.allows(Describe, Resource::topic(name))
         && offsets_topic::listed(&check.context.metadata.view(), &names::topic(name)).is_none();
-    Some(if is_missing {
-        Denial { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw(), message: None }
-    } else {
-        denial
-    })
+    Some(if is_missing { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into() } else { denial })
 }
 
 impl Audited for DeleteTopicsRequest {
@@ -87,19 +81,13 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         context.tier.snapshot_before(Purpose::Deletion).await;
     }
     for (name, id) in requested {
-        let (code, message) = match &name {
-            None => (ErrorCode::UNKNOWN_TOPIC_ID.raw(), None),
-            Some(name) => code_and_message(delete(context, name, id).await),
+        let result = match &name {
+            None => DeletableTopicResult::failed(ErrorCode::UNKNOWN_TOPIC_ID),
+            Some(name) => DeletableTopicResult::from_result(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
-        results.push(
-            DeletableTopicResult::default()
-                .with_name(name.as_ref().map(names::wire_topic))
-                .with_topic_id(known.raw())
-                .with_error_code(code)
-                .with_error_message(message),
-        );
-        deleted.extend(name.filter(|_| code == 0));
+        deleted.extend(name.clone().filter(|_| result.error_code == 0));
+        results.push(result.with_name(name.as_ref().map(names::wire_topic)).with_topic_id(known.raw()));
     }
     if !deleted.is_empty() {
         let all_deleted =

@@ -12,7 +12,8 @@ use loggos_protocol::kafka::messages::describe_cluster_response::DescribeCluster
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use loggos_protocol::tiering::{self, Tagged, TierQuery};
 
-use super::guard::{Check, Denial, Verdict, restrict};
+use super::guard::{Check, Verdict, restrict};
+use super::results::WithError;
 use super::{RequestContext, admin_timeout, names, operations};
 use crate::facts::query::MayDescribe;
 use crate::tier_tasks::SnapshotRequestError;
@@ -29,12 +30,10 @@ pub(super) fn guard(
         query.upload.then_some(Operation::ClusterAction),
         query.snapshot_timeout_ms.map(|_| Operation::Alter),
     ];
-    if let Some(Denial { code, message }) =
+    if let Some(denial) =
         needed.into_iter().flatten().find_map(|needed| check.deny(needed, Resource::CLUSTER))
     {
-        return Verdict::Deny(
-            DescribeClusterResponse::default().with_error_code(code).with_error_message(message),
-        );
+        return Verdict::Deny(DescribeClusterResponse::failed(denial));
     }
     Verdict::amend(|response: &mut DescribeClusterResponse, access| {
         restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
@@ -73,9 +72,7 @@ pub(super) async fn handle(
                 SnapshotRequestError::Timeout => ErrorCode::REQUEST_TIMED_OUT,
                 SnapshotRequestError::Failed(_) => ErrorCode::KAFKA_STORAGE_ERROR,
             };
-            return response
-                .with_error_code(code.raw())
-                .with_error_message(Some(names::text(&error.to_string())));
+            return response.with_error((code, error.to_string()));
         }
         let facts = context.tier_reporter.query(&query, &may_describe).await;
         response.unknown_tagged_fields.insert(tiering::TAG, facts.to_bytes());
@@ -101,8 +98,7 @@ fn describe(context: &RequestContext, request: &DescribeClusterRequest) -> Descr
         ));
     if request.endpoint_type != BROKERS {
         return response
-            .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
-            .with_error_message(Some(names::text("Only broker endpoints are supported.")));
+            .with_error((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, "Only broker endpoints are supported."));
     }
     let departed = context.departed.missing_from(&view, Instant::now());
     let fenced =

@@ -10,7 +10,8 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::WithError;
 use super::{LocalEndpoint, RequestContext, broker_loggers, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfig, ConfigSources, Configs, GROUP_KEYS, IGNORED_KEYS, Key, LISTENER_KEYS,
@@ -40,8 +41,8 @@ pub(super) fn guard(
 ) -> Verdict<DescribeConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let Denial { code, message } = check.deny(DescribeConfigs, protected_by(kind, name))?;
-        let result = DescribeConfigsResult::default().with_error_code(code).with_error_message(message);
+        let denial = check.deny(DescribeConfigs, protected_by(kind, name))?;
+        let result = DescribeConfigsResult::failed(denial);
         Some(result.with_resource_type(kind).with_resource_name(name.clone()))
     });
     Verdict::append(denied, |response| &mut response.results)
@@ -60,9 +61,8 @@ pub(super) async fn handle(
         let described =
             |entries: Vec<ConfigEntry>| entries.into_iter().map(|entry| entry.result(&request)).collect();
         let configs: Result<Vec<_>, _> = match resource.resource_type {
-            BROKER_LOGGER => {
-                broker_loggers::describe(context, name).map(|all| all.into_iter().map(of_logger).collect())
-            }
+            BROKER_LOGGER => broker_loggers::describe(context, name)
+                .map(|all| all.into_iter().map(|(logger, level)| of_logger(logger, level)).collect()),
             CLIENT_METRICS => {
                 super::telemetry::describe(context, name).await.map(of_subscription).map(described)
             }
@@ -78,9 +78,7 @@ pub(super) async fn handle(
                 }
                 result.with_configs(configs)
             }
-            Err(error) => {
-                result.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
-            }
+            Err(error) => result.with_error(error),
         });
     }
     DescribeConfigsResponse::default().with_results(results)
@@ -137,24 +135,7 @@ fn describe(
             "Unexpected broker id, expected {} or empty string, but received {name}",
             context.me
         )),
-        BROKER => {
-            let mut sources = brokers.sources().clone();
-            sources.startup.extend(identity(context));
-            if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
-                // Tools read this to learn whether ACLs are enforced.
-                sources.startup.insert(
-                    keys::broker::authorizer_class_name.name.to_owned(),
-                    STANDARD_AUTHORIZER.to_owned(),
-                );
-            }
-            let entry = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
-            let known =
-                OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
-            let listeners =
-                of_listeners(&sources.startup).chain(of_prefixed(&sources.broker, Source::Broker));
-            let own = BROKER_KEYS.iter().map(entry).filter(|entry| !entry.is_unset_throttle());
-            Ok(own.chain(known).chain(listeners).collect())
-        }
+        BROKER => Ok(of_this_broker(context, &brokers)),
         GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
             let own =
@@ -168,6 +149,22 @@ fn describe(
     }
 }
 
+fn of_this_broker(context: &RequestContext, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
+    let mut sources = brokers.sources().clone();
+    sources.startup.extend(identity(context));
+    if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
+        // Tools read this to learn whether ACLs are enforced.
+        sources
+            .startup
+            .insert(keys::broker::authorizer_class_name.name.to_owned(), STANDARD_AUTHORIZER.to_owned());
+    }
+    let entry = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
+    let known = OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
+    let listeners = of_listeners(&sources.startup).chain(of_prefixed(&sources.broker, Source::Broker));
+    let own = BROKER_KEYS.iter().map(entry).filter(|entry| !entry.is_unset_throttle());
+    own.chain(known).chain(listeners).collect()
+}
+
 /// The error message for resource types that have no configs here.
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
@@ -177,7 +174,7 @@ pub(super) fn without_configs(resource_type: i8) -> String {
     }
 }
 
-fn of_logger((logger, level): (String, &str)) -> DescribeConfigsResourceResult {
+fn of_logger(logger: String, level: &str) -> DescribeConfigsResourceResult {
     DescribeConfigsResourceResult::default()
         .with_name(logger.into())
         .with_value(Some(names::text(level)))

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
@@ -15,14 +13,7 @@ use loggos_protocol::kafka::messages::describe_log_dirs_response::{
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use loggos_storage::space::disk_space;
 
-use super::guard::{Check, Verdict};
 use super::{Context, RequestContext, names};
-
-pub(super) fn guard(_: &DescribeLogDirsRequest, check: &mut Check<'_>) -> Verdict<DescribeLogDirsResponse> {
-    check.whole(Describe, Resource::CLUSTER, |denial| {
-        DescribeLogDirsResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let is_requested = |name: &TopicName, partition: PartitionId| match &request.topics {

@@ -8,6 +8,7 @@ use loggos_protocol::kafka::messages::{DescribeProducersRequest, DescribeProduce
 
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{RequestContext, names};
 use crate::log::ProducerState;
 use crate::offsets_topic;
@@ -17,10 +18,8 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<DescribeProducersResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
-        let failed = PartitionResponse::default().with_error_code(check.deny_topic(Read, &topic.name)?.code);
-        let partitions =
-            topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
-        Some(TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions.collect()))
+        let denial = check.deny_topic(Read, &topic.name)?;
+        Some(TopicResponse::denied(&topic.name, &topic.partition_indexes, &denial))
     });
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -51,7 +50,7 @@ pub(super) fn handle(
                 Err(absent) => response.with_error_code(absent.code.raw()),
             }
         });
-        TopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
+        TopicResponse::new(&topic.name, partitions)
     });
     DescribeProducersResponse::default().with_topics(topics.collect())
 }

@@ -1,8 +1,6 @@
 //! DescribeQuorum (KIP-595): the coordination servers stand in for KRaft's controllers. Ids are the
 //! ensemble's, not broker ids. Offsets are zxids, and unknown values are -1.
 
-use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
@@ -13,17 +11,10 @@ use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, Describe
 use loggos_registry::clock;
 use loggos_registry::{Ensemble, EnsembleServer};
 
-use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 
 /// The first version with node addresses.
 const NODES: i16 = 2;
-
-pub(super) fn guard(_: &DescribeQuorumRequest, check: &mut Check<'_>) -> Verdict<DescribeQuorumResponse> {
-    check.whole(Describe, Resource::CLUSTER, |denial| {
-        DescribeQuorumResponse::default().with_error_code(denial.code).with_error_message(denial.message)
-    })
-}
 
 pub(super) async fn handle(
     context: &RequestContext,

@@ -18,7 +18,8 @@ use loggos_protocol::kafka::messages::{
     self, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
 
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::{WithError, WithPartitions};
 use crate::share_delivery::states;
 
 use super::{RequestContext, names};
@@ -36,22 +37,15 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<DescribeShareGroupOffsetsResponse> {
     let denied_groups = take_denied(&mut request.groups, |group| {
-        let Denial { code, message } = check.deny(Describe, Resource::group(&group.group_id))?;
-        Some(
-            GroupResult::default()
-                .with_group_id(group.group_id.clone())
-                .with_error_code(code)
-                .with_error_message(message),
-        )
+        let denial = check.deny(Describe, Resource::group(&group.group_id))?;
+        Some(GroupResult::default().with_group_id(group.group_id.clone()).with_error(denial))
     });
     let mut denied_topics = Vec::new();
     for group in &mut request.groups {
         denied_topics.push(take_denied(group.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
-            let Denial { code, message } = check.deny_topic(Describe, &topic.topic_name)?;
-            let failed =
-                |index: &i32| unknown(*index).with_error_code(code).with_error_message(message.clone());
-            let result = TopicResult::default().with_topic_name(topic.topic_name.clone());
-            Some(result.with_partitions(topic.partitions.iter().map(failed).collect()))
+            let denial = check.deny_topic(Describe, &topic.topic_name)?;
+            let failed = |index: &i32| unknown(*index).with_error(denial.clone());
+            Some(TopicResult::new(&topic.topic_name, topic.partitions.iter().map(failed)))
         }));
     }
     Verdict::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
@@ -74,9 +68,7 @@ pub(super) async fn handle(
         let result = GroupResult::default().with_group_id(group.group_id.clone());
         groups.push(match describe(context, &peers, group).await {
             Ok(topics) => result.with_topics(topics),
-            Err((code, message)) => {
-                result.with_error_code(code.raw()).with_error_message(Some(message.into()))
-            }
+            Err(error) => result.with_error(error),
         });
     }
     DescribeShareGroupOffsetsResponse::default().with_groups(groups)
@@ -100,13 +92,12 @@ async fn describe(
     let started: Vec<TopicIdPartition> = started.map(|(partition, _)| *partition).collect();
     let logs = states::log_offsets(&context.table, peers, &started).await;
     let result = |key: TopicIdPartition| {
-        let failed = |result: PartitionResult, code: ErrorCode, message: &str| {
-            result.with_error_code(code.raw()).with_error_message(Some(names::text(message)))
-        };
         let result = unknown(key.1.raw());
         let stored = match states.get(&key) {
             Some(Ok(Some(stored))) => stored,
-            Some(Err(error)) => return failed(result, ErrorCode::UNKNOWN_SERVER_ERROR, &error.to_string()),
+            Some(Err(error)) => {
+                return result.with_error((ErrorCode::UNKNOWN_SERVER_ERROR, error.to_string()));
+            }
             _ => return result,
         };
         let result = result
@@ -115,19 +106,15 @@ async fn describe(
         match logs.get(&key) {
             Some(log) => result.with_lag(stored.lag(log.clone())),
             None if context.version() < LAG => result,
-            None => failed(
-                result,
-                ErrorCode::LEADER_NOT_AVAILABLE,
-                "The partition's end offset is not available.",
-            ),
+            None => {
+                let message = "The partition's end offset is not available.";
+                result.with_error((ErrorCode::LEADER_NOT_AVAILABLE, message))
+            }
         }
     };
     let results = topics.into_iter().map(|(name, id, indexes)| {
         let partitions = indexes.into_iter().map(|index| result((id, PartitionId::new(index))));
-        TopicResult::default()
-            .with_topic_name(name)
-            .with_topic_id(id.raw())
-            .with_partitions(partitions.collect())
+        TopicResult::new(&name, partitions).with_topic_id(id.raw())
     });
     Ok(results.collect())
 }
@@ -152,5 +139,5 @@ fn requested(
 }
 
 fn unknown(index: i32) -> PartitionResult {
-    PartitionResult::default().with_partition_index(index).with_start_offset(-1)
+    TopicResult::partition(index, ErrorCode::NONE)
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult as UserResult,
@@ -13,21 +11,10 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_trust::sasl::scram::Hash;
 
-use super::guard::{Check, Verdict};
+use super::results::WithError;
 use super::{RequestContext, names};
 use crate::authentication::credential_in;
 use crate::config::Configs;
-
-pub(super) fn guard(
-    _: &DescribeUserScramCredentialsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeUserScramCredentialsResponse> {
-    check.whole(Describe, Resource::CLUSTER, |denial| {
-        DescribeUserScramCredentialsResponse::default()
-            .with_error_code(denial.code)
-            .with_error_message(denial.message)
-    })
-}
 
 pub(super) async fn handle(
     context: &RequestContext,
@@ -39,19 +26,17 @@ pub(super) async fn handle(
     for user in request.users.iter().flatten() {
         *requested.entry(&user.name).or_default() += 1;
     }
-    let one = |(user, times): (&str, usize)| match times {
-        1 => store.user_config(user).and_then(|configs| describe(user, &configs)).unwrap_or_else(|| {
-            failed(
-                user,
-                ErrorCode::RESOURCE_NOT_FOUND,
-                "Attempt to describe a user credential that does not exist",
-            )
-        }),
-        _ => failed(
-            user,
-            ErrorCode::DUPLICATE_RESOURCE,
-            "Cannot describe SCRAM credentials for the same user twice",
-        ),
+    let one = |(user, times): (&str, usize)| {
+        let (code, message) = match store.user_config(user).and_then(|configs| describe(user, &configs)) {
+            _ if times > 1 => {
+                (ErrorCode::DUPLICATE_RESOURCE, "Cannot describe SCRAM credentials for the same user twice")
+            }
+            Some(described) => return described,
+            None => {
+                (ErrorCode::RESOURCE_NOT_FOUND, "Attempt to describe a user credential that does not exist")
+            }
+        };
+        UserResult::failed((code, format!("{message}: {user}"))).with_user(names::text(user))
     };
     let results = match requested.is_empty() {
         true => store.user_configs().iter().filter_map(|(user, configs)| describe(user, configs)).collect(),
@@ -69,9 +54,4 @@ fn describe(user: &str, configs: &Configs) -> Option<UserResult> {
     let infos: Vec<_> = Hash::ALL.into_iter().filter_map(info).collect();
     let result = UserResult::default().with_user(names::text(user)).with_error_message(None);
     (!infos.is_empty()).then(|| result.with_credential_infos(infos))
-}
-
-fn failed(user: &str, code: ErrorCode, message: &str) -> UserResult {
-    let message = Some(names::text(&format!("{message}: {user}")));
-    UserResult::default().with_user(names::text(user)).with_error_code(code.raw()).with_error_message(message)
 }

@@ -9,9 +9,10 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse};
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, failure, topic_failures};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, code_and_message, names};
+use super::results::{WithError, WithPartitions};
+use super::{RequestContext, names};
 use crate::controller::TopicPartition;
 
 /// Kafka's election types.
@@ -21,13 +22,9 @@ const UNCLEAN: i8 = 1;
 pub(super) fn guard(request: &ElectLeadersRequest, check: &mut Check<'_>) -> Verdict<ElectLeadersResponse> {
     let has_code = check.version > 0;
     check.whole(Alter, Resource::CLUSTER, |denial| {
-        let failed = PartitionResult::default().with_error_code(denial.code);
-        let topics = request.topic_partitions.iter().flatten().map(|topic| {
-            let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_id(*index));
-            ReplicaElectionResult::default()
-                .with_topic(topic.topic.clone())
-                .with_partition_result(partitions.collect())
-        });
+        let topics = request.topic_partitions.iter().flatten();
+        let topics =
+            topics.map(|topic| ReplicaElectionResult::denied(&topic.topic, &topic.partitions, &denial));
         ElectLeadersResponse::default()
             .with_error_code(if has_code { denial.code } else { 0 })
             .with_replica_election_results(topics.collect())
@@ -47,12 +44,7 @@ impl Audited for ElectLeadersRequest {
     }
 
     fn errors(response: &ElectLeadersResponse) -> Vec<String> {
-        let topics = response.replica_election_results.iter().filter_map(|topic| {
-            topic
-                .partition_result
-                .iter()
-                .find_map(|partition| failure(topic.topic.as_str(), partition.error_code))
-        });
+        let topics = topic_failures(&response.replica_election_results);
         topics.chain(failure("request", response.error_code)).collect()
     }
 }
@@ -73,18 +65,11 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
     let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN).await;
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();
     for ((name, partition), result) in outcomes {
-        let (code, message) = code_and_message(result);
-        topics.entry(name).or_default().push(
-            PartitionResult::default()
-                .with_partition_id(partition.raw())
-                .with_error_code(code)
-                .with_error_message(message),
-        );
+        let result = PartitionResult::from_result(result).with_partition_id(partition.raw());
+        topics.entry(name).or_default().push(result);
     }
-    let results = topics.into_iter().map(|(name, partitions)| {
-        ReplicaElectionResult::default()
-            .with_topic(names::wire_topic(&name))
-            .with_partition_result(partitions)
-    });
+    let results = topics
+        .into_iter()
+        .map(|(name, partitions)| ReplicaElectionResult::new(&names::wire_topic(&name), partitions));
     ElectLeadersResponse::default().with_replica_election_results(results.collect())
 }

@@ -1,11 +1,8 @@
 //! EndTxn: commits or aborts. It responds once the decision is durable, before the markers are written.
 
-use loggos_protocol::acl::Operation::Write;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::messages::{self, EndTxnRequest, EndTxnResponse};
 
 use super::RequestContext;
-use super::guard::{Check, Verdict};
 use crate::transaction::machine::{Operation, Protocol};
 use crate::transaction::{Outcome, Producer};
 
@@ -13,12 +10,6 @@ use crate::transaction::{Outcome, Producer};
 const FENCED: i16 = 2;
 /// The first version that bumps the epoch (KIP-890).
 const BUMPS_EPOCH: i16 = 5;
-
-pub(super) fn guard(request: &EndTxnRequest, check: &mut Check<'_>) -> Verdict<EndTxnResponse> {
-    check.whole(Write, Resource::transactional_id(&request.transactional_id), |denial| {
-        EndTxnResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) async fn handle(context: &RequestContext, request: EndTxnRequest) -> EndTxnResponse {
     let protocol = if context.version() >= BUMPS_EPOCH { Protocol::V2 } else { Protocol::V1 };

@@ -8,7 +8,8 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::guard::{Check, Verdict, take_denied};
+use super::results::WithError;
 use super::{Context, RequestContext, names};
 use crate::group::ownership::routing::coordinator_of;
 
@@ -29,15 +30,13 @@ pub(super) fn guard(
         _ => check.deny(ClusterAction, Resource::CLUSTER),
     };
     if version < BATCHED {
-        let Some(Denial { code, message }) = deny(&request.key) else { return Verdict::Pass };
+        let Some(denial) = deny(&request.key) else { return Verdict::Pass };
         let not_found =
             FindCoordinatorResponse::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
-        return Verdict::Deny(not_found.with_error_code(code).with_error_message(message));
+        return Verdict::Deny(not_found.with_error(denial));
     }
     let denied = take_denied(&mut request.coordinator_keys, |key| {
-        let Denial { code, message } = deny(key)?;
-        let not_found = Coordinator::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
-        Some(not_found.with_key(key.clone()).with_error_code(code).with_error_message(message))
+        deny(key).map(|denial| not_found(key).with_error(denial))
     });
     Verdict::append(denied, |response| &mut response.coordinators)
 }
@@ -71,13 +70,17 @@ fn unsupported(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static s
     }
 }
 
-fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
-    let not_found = Coordinator::default()
+fn not_found(key: &str) -> Coordinator {
+    Coordinator::default()
         .with_key(names::text(key))
         .with_node_id(names::broker(BrokerId::NONE))
-        .with_port(-1);
+        .with_port(-1)
+}
+
+fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
+    let not_found = not_found(key);
     if let Some((code, reason)) = unsupported(context, key_type) {
-        return not_found.with_error_code(code.raw()).with_error_message(Some(names::text(reason)));
+        return not_found.with_error((code, reason));
     }
     let view = context.metadata.view();
     let coordinator = match key_type {

@@ -5,7 +5,6 @@ use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::Context;
-use super::describe_configs::GROUP;
 use super::guard::{Check, Denial};
 use crate::config::{ConfigValue, Configs, GroupConfig, TopicConfig, keys};
 use crate::controller::AdminError;
@@ -16,14 +15,14 @@ const DEAD_LETTER_TOPIC: &str = keys::group::errors_deadletterqueue_topic_name.n
 /// to write it, and whoever holds a topic's retention, or changes the bounds of that, to alter it.
 pub(super) fn deny_topics<'a>(
     check: &mut Check<'_>,
-    (resource_type, group): (i8, &str),
-    changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    group: &str,
+    mut changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> Option<Denial> {
     use keys::group::{
         loggos_share_retention_hold_bytes as BYTES, loggos_share_retention_hold_ms as MS,
         loggos_share_retention_hold_topics as HELD,
     };
-    changes.filter(|_| resource_type == GROUP).find_map(|(name, value)| {
+    changes.find_map(|(name, value)| {
         let (operation, topics) = if name == DEAD_LETTER_TOPIC {
             (Write, vec![keys::group::errors_deadletterqueue_topic_name.validate(value?).ok()?])
         } else if name == HELD.name {

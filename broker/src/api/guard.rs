@@ -6,9 +6,10 @@
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{TopicId, TopicName};
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::Context;
+use super::results::{ApiError, WithError};
 use crate::offsets_topic;
 use crate::security::{Access, Enforcement, Ruling};
 
@@ -29,6 +30,14 @@ pub(super) enum Verdict<R> {
 }
 
 impl<R: 'static> Verdict<R> {
+    /// Denies the whole request, if there is a denial.
+    pub(super) fn of(denial: Option<Denial>) -> Self
+    where
+        R: WithError,
+    {
+        denial.map(R::failed).map_or(Self::Pass, Self::Deny)
+    }
+
     pub(super) fn amend(change: impl FnOnce(&mut R, &Access) + Send + Sync + 'static) -> Self {
         Self::Amend(Box::new(change))
     }
@@ -44,11 +53,7 @@ impl<R: 'static> Verdict<R> {
 }
 
 /// A denial, as a response carries it. The message doesn't reveal the ACLs.
-#[derive(Clone)]
-pub(super) struct Denial {
-    pub code: i16,
-    pub message: Option<StrBytes>,
-}
+pub(super) type Denial = ApiError;
 
 impl Denial {
     /// For an id that names no topic here. Handlers don't get it, because it might name one a moment later.
@@ -115,6 +120,16 @@ impl Check<'_> {
         self.deny(operation, self.access.cluster_or_topic(operation, topic))
     }
 
+    /// Requires what a group's member needs to subscribe to `topics`.
+    pub(super) fn deny_member<'t>(
+        &mut self,
+        group: &str,
+        mut topics: impl Iterator<Item = &'t str>,
+    ) -> Option<Denial> {
+        self.deny(Operation::Read, Resource::group(group))
+            .or_else(|| topics.find_map(|topic| self.deny_topic(Operation::Describe, topic)))
+    }
+
     /// Requires an operation for the whole request.
     pub(super) fn whole<R>(
         &mut self,
@@ -129,9 +144,4 @@ impl Check<'_> {
         offsets_topic::listed_by_id(&self.context.metadata.view(), TopicId::new(id))
             .map(|topic| topic.name.clone())
     }
-}
-
-/// The guard of requests that need no permission.
-pub(super) const fn allow<T: KafkaRequest>(_: &T, _: &mut Check<'_>) -> Verdict<T::Response> {
-    Verdict::Pass
 }

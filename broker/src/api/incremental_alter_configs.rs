@@ -1,20 +1,23 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to and subtracts from single configs (KIP-339).
 
+use std::collections::BTreeSet;
+
 use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::audit::{Audited, failure};
 use super::describe_configs::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
 };
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, RequestContext, code_and_message, group_configs, invalid_request};
+use super::results::{ApiError, WithError};
+use super::{Context, RequestContext, group_configs, invalid_request};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity, FeatureError};
 use crate::features::Feature;
@@ -28,26 +31,31 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<IncrementalAlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let set = resource.configs.iter().map(|config| {
-            (config.name.as_str(), config.value.as_deref().filter(|_| config.config_operation != DELETE))
-        });
-        let Denial { code, message } = check
-            .deny(AlterConfigs, protected_by(kind, name))
-            .or_else(|| group_configs::deny_topics(check, (kind, name.as_str()), set))?;
-        Some(result_for(resource).with_error_code(code).with_error_message(message))
+        Some(result_for(resource, Err(deny(check, resource)?)))
     });
     Verdict::append(denied, |response| &mut response.responses)
 }
 
+pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Option<Denial> {
+    let (kind, name) = (resource.resource_type, &resource.resource_name);
+    let of_group = resource.configs.iter().filter(|_| kind == GROUP).map(|config| {
+        (config.name.as_str(), config.value.as_deref().filter(|_| config.config_operation != DELETE))
+    });
+    check
+        .deny(AlterConfigs, protected_by(kind, name))
+        .or_else(|| group_configs::deny_topics(check, name, of_group))
+}
+
+/// A change in the audit log.
+pub(super) fn action(verb: &str, resource: &AlterConfigsResource) -> String {
+    let keys: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+    let owner = config_owner(resource.resource_type, &resource.resource_name);
+    format!("{verb} configs of {owner}: {}", keys.join(", "))
+}
+
 impl Audited for IncrementalAlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
-        let actions = self.resources.iter().filter(|_| !self.validate_only).map(|resource| {
-            let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
-            let owner = config_owner(resource.resource_type, &resource.resource_name);
-            format!("alter configs of {owner}: {}", names.join(", "))
-        });
-        actions.collect()
+        self.resources.iter().filter(|_| !self.validate_only).map(|one| action("alter", one)).collect()
     }
 
     fn errors(response: &IncrementalAlterConfigsResponse) -> Vec<String> {
@@ -61,32 +69,27 @@ pub(super) async fn handle(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
-    let all: Vec<_> = request.resources.iter().map(|one| (one.resource_type, &one.resource_name)).collect();
     for resource in &request.resources {
-        let done = match check_once(&all, &(resource.resource_type, &resource.resource_name)) {
-            Ok(()) => alter(context, resource, request.validate_only).await,
-            error => error,
-        };
-        let (code, message) = code_and_message(done);
-        responses.push(result_for(resource).with_error_code(code).with_error_message(message));
+        responses.push(result_for(resource, alter(context, &request, resource).await));
     }
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
-fn result_for(resource: &AlterConfigsResource) -> AlterConfigsResourceResponse {
-    AlterConfigsResourceResponse::default()
+fn result_for(
+    resource: &AlterConfigsResource,
+    result: Result<(), impl Into<ApiError>>,
+) -> AlterConfigsResourceResponse {
+    AlterConfigsResourceResponse::from_result(result)
         .with_resource_type(resource.resource_type)
         .with_resource_name(resource.resource_name.clone())
 }
 
 async fn alter(
     context: &Context,
+    request: &IncrementalAlterConfigsRequest,
     resource: &AlterConfigsResource,
-    validate_only: bool,
 ) -> Result<(), AdminError> {
-    let lacks_value = |config: &AlterableConfig| config.value.is_none() && config.config_operation != DELETE;
-    check_names(resource.configs.iter().map(|config| (config.name.as_str(), lacks_value(config))))?;
-    let changes: Vec<_> = resource.configs.iter().map(change).collect::<Result<_, _>>()?;
+    let (changes, validate_only) = (changes(&request.resources, resource)?, request.validate_only);
     if resource.resource_type == CLIENT_METRICS {
         return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
     }
@@ -111,30 +114,25 @@ fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {
     Ok((name, change))
 }
 
-/// Checks that a request names this resource only once.
-pub(super) fn check_once(all: &[(i8, &StrBytes)], resource: &(i8, &StrBytes)) -> Result<(), AdminError> {
-    match all.iter().filter(|other| *other == resource).count() {
-        1 => Ok(()),
-        _ => Err(invalid_request("Each resource must appear at most once.")),
+/// The changes to one of a request's resources, if nothing is named twice and no required value is missing.
+pub(super) fn changes<'a>(
+    all: &[AlterConfigsResource],
+    resource: &'a AlterConfigsResource,
+) -> Result<Vec<(&'a str, Change<'a>)>, AdminError> {
+    let of_its_type = all.iter().filter(|other| other.resource_type == resource.resource_type);
+    if of_its_type.filter(|other| other.resource_name == resource.resource_name).count() > 1 {
+        return Err(invalid_request("Each resource must appear at most once."));
     }
-}
-
-/// Checks that each config is named once, and that none lacks a required value.
-pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) -> Result<(), AdminError> {
-    let (mut known, mut missing) = (Vec::new(), Vec::new());
-    for (name, lacks_value) in configs {
-        if known.contains(&name) {
-            return Err(invalid_request("Error due to duplicate config keys"));
-        }
-        known.push(name);
-        if lacks_value {
-            missing.push(name);
-        }
+    let mut known = BTreeSet::new();
+    if !resource.configs.iter().all(|config| known.insert(config.name.as_str())) {
+        return Err(invalid_request("Error due to duplicate config keys"));
     }
-    if missing.is_empty() {
-        return Ok(());
+    let missing = resource.configs.iter().filter(|one| one.value.is_none() && one.config_operation != DELETE);
+    let missing: Vec<&str> = missing.map(|config| config.name.as_str()).collect();
+    if !missing.is_empty() {
+        return Err(invalid_request(format!("Null value not supported for : {}", missing.join(", "))));
     }
-    Err(invalid_request(format!("Null value not supported for : {}", missing.join(", "))))
+    resource.configs.iter().map(change).collect()
 }
 
 /// The topic, group or broker that a request names.

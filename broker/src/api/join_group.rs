@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::messages::join_group_response::JoinGroupResponseMember;
 use loggos_protocol::kafka::messages::{JoinGroupRequest, JoinGroupResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
 use crate::group::ownership::table::Groups;
@@ -22,12 +19,6 @@ const STATIC_MEMBERS: i16 = 5;
 const PROTOCOL_TYPE: i16 = 7;
 /// The first version with `skip_assignment`.
 const SKIP_ASSIGNMENT: i16 = 9;
-
-pub(super) fn guard(request: &JoinGroupRequest, check: &mut Check<'_>) -> Verdict<JoinGroupResponse> {
-    check.whole(Read, Resource::group(&request.group_id), |denial| {
-        JoinGroupResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) -> JoinGroupResponse {
     let version = context.version();

@@ -1,24 +1,15 @@
 //! LeaveGroup: removes one or more members (KIP-345).
 
-use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::leave_group_response::MemberResponse;
 use loggos_protocol::kafka::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::group::event::{Event, MemberIdentity, Reply};
 
 /// The first version with a list of members.
 const BATCHED: i16 = 3;
-
-pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdict<LeaveGroupResponse> {
-    check.whole(Read, Resource::group(&request.group_id), |denial| {
-        LeaveGroupResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let version = context.version();

@@ -1,26 +1,14 @@
 //! ListConfigResources: topics, brokers, groups with configs, and client metrics subscriptions (KIP-1142).
 
-use loggos_protocol::acl::Operation::DescribeConfigs;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_config_resources_response::ConfigResource;
 use loggos_protocol::kafka::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 
 use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
-use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::offsets_topic;
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
-
-pub(super) fn guard(
-    _: &ListConfigResourcesRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ListConfigResourcesResponse> {
-    check.whole(DescribeConfigs, Resource::CLUSTER, |denial| {
-        ListConfigResourcesResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) async fn handle(
     context: &RequestContext,

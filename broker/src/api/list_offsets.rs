@@ -6,14 +6,13 @@ use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_offsets_request::ListOffsetsPartition;
-use loggos_protocol::kafka::messages::list_offsets_response::{
-    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
-};
+use loggos_protocol::kafka::messages::list_offsets_response::ListOffsetsTopicResponse;
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
 use super::fetch_request::DEBUGGING_REPLICA;
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
 use crate::log::TimedOffset;
 use crate::offsets_topic;
@@ -38,17 +37,9 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
-        let failed = ListOffsetsPartitionResponse::default()
-            .with_error_code(check.deny_topic(Describe, &topic.name)?.code);
-        let partitions = topic
-            .partitions
-            .iter()
-            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
-        Some(
-            ListOffsetsTopicResponse::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = check.deny_topic(Describe, &topic.name)?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
+        Some(ListOffsetsTopicResponse::denied(&topic.name, indexes, &denial))
     });
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -60,19 +51,12 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
         context.offsets_topic.catch_up().await;
     }
-    let lookups = request
-        .topics
-        .iter()
-        .flat_map(|topic| {
-            let name = names::topic(&topic.name);
-            topic.partitions.iter().map(move |requested| {
-                (
-                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index)),
-                    requested.clone(),
-                )
-            })
-        })
-        .collect();
+    let mut lookups = Vec::new();
+    for topic in &request.topics {
+        let name = names::topic(&topic.name);
+        let replica = |index| context.replica(Topic::Name(&name), PartitionId::new(index));
+        lookups.extend(topic.partitions.iter().map(|one| (replica(one.partition_index), one.clone())));
+    }
     let look_up = move |cold: &ColdReads, partition: &Arc<Partition>, requested: &ListOffsetsPartition| {
         list(cold, partition, requested, version, read_committed, accepts_follower)
     };
@@ -82,16 +66,12 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
             let found = result.ok().flatten();
             let epoch =
                 found.filter(|_| version >= LEADER_EPOCHS).map_or(-1, |found| found.leader_epoch.raw());
-            ListOffsetsPartitionResponse::default()
-                .with_partition_index(requested.partition_index)
-                .with_error_code(result.err().unwrap_or(ErrorCode::NONE).raw())
+            ListOffsetsTopicResponse::partition(requested.partition_index, result.err().unwrap_or_default())
                 .with_timestamp(found.map_or(-1, |found| found.timestamp.raw()))
                 .with_offset(found.map_or(-1, |found| found.offset.raw()))
                 .with_leader_epoch(epoch)
         });
-        ListOffsetsTopicResponse::default()
-            .with_name(topic.name.clone())
-            .with_partitions(partitions.collect())
+        ListOffsetsTopicResponse::new(&topic.name, partitions)
     });
     ListOffsetsResponse::default().with_topics(topics.collect())
 }

@@ -1,7 +1,5 @@
 //! ListPartitionReassignments (KIP-455): the ongoing reassignments.
 
-use loggos_protocol::acl::Operation::Describe;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
@@ -10,19 +8,7 @@ use loggos_protocol::kafka::messages::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
-
-pub(super) fn guard(
-    _: &ListPartitionReassignmentsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ListPartitionReassignmentsResponse> {
-    check.whole(Describe, Resource::CLUSTER, |denial| {
-        ListPartitionReassignmentsResponse::default()
-            .with_error_code(denial.code)
-            .with_error_message(denial.message)
-    })
-}
 
 pub(super) fn handle(
     context: &RequestContext,

@@ -1,5 +1,6 @@
 //! Metadata: brokers, topics and leaders. Auto-creates an unknown topic if that is allowed.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::acl::Operation::{Create, Describe};
@@ -13,7 +14,7 @@ use loggos_protocol::kafka::messages::metadata_response::{
 use loggos_protocol::kafka::messages::{self, MetadataRequest, MetadataResponse};
 
 use super::guard::{Check, Denial, Verdict, restrict, take_denied};
-use super::{RequestContext, departed, names, operations};
+use super::{Context, RequestContext, departed, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{BrokerView, PartitionView, TopicView, View};
@@ -82,8 +83,7 @@ fn deny_topic(
     };
     let denial = check.deny_topic(Describe, name).or_else(|| {
         let creates = auto_creates
-            && offsets_topic::listed(&check.context.metadata.view(), &names::topic(name)).is_none()
-            && check.context.table.configs().auto_create_topics_enable;
+            && is_auto_created(check.context, &check.context.metadata.view(), &names::topic(name));
         if creates { check.deny_topic_and_cluster(Create, name) } else { None }
     })?;
     Some(failed(denial).with_name(Some(name.clone())))
@@ -102,31 +102,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         }
         Some(requested) => {
             for topic in requested {
-                let id = TopicId::new(topic.topic_id);
-                // A request by topic id may carry an empty name, as Java's client does.
-                let by_name = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic);
-                if let Some(name) = &by_name
-                    && offsets_topic::listed(&view, name).is_none()
-                    && request.allow_auto_topic_creation
-                    && context.table.configs().auto_create_topics_enable
-                    && TopicName::is_valid(name.as_str())
-                {
-                    auto_create(context, name).await;
-                    view = context.metadata.view();
-                }
-                topics.push(match by_name {
-                    Some(name) => match offsets_topic::listed(&view, &name) {
-                        Some(topic) => described(&topic, &view),
-                        None => unknown(&name),
-                    },
-                    None => match offsets_topic::listed_by_id(&view, id) {
-                        Some(topic) => described(&topic, &view),
-                        None => MetadataResponseTopic::default()
-                            .with_error_code(ErrorCode::UNKNOWN_TOPIC_ID.raw())
-                            .with_name(None)
-                            .with_topic_id(id.raw()),
-                    },
-                });
+                topics.push(look_up(context, topic, request.allow_auto_topic_creation, &mut view).await);
             }
         }
     }
@@ -165,6 +141,35 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
         ))
+}
+
+/// Describes a requested topic. If it creates that first, it renews `view`.
+async fn look_up(
+    context: &RequestContext,
+    topic: &MetadataRequestTopic,
+    may_create: bool,
+    view: &mut Arc<View>,
+) -> MetadataResponseTopic {
+    let id = TopicId::new(topic.topic_id);
+    // A request by topic id may carry an empty name, as Java's client does.
+    let Some(name) = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic) else {
+        return match offsets_topic::listed_by_id(view, id) {
+            Some(topic) => described(&topic, view),
+            None => MetadataResponseTopic::default()
+                .with_error_code(ErrorCode::UNKNOWN_TOPIC_ID.raw())
+                .with_name(None)
+                .with_topic_id(id.raw()),
+        };
+    };
+    if may_create && is_auto_created(context, view, &name) && TopicName::is_valid(name.as_str()) {
+        auto_create(context, &name).await;
+        *view = context.metadata.view();
+    }
+    offsets_topic::listed(view, &name).map_or_else(|| unknown(&name), |topic| described(&topic, view))
+}
+
+fn is_auto_created(context: &Context, view: &View, name: &TopicName) -> bool {
+    offsets_topic::listed(view, name).is_none() && context.table.configs().auto_create_topics_enable
 }
 
 /// Clients of version 0 look up every replica among the live brokers.

@@ -57,6 +57,7 @@ mod fetch_session;
 mod fetch_session_cache;
 mod find_coordinator;
 mod group_configs;
+mod group_describe;
 mod guard;
 mod heartbeat;
 mod incremental_alter_configs;
@@ -83,6 +84,7 @@ mod produce_response;
 mod produce_transaction;
 mod replicas;
 mod request_order;
+mod results;
 mod schema_validation;
 mod share_acknowledge;
 mod share_fetch;
@@ -106,8 +108,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::TopicName;
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::api::{APIS, Api};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::controller::AdminError;
 
@@ -138,13 +140,13 @@ table::api_keys! {
     OffsetCommitRequest: offset_commit(guard, async handle) throttled;
     OffsetFetchRequest: offset_fetch(guard, async handle) throttled;
     FindCoordinatorRequest: find_coordinator(guard, sync handle) throttled;
-    JoinGroupRequest: join_group(guard, async handle) throttled;
-    HeartbeatRequest: heartbeat(guard, async handle) throttled;
-    LeaveGroupRequest: leave_group(guard, async handle) throttled;
-    SyncGroupRequest: sync_group(guard, async handle) throttled;
+    JoinGroupRequest: join_group([Read group(group_id)], async handle) throttled;
+    HeartbeatRequest: heartbeat([Read group(group_id)], async handle) throttled;
+    LeaveGroupRequest: leave_group([Read group(group_id)], async handle) throttled;
+    SyncGroupRequest: sync_group([Read group(group_id)], async handle) throttled;
     DescribeGroupsRequest: describe_groups(guard, async handle) throttled;
     ListGroupsRequest: list_groups(guard, async handle) throttled;
-    ApiVersionsRequest: api_versions(allow, sync handle);
+    ApiVersionsRequest: api_versions([], sync handle);
     CreateTopicsRequest: create_topics(guard, async handle) throttled audited;
     DeleteTopicsRequest: delete_topics(guard, async handle) throttled audited;
     DeleteRecordsRequest: delete_records(guard, async handle) throttled audited;
@@ -152,39 +154,42 @@ table::api_keys! {
     OffsetForLeaderEpochRequest: offset_for_leader_epoch(guard, async handle) throttled;
     AddPartitionsToTxnRequest: add_partitions_to_txn(guard, async handle) throttled;
     AddOffsetsToTxnRequest: add_offsets_to_txn(guard, async handle) throttled;
-    EndTxnRequest: end_txn(guard, async handle) throttled;
+    EndTxnRequest: end_txn([Write transactional_id(transactional_id)], async handle) throttled;
     WriteTxnMarkersRequest: write_txn_markers(guard, async handle) audited;
     TxnOffsetCommitRequest: txn_offset_commit(guard, async handle) throttled;
-    DescribeAclsRequest: acls(guard_describe, async describe) throttled;
+    DescribeAclsRequest: acls([Describe CLUSTER], async describe) throttled;
     CreateAclsRequest: acls(guard_create, async create) throttled audited;
     DeleteAclsRequest: acls(guard_delete, async delete) throttled audited;
     DescribeConfigsRequest: describe_configs(guard, async handle) throttled;
     AlterConfigsRequest: alter_configs(guard, async handle) throttled audited;
     AlterReplicaLogDirsRequest: alter_replica_log_dirs(guard, sync handle) throttled audited;
-    DescribeLogDirsRequest: describe_log_dirs(guard, sync handle) throttled;
+    DescribeLogDirsRequest: describe_log_dirs([Describe CLUSTER], sync handle) throttled;
     CreatePartitionsRequest: create_partitions(guard, async handle) throttled audited;
     DeleteGroupsRequest: delete_groups(guard, async handle) throttled audited;
     ElectLeadersRequest: elect_leaders(guard, async handle) throttled audited;
     IncrementalAlterConfigsRequest: incremental_alter_configs(guard, async handle) throttled audited;
-    AlterPartitionReassignmentsRequest: alter_partition_reassignments(guard, async handle) throttled audited;
-    ListPartitionReassignmentsRequest: list_partition_reassignments(guard, sync handle) throttled;
+    AlterPartitionReassignmentsRequest:
+        alter_partition_reassignments([Alter CLUSTER], async handle) throttled audited;
+    ListPartitionReassignmentsRequest:
+        list_partition_reassignments([Describe CLUSTER], sync handle) throttled;
     OffsetDeleteRequest: offset_delete(guard, async handle) throttled audited;
-    DescribeClientQuotasRequest: client_quotas(guard_describe, async describe) throttled;
+    DescribeClientQuotasRequest: client_quotas([DescribeConfigs CLUSTER], async describe) throttled;
     AlterClientQuotasRequest: client_quotas(guard_alter, async alter) throttled audited;
-    DescribeUserScramCredentialsRequest: describe_user_scram_credentials(guard, async handle) throttled;
+    DescribeUserScramCredentialsRequest:
+        describe_user_scram_credentials([Describe CLUSTER], async handle) throttled;
     AlterUserScramCredentialsRequest: alter_user_scram_credentials(guard, async handle) throttled audited;
-    DescribeQuorumRequest: describe_quorum(guard, async handle);
-    UpdateFeaturesRequest: update_features(guard, async handle) throttled audited;
+    DescribeQuorumRequest: describe_quorum([Describe CLUSTER], async handle);
+    UpdateFeaturesRequest: update_features([Alter CLUSTER], async handle) throttled audited;
     DescribeClusterRequest: describe_cluster(guard, async handle) throttled;
     DescribeProducersRequest: describe_producers(guard, sync handle) throttled;
-    UnregisterBrokerRequest: unregister_broker(guard, async handle) throttled;
+    UnregisterBrokerRequest: unregister_broker([Alter CLUSTER], async handle) throttled;
     DescribeTransactionsRequest: describe_transactions(guard, async handle) throttled;
     ListTransactionsRequest: list_transactions(guard, async handle) throttled;
     ConsumerGroupHeartbeatRequest: consumer_group_heartbeat(guard, async handle) throttled;
     ConsumerGroupDescribeRequest: consumer_group_describe(guard, async handle) throttled;
-    GetTelemetrySubscriptionsRequest: telemetry(allow, async subscriptions) throttled;
-    PushTelemetryRequest: telemetry(allow, async push) throttled;
-    ListConfigResourcesRequest: list_config_resources(guard, async handle) throttled;
+    GetTelemetrySubscriptionsRequest: telemetry([], async subscriptions) throttled;
+    PushTelemetryRequest: telemetry([], async push) throttled;
+    ListConfigResourcesRequest: list_config_resources([DescribeConfigs CLUSTER], async handle) throttled;
     DescribeTopicPartitionsRequest: describe_topic_partitions(guard, sync handle) throttled;
     ShareFetchRequest: share_fetch(guard, begin begin) throttled;
     ShareAcknowledgeRequest: share_acknowledge(guard, begin begin) throttled audited;
@@ -217,14 +222,6 @@ pub(crate) fn local_markers(context: Arc<Context>) -> crate::transaction::LocalM
         let context = Arc::clone(&context);
         Box::pin(async move { write_txn_markers::handle(&context, request).await })
     })
-}
-
-/// The error fields of an admin response.
-fn code_and_message(result: Result<(), AdminError>) -> (i16, Option<StrBytes>) {
-    match result {
-        Ok(()) => (0, None),
-        Err(error) => (error.code.raw(), Some(error.message.into())),
-    }
 }
 
 fn no_topic(name: &TopicName) -> AdminError {

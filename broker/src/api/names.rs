@@ -1,9 +1,10 @@
 //! Conversions between the names and ids of the message structs and ours.
 
-use loggos_protocol::ids::{BrokerId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, Generation, MemberId, TopicId, TopicName};
 use loggos_protocol::kafka::{StrBytes, messages};
 
 use crate::group::assignor::TopicIdPartition;
+use crate::group::event::Caller;
 
 pub(super) fn topic(name: &messages::TopicName) -> TopicName {
     TopicName::new(name.0.as_str())
@@ -27,6 +28,11 @@ pub(super) fn broker(id: BrokerId) -> messages::BrokerId {
 
 pub(super) fn brokers(ids: &[BrokerId]) -> Vec<messages::BrokerId> {
     ids.iter().copied().map(broker).collect()
+}
+
+pub(super) fn caller(member: &str, instance: &Option<StrBytes>, generation: i32) -> Caller {
+    let (member, generation) = (MemberId::new(member), Generation::new(generation));
+    Caller { member, instance: instance.as_deref().map(str::to_owned), generation }
 }
 
 /// Sorted partitions as the topics of a response.

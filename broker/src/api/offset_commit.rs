@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId};
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
-use loggos_protocol::kafka::messages::offset_commit_response::{
-    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
-};
+use loggos_protocol::kafka::messages::offset_commit_response::OffsetCommitResponseTopic;
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 use loggos_protocol::registry::group::OffsetRecord;
 
 use super::guard::{Check, Verdict, take_denied};
+use super::results::WithPartitions;
 use super::{Context, RequestContext, names};
 use crate::group::Offsets;
-use crate::group::event::Caller;
 use crate::group::ownership::table::Groups;
 use crate::metadata::TopicView;
 
@@ -30,17 +28,9 @@ pub(super) fn guard(
 ) -> Verdict<OffsetCommitResponse> {
     let whole = check.deny(Read, Resource::group(&request.group_id));
     let denied = take_denied(&mut request.topics, |topic| {
-        let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
-        let failed = OffsetCommitResponsePartition::default().with_error_code(code);
-        let partitions = topic
-            .partitions
-            .iter()
-            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
-        Some(
-            OffsetCommitResponseTopic::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
+        Some(OffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
     });
     if request.topics.is_empty() {
         return Verdict::Deny(OffsetCommitResponse::default().with_topics(denied));
@@ -53,11 +43,8 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
     let turn = context.connection.order.take_turn();
     let presence = context.connection.presence.clone();
     let group = GroupId::new(request.group_id.0.as_str());
-    let caller = Caller {
-        member: MemberId::new(request.member_id.as_str()),
-        instance: request.group_instance_id.as_ref().map(ToString::to_string),
-        generation: Generation::new(request.generation_id_or_member_epoch),
-    };
+    let caller =
+        names::caller(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
     let mut errors = PartitionErrors::new();
     let accepting = || {
         let offsets = valid_offsets(context, &request, &mut errors);
@@ -77,13 +64,9 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
                 Err(code) => *code,
             });
             context.log_error(code, format_args!("a commit of group {:?}", group.as_str()));
-            OffsetCommitResponsePartition::default()
-                .with_partition_index(partition.partition_index)
-                .with_error_code(code.raw())
+            OffsetCommitResponseTopic::partition(partition.partition_index, code)
         });
-        OffsetCommitResponseTopic::default()
-            .with_name(topic.name.clone())
-            .with_partitions(partitions.collect())
+        OffsetCommitResponseTopic::new(&topic.name, partitions)
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
 }

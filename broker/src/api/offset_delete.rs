@@ -4,13 +4,12 @@ use loggos_protocol::acl::Operation::{Delete, Read};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::offset_delete_response::{
-    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
-};
+use loggos_protocol::kafka::messages::offset_delete_response::OffsetDeleteResponseTopic;
 use loggos_protocol::kafka::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, failure, topic_failures};
 use super::guard::{Check, Verdict, take_denied};
+use super::results::WithPartitions;
 use super::{RequestContext, names};
 
 pub(super) fn guard(
@@ -21,17 +20,9 @@ pub(super) fn guard(
         return Verdict::Deny(OffsetDeleteResponse::default().with_error_code(denial.code));
     }
     let denied = take_denied(&mut request.topics, |topic| {
-        let failed = OffsetDeleteResponsePartition::default()
-            .with_error_code(check.deny_topic(Read, &topic.name)?.code);
-        let partitions = topic
-            .partitions
-            .iter()
-            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
-        Some(
-            OffsetDeleteResponseTopic::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = check.deny_topic(Read, &topic.name)?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
+        Some(OffsetDeleteResponseTopic::denied(&topic.name, indexes, &denial))
     });
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -46,10 +37,7 @@ impl Audited for OffsetDeleteRequest {
     }
 
     fn errors(response: &OffsetDeleteResponse) -> Vec<String> {
-        let topics = response.topics.iter().filter_map(|topic| {
-            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
-        });
-        topics.chain(failure("request", response.error_code)).collect()
+        topic_failures(&response.topics).chain(failure("request", response.error_code)).collect()
     }
 }
 
@@ -80,12 +68,9 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetDeleteReques
                 Ok(()) => ErrorCode::NONE,
                 Err(code) => code,
             };
-            OffsetDeleteResponsePartition::default()
-                .with_partition_index(id.raw())
-                .with_error_code(code.raw())
+            OffsetDeleteResponseTopic::partition(id.raw(), code)
         });
-        let partitions = partitions.collect();
-        OffsetDeleteResponseTopic::default().with_name(topic.name).with_partitions(partitions)
+        OffsetDeleteResponseTopic::new(&topic.name, partitions)
     });
     OffsetDeleteResponse::default().with_topics(topics.collect())
 }

@@ -7,8 +7,7 @@ use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, PartitionId, TopicName};
 use loggos_protocol::kafka::messages::offset_fetch_response::{
-    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+    OffsetFetchResponseGroup, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use loggos_protocol::kafka::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
@@ -16,6 +15,7 @@ use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::Place;
 
 use super::guard::{Check, Verdict, take_denied};
+use super::results::WithPartitions;
 use super::{RequestContext, names};
 use crate::transaction::FetchedOffsets;
 
@@ -34,15 +34,8 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
     }
     let whole = check.deny(Describe, Resource::group(&request.group_id));
     let denied = take_denied(request.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
-        let code = whole.clone().or_else(|| check.deny_topic(Describe, &topic.name))?.code;
-        let failed = OffsetFetchResponsePartition::default().with_error_code(code).with_committed_offset(-1);
-        let partitions =
-            topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
-        Some(
-            OffsetFetchResponseTopic::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = whole.clone().or_else(|| check.deny_topic(Describe, &topic.name))?;
+        Some(OffsetFetchResponseTopic::denied(&topic.name, &topic.partition_indexes, &denial))
     });
     match whole {
         Some(denial) if check.version >= ERRORS => {
@@ -64,16 +57,8 @@ fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Ver
     let mut denied_topics = Vec::new();
     for group in &mut request.groups {
         denied_topics.push(take_denied(group.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
-            let code = check.deny_topic(Describe, &topic.name)?.code;
-            let failed =
-                OffsetFetchResponsePartitions::default().with_error_code(code).with_committed_offset(-1);
-            let partitions =
-                topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
-            Some(
-                OffsetFetchResponseTopics::default()
-                    .with_name(topic.name.clone())
-                    .with_partitions(partitions.collect()),
-            )
+            let denial = check.deny_topic(Describe, &topic.name)?;
+            Some(OffsetFetchResponseTopics::denied(&topic.name, &topic.partition_indexes, &denial))
         }));
     }
     Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
@@ -142,16 +127,12 @@ fn single_group(
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);
             let (offset, epoch, metadata) = wire_fields(found.unwrap_or_default());
-            OffsetFetchResponsePartition::default()
-                .with_partition_index(id)
+            OffsetFetchResponseTopic::partition(id, found.err().unwrap_or(code))
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(if version >= EPOCHS { epoch } else { -1 })
                 .with_metadata(Some(metadata))
-                .with_error_code(found.err().unwrap_or(code).raw())
         });
-        OffsetFetchResponseTopic::default()
-            .with_name(names::wire_topic(&name))
-            .with_partitions(partitions.collect())
+        OffsetFetchResponseTopic::new(&names::wire_topic(&name), partitions)
     });
     let response = OffsetFetchResponse::default().with_topics(topics.collect());
     if version >= ERRORS { response.with_error_code(code.raw()) } else { response }
@@ -162,16 +143,12 @@ fn batched_topics(offsets: &FetchedOffsets, requested: Option<Requested>) -> Vec
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);
             let (offset, epoch, metadata) = wire_fields(found.unwrap_or_default());
-            OffsetFetchResponsePartitions::default()
-                .with_partition_index(id)
+            OffsetFetchResponseTopics::partition(id, found.err().unwrap_or_default())
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(epoch)
                 .with_metadata(Some(metadata))
-                .with_error_code(found.err().unwrap_or_default().raw())
         });
-        OffsetFetchResponseTopics::default()
-            .with_name(names::wire_topic(&name))
-            .with_partitions(partitions.collect())
+        OffsetFetchResponseTopics::new(&names::wire_topic(&name), partitions)
     });
     topics.collect()
 }

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use loggos_protocol::acl::Operation::{ClusterAction, Describe};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
-use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::{
-    EpochEndOffset, OffsetForLeaderTopicResult,
-};
+use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::OffsetForLeaderTopicResult;
 use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{RequestContext, cold_lookups, names};
 use crate::partition::Partition;
 use crate::partition::remote_log::cold::{ColdReads, Unready};
@@ -26,15 +24,9 @@ pub(super) fn guard(
         return Verdict::Pass;
     }
     let denied = take_denied(&mut request.topics, |topic| {
-        let failed =
-            EpochEndOffset::default().with_error_code(check.deny_topic(Describe, &topic.topic)?.code);
-        let partitions =
-            topic.partitions.iter().map(|requested| failed.clone().with_partition(requested.partition));
-        Some(
-            OffsetForLeaderTopicResult::default()
-                .with_topic(topic.topic.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = check.deny_topic(Describe, &topic.topic)?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition);
+        Some(OffsetForLeaderTopicResult::denied(&topic.topic, indexes, &denial))
     });
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -43,36 +35,22 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let lookups = request
-        .topics
-        .iter()
-        .flat_map(|topic| {
-            let name = names::topic(&topic.topic);
-            topic.partitions.iter().map(move |requested| {
-                (
-                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition)),
-                    requested.clone(),
-                )
-            })
-        })
-        .collect();
+    let mut lookups = Vec::new();
+    for topic in &request.topics {
+        let name = names::topic(&topic.topic);
+        let replica = |index| context.replica(Topic::Name(&name), PartitionId::new(index));
+        lookups.extend(topic.partitions.iter().map(|one| (replica(one.partition), one.clone())));
+    }
     let mut ends = cold_lookups::run(context, lookups, end_of).await.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut ends).map(|(requested, end)| {
-            let (code, end) = match end {
-                Ok(end) => (ErrorCode::NONE, end),
-                Err(code) => (code, None),
-            };
+            let (code, end) = (end.err().unwrap_or_default(), end.unwrap_or_default());
             let (epoch, end) = end.map_or((-1, -1), |(epoch, end)| (epoch.raw(), end.raw()));
-            EpochEndOffset::default()
-                .with_partition(requested.partition)
-                .with_error_code(code.raw())
+            OffsetForLeaderTopicResult::partition(requested.partition, code)
                 .with_leader_epoch(epoch)
                 .with_end_offset(end)
         });
-        OffsetForLeaderTopicResult::default()
-            .with_topic(topic.topic.clone())
-            .with_partitions(partitions.collect())
+        OffsetForLeaderTopicResult::new(&topic.topic, partitions)
     });
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::share_requests::{self, Applied, FINAL_EPOCH, Requested, Results, code_and_message};
+use super::results::WithError;
+use super::share_requests::{self, Applied, Requested, Results};
 use super::{Call, EarlyExit, Progress, RequestContext, leader_hints, names};
 use crate::share_delivery::Failure;
 
@@ -20,14 +21,7 @@ pub(super) fn guard(
     request: &ShareAcknowledgeRequest,
     check: &mut Check<'_>,
 ) -> Verdict<ShareAcknowledgeResponse> {
-    let topics = request.topics.iter().map(|topic| topic.topic_id);
-    share_requests::deny(check, request.group_id.as_ref(), topics).map_or(Verdict::Pass, |denial| {
-        Verdict::Deny(
-            ShareAcknowledgeResponse::default()
-                .with_error_code(denial.code)
-                .with_error_message(denial.message),
-        )
-    })
+    share_requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
 /// Only a redrive is audited.
@@ -70,10 +64,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                 let results = reopen(&context, &group, requested, arrived).await;
                 respond(&context, &group, results).with_unknown_tagged_field(redrive::TAG, Bytes::new())
             }
-            Err(failure) => {
-                let (code, message) = code_and_message(Err(failure));
-                ShareAcknowledgeResponse::default().with_error_code(code).with_error_message(message)
-            }
+            Err(failure) => ShareAcknowledgeResponse::failed(failure),
         };
         responder.reply(&context, response)
     }))
@@ -102,11 +93,7 @@ fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<
         ));
     }
     let session = context.shares.resume_session(group.clone(), member, epoch)?;
-    let applied = context.acknowledge(&session, requested);
-    if epoch == FINAL_EPOCH {
-        context.shares.close_session(&session);
-    }
-    Ok((group, Work::Acknowledge(applied)))
+    Ok((group, Work::Acknowledge(context.acknowledge(&session, epoch, requested))))
 }
 
 async fn reopen(
@@ -132,16 +119,12 @@ async fn reopen(
 fn respond(context: &RequestContext, group: &GroupId, results: Results) -> ShareAcknowledgeResponse {
     let (mut partitions, mut leaders) = (Vec::new(), Vec::new());
     for (key @ (topic, partition), result) in results {
-        let (code, message) = code_and_message(result);
-        let leader = context.share_leader(key, &[code]);
+        let data = PartitionData::from_result(result).with_partition_index(partition.raw());
+        let leader = context.share_leader(key, &[data.error_code]);
         let (id, epoch) = leader.map_or((-1, -1), |(id, epoch)| (id.raw(), epoch.raw()));
         leaders.extend(leader.map(|(id, _)| id));
-        let data = PartitionData::default()
-            .with_partition_index(partition.raw())
-            .with_error_code(code)
-            .with_error_message(message)
-            .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch));
-        partitions.push((topic, data));
+        let leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
+        partitions.push((topic, data.with_current_leader(leader)));
     }
     let topics = names::entries_by_topic(partitions).into_iter().map(|(topic, partitions)| {
         ShareAcknowledgeTopicResponse::default().with_topic_id(topic.raw()).with_partitions(partitions)

@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::fetch_request::MAX_WAIT;
 use super::guard::{Check, Verdict};
-use super::share_requests::{self, Applied, FINAL_EPOCH, Results, code_and_message, invalid};
+use super::results::{ApiError, WithError};
+use super::share_requests::{self, Applied, FINAL_EPOCH, Results, invalid};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
 use crate::config::AcquireMode;
 use crate::partition::remote_log::cold::Unready;
@@ -34,12 +35,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 type Fetched = BTreeMap<PartitionKey, Result<Delivery, ErrorCode>>;
 
 pub(super) fn guard(request: &ShareFetchRequest, check: &mut Check<'_>) -> Verdict<ShareFetchResponse> {
-    let topics = request.topics.iter().map(|topic| topic.topic_id);
-    share_requests::deny(check, request.group_id.as_ref(), topics).map_or(Verdict::Pass, |denial| {
-        Verdict::Deny(
-            ShareFetchResponse::default().with_error_code(denial.code).with_error_message(denial.message),
-        )
-    })
+    share_requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
@@ -58,12 +54,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         }
         let (session, applied) = match applied {
             Ok(applied) => applied,
-            Err(failure) => {
-                let (code, message) = code_and_message(Err(failure));
-                let response =
-                    ShareFetchResponse::default().with_error_code(code).with_error_message(message);
-                return responder.reply(&context, response);
-            }
+            Err(failure) => return responder.reply(&context, ShareFetchResponse::failed(failure)),
         };
         let acknowledged = applied.results(arrived).await;
         let mut fetched = fetch(&context, &session, &request, deadline).await;
@@ -111,10 +102,7 @@ fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<S
         });
         context.shares.update_session(&session, added.into_iter(), forgotten)?;
     }
-    let applied = context.acknowledge(&session, requested);
-    if epoch == FINAL_EPOCH {
-        context.shares.close_session(&session);
-    }
+    let applied = context.acknowledge(&session, epoch, requested);
     Ok((session, applied))
 }
 
@@ -183,8 +171,8 @@ fn respond(
     let (mut partitions, mut records, mut leaders) = (Vec::new(), Vec::new(), Vec::new());
     for (key @ (topic, partition), result) in fetched {
         let code = result.as_ref().map_or_else(|code| code.raw(), |_| 0);
-        let (acknowledge_code, message) = code_and_message(acknowledged.remove(&key).unwrap_or(Ok(())));
-        let leader = context.share_leader(key, &[code, acknowledge_code]);
+        let error = acknowledged.remove(&key).and_then(Result::err).map(ApiError::from).unwrap_or_default();
+        let leader = context.share_leader(key, &[code, error.code]);
         let (id, epoch) = leader.map_or((-1, -1), |(id, epoch)| (id.raw(), epoch.raw()));
         leaders.extend(leader.map(|(id, _)| id));
         let delivery = result.unwrap_or_default();
@@ -197,8 +185,8 @@ fn respond(
         let data = PartitionData::default()
             .with_partition_index(partition.raw())
             .with_error_code(code)
-            .with_acknowledge_error_code(acknowledge_code)
-            .with_acknowledge_error_message(message)
+            .with_acknowledge_error_code(error.code)
+            .with_acknowledge_error_message(error.message)
             .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch))
             .with_acquired_records(acquired.collect());
         records.push(delivery.records);

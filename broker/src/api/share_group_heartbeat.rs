@@ -1,13 +1,12 @@
 //! ShareGroupHeartbeat: a member reports its subscription, and gets its assignment (KIP-932).
 
-use loggos_protocol::acl::Operation::{Describe, Read};
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
-use super::guard::{Check, Denial, Verdict};
+use super::guard::{Check, Verdict};
+use super::results::WithError;
 use super::share_requests::MEMBER_ID_MAX;
 use super::{RequestContext, names};
 use crate::controller::FeatureError;
@@ -20,12 +19,8 @@ pub(super) fn guard(
     request: &ShareGroupHeartbeatRequest,
     check: &mut Check<'_>,
 ) -> Verdict<ShareGroupHeartbeatResponse> {
-    let mut topics = request.subscribed_topic_names.iter().flatten();
-    let denial = check
-        .deny(Read, Resource::group(&request.group_id))
-        .or_else(|| topics.find_map(|topic| check.deny_topic(Describe, topic)));
-    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
-    Verdict::Deny(empty().with_error_code(code).with_error_message(message))
+    let topics = request.subscribed_topic_names.iter().flatten().map(|topic| topic.as_str());
+    Verdict::of(check.deny_member(&request.group_id, topics))
 }
 
 pub(super) async fn handle(
@@ -40,7 +35,7 @@ pub(super) async fn handle(
                 let what = format!("a member of share group {:?} ({message})", group.as_str());
                 context.log_error_with(code, what, remedy);
             }
-            return empty().with_error_code(code.raw()).with_error_message(Some(message.into()));
+            return ShareGroupHeartbeatResponse::failed((code, message));
         }
     };
     let assignment = reply.assignment.map(|held| {
@@ -49,7 +44,7 @@ pub(super) async fn handle(
         });
         Assignment::default().with_topic_partitions(topics.collect())
     });
-    empty()
+    ShareGroupHeartbeatResponse::default()
         .with_member_id(Some(names::text(reply.member.as_str())))
         .with_member_epoch(reply.epoch)
         .with_heartbeat_interval_ms(i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX))
@@ -107,8 +102,4 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::GROUP_MAX_SIZE_REACHED => Some("raise group.share.max.size or loggos.group.offsets.max"),
         _ => None,
     }
-}
-
-fn empty() -> ShareGroupHeartbeatResponse {
-    ShareGroupHeartbeatResponse::default().with_error_message(None).with_member_id(None).with_assignment(None)
 }

@@ -10,8 +10,9 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes, messages};
 use loggos_share::{AcknowledgeError, Acknowledgements, MemberId};
 use tokio::time::Instant;
 
-use super::guard::{Check, Denial};
+use super::guard::{Check, Verdict};
 use super::replicas::Topic;
+use super::results::WithError;
 use super::{RequestContext, leader_hints};
 use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::offsets_topic;
@@ -28,18 +29,18 @@ pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeE
 pub(super) type Results = BTreeMap<PartitionKey, Result<(), Failure>>;
 
 /// Denies the group. Denied topics are only reported: a session outlives its request, so each use is checked.
-pub(super) fn deny(
+pub(super) fn guard<R: WithError + 'static>(
     check: &mut Check<'_>,
     group: Option<&messages::GroupId>,
     topics: impl Iterator<Item = uuid::Uuid>,
-) -> Option<Denial> {
+) -> Verdict<R> {
     let denial = check.deny(Read, Resource::group(group.map_or("", |group| group.as_str())));
     for id in topics.filter(|_| denial.is_none()) {
         if let Some(name) = check.topic_name(id) {
             check.deny_topic(Read, name.as_str());
         }
     }
-    denial
+    Verdict::of(denial)
 }
 
 pub(super) fn key(topic: uuid::Uuid, partition: i32) -> PartitionKey {
@@ -58,13 +59,6 @@ pub(super) fn member_id(member: Option<&StrBytes>) -> Result<MemberId, Failure> 
 
 pub(super) fn invalid(message: &str) -> Failure {
     Failure::new(ErrorCode::INVALID_REQUEST, message)
-}
-
-pub(super) fn code_and_message(result: Result<(), Failure>) -> (i16, Option<StrBytes>) {
-    result.map_or_else(
-        |failure| (failure.code.raw(), failure.message.map(StrBytes::from_string)),
-        |()| (0, None),
-    )
 }
 
 /// A claim, and the sequence of one of its writes.
@@ -109,19 +103,24 @@ impl RequestContext {
         Ok(replica?)
     }
 
-    pub(super) fn acknowledge(&self, session: &Session, requested: Vec<Requested>) -> Applied {
+    /// Applies the acknowledgements of a request, and closes the session if that has the final `epoch`.
+    pub(super) fn acknowledge(
+        &self,
+        session: &Arc<Session>,
+        epoch: i32,
+        requested: Vec<Requested>,
+    ) -> Applied {
         let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
             let (acknowledgements, partition) = (acknowledgements?, self.readable_replica(key)?);
             let claim = self.shares.existing_claim(&session.group, &partition)?;
             let sequence = claim.acknowledge(&session.member, &acknowledgements)?;
             Ok::<_, Failure>((claim, sequence))
         };
-        Applied(
-            requested
-                .into_iter()
-                .map(|(key, acknowledgements)| (key, apply(key, acknowledgements)))
-                .collect(),
-        )
+        let applied = requested.into_iter().map(|(key, parsed)| (key, apply(key, parsed))).collect();
+        if epoch == FINAL_EPOCH {
+            self.shares.close_session(session);
+        }
+        Applied(applied)
     }
 
     /// The leader to name in the response for a partition with these errors (KIP-951).

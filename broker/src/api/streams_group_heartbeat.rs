@@ -1,16 +1,16 @@
 //! StreamsGroupHeartbeat: a stream thread reports its state, and gets its tasks (KIP-1071).
 
 use futures::StreamExt;
-use loggos_protocol::acl::Operation::{Create, Describe, Read};
-use loggos_protocol::acl::Resource;
+use loggos_protocol::acl::Operation::Create;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::streams_group::TopicInfo;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
 use super::consumer_group_heartbeat::{check_enabled, error_message};
-use super::guard::{Check, Denial, Verdict};
+use super::guard::{Check, Verdict};
 use super::metadata::is_internal;
+use super::results::WithError;
 use super::{RequestContext, names};
 use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
 use crate::features::Feature;
@@ -33,11 +33,7 @@ pub(super) fn guard(
     request: &StreamsGroupHeartbeatRequest,
     check: &mut Check<'_>,
 ) -> Verdict<StreamsGroupHeartbeatResponse> {
-    let denial = check
-        .deny(Read, Resource::group(&request.group_id))
-        .or_else(|| topics(request).find_map(|topic| check.deny_topic(Describe, topic)));
-    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
-    Verdict::Deny(StreamsGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message))
+    Verdict::of(check.deny_member(&request.group_id, topics(request)))
 }
 
 pub(super) async fn handle(
@@ -45,7 +41,7 @@ pub(super) async fn handle(
     request: StreamsGroupHeartbeatRequest,
 ) -> StreamsGroupHeartbeatResponse {
     if let Err(code) = check_enabled(context, "streams") {
-        return StreamsGroupHeartbeatResponse::default().with_error_code(code.raw());
+        return StreamsGroupHeartbeatResponse::failed(code);
     }
     let group = GroupId::new(request.group_id.as_str());
     match heartbeat(context, &group, request).await {
@@ -58,9 +54,7 @@ pub(super) async fn handle(
         }
         Err((code, message)) => {
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
-            StreamsGroupHeartbeatResponse::default()
-                .with_error_code(code.raw())
-                .with_error_message(Some(message.into()))
+            StreamsGroupHeartbeatResponse::failed((code, message))
         }
     }
 }
@@ -77,12 +71,8 @@ async fn heartbeat(
     }
     let member = request.member_id.clone();
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), Groups::now())?);
-    context
-        .admin
-        .require(Feature::GroupTypes)
-        .await
-        .map_err(FeatureError::unavailable)
-        .map_err(|error| (error.code, error.message))?;
+    let required = context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable);
+    required.map_err(|error| (error.code, error.message))?;
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
         Ok(Reply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
             Err((code, format!("Member {member} is not a member of group {group}.")))

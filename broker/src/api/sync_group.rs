@@ -1,23 +1,15 @@
 //! SyncGroup: the leader sends the assignments, and each member gets its own.
 
-use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{Generation, GroupId, MemberId};
+use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{SyncGroupRequest, SyncGroupResponse};
 
-use super::guard::{Check, Verdict};
+use super::results::WithError;
 use super::{RequestContext, names};
-use crate::group::event::{Caller, Event, Reply, Sync};
+use crate::group::event::{Event, Reply, Sync};
 
 /// The first version with the protocol's type and name (KIP-559).
 const PROTOCOLS: i16 = 5;
-
-pub(super) fn guard(request: &SyncGroupRequest, check: &mut Check<'_>) -> Verdict<SyncGroupResponse> {
-    check.whole(Read, Resource::group(&request.group_id), |denial| {
-        SyncGroupResponse::default().with_error_code(denial.code)
-    })
-}
 
 pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) -> SyncGroupResponse {
     let group = GroupId::new(request.group_id.0.as_str());
@@ -26,18 +18,13 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         .iter()
         .map(|given| (MemberId::new(given.member_id.as_str()), given.assignment.clone()));
     let sync = Sync {
-        caller: Caller {
-            member: MemberId::new(request.member_id.as_str()),
-            instance: request.group_instance_id.as_ref().map(ToString::to_string),
-            generation: Generation::new(request.generation_id),
-        },
+        caller: names::caller(&request.member_id, &request.group_instance_id, request.generation_id),
         protocol: (
             request.protocol_type.as_ref().map(ToString::to_string),
             request.protocol_name.as_ref().map(ToString::to_string),
         ),
         assignments: assignments.collect(),
     };
-    let failure = |code: ErrorCode| SyncGroupResponse::default().with_error_code(code.raw());
     match context.groups.request(&group, |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
             let response = SyncGroupResponse::default().with_assignment(assignment);
@@ -48,7 +35,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
                 .with_protocol_type(Some(names::text(&kind)))
                 .with_protocol_name(Some(names::text(&protocol)))
         }
-        Ok(Reply::NotSynced(code)) | Err(code) => failure(code),
-        Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR),
+        Ok(Reply::NotSynced(code)) | Err(code) => SyncGroupResponse::failed(code),
+        Ok(_) => SyncGroupResponse::failed(ErrorCode::UNKNOWN_SERVER_ERROR),
     }
 }

@@ -28,6 +28,9 @@ pub(super) trait Handled: KafkaRequest {
 
 /// Defines `is_served` and `dispatch` from rows of the form `Request: module(guard, kind handler) options;`.
 ///
+/// The guard is a function of the module, or the one permission that the whole request needs:
+/// `[Alter CLUSTER]`, `[Read group(field)]`, or `[]` for none.
+///
 /// | kind | handler |
 /// |---|---|
 /// | `sync` | `fn(&RequestContext, Request) -> Response` |
@@ -39,8 +42,10 @@ pub(super) trait Handled: KafkaRequest {
 macro_rules! api_keys {
     (
         login: $($login:ident),+;
-        $($request:ident: $module:ident($guard:ident, $kind:ident $handler:ident) $($option:ident)*;)+
+        $($request:ident: $module:ident($guard:tt, $kind:ident $handler:ident) $($option:ident)*;)+
     ) => {
+        use guard::{Check, Verdict};
+        use loggos_protocol::acl::{Operation, Resource};
         use loggos_protocol::kafka::{ApiKey, KafkaRequest, messages};
 
         /// Whether the broker serves `key`, in all the versions that the protocol crate has for it.
@@ -57,9 +62,7 @@ macro_rules! api_keys {
         }
 
         $(impl Handled for messages::$request {
-            fn guard(&mut self, check: &mut guard::Check<'_>) -> guard::Verdict<Self::Response> {
-                $module::$guard(self, check)
-            }
+            table::api_keys!(@guard $module $guard);
 
             // Inlined, the locals of all keys would share one stack frame with Produce and Fetch.
             #[inline(never)]
@@ -69,6 +72,21 @@ macro_rules! api_keys {
 
             $(table::api_keys!(@$option);)*
         })+
+    };
+    (@guard $module:ident []) => {
+        fn guard(&mut self, _: &mut Check<'_>) -> Verdict<Self::Response> {
+            Verdict::Pass
+        }
+    };
+    (@guard $module:ident [$operation:ident $resource:ident $(($field:ident))?]) => {
+        fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response> {
+            Verdict::of(check.deny(Operation::$operation, Resource::$resource $((&self.$field))?))
+        }
+    };
+    (@guard $module:ident $guard:ident) => {
+        fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response> {
+            $module::$guard(self, check)
+        }
     };
     (@begin $handler:path, $call:ident) => {
         $handler($call)

@@ -9,7 +9,6 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use loggos_protocol::registry::path;
 use uuid::Uuid;
 
-pub(super) use super::guard::allow;
 use super::{Context, RequestContext, names};
 use crate::client_metrics::subscription::{self, Client, Terms};
 use crate::client_metrics::{self, Push};

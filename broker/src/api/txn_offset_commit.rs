@@ -1,19 +1,17 @@
 //! TxnOffsetCommit: offsets that count as committed if and when their transaction commits.
 
 use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::ids::{Generation, GroupId, MemberId, TransactionalId};
+use loggos_protocol::ids::{GroupId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
-use loggos_protocol::kafka::messages::txn_offset_commit_response::{
-    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
-};
+use loggos_protocol::kafka::messages::txn_offset_commit_response::TxnOffsetCommitResponseTopic;
 use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
 use super::add_offsets_to_txn::deny_offsets;
 use super::guard::{Check, Verdict, take_denied};
 use super::offset_commit::{Checked, checked};
+use super::results::WithPartitions;
 use super::{Context, RequestContext, names};
-use crate::group::event::Caller;
 use crate::transaction::{Enlist, Producer, TransactionalCommit};
 
 /// The first version whose clients retry after `COORDINATOR_LOAD_IN_PROGRESS`.
@@ -29,17 +27,9 @@ pub(super) fn guard(
 ) -> Verdict<TxnOffsetCommitResponse> {
     let whole = deny_offsets(check, &request.transactional_id, &request.group_id);
     let denied = take_denied(&mut request.topics, |topic| {
-        let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
-        let failed = TxnOffsetCommitResponsePartition::default().with_error_code(code);
-        let partitions = topic
-            .partitions
-            .iter()
-            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
-        Some(
-            TxnOffsetCommitResponseTopic::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect()),
-        )
+        let denial = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?;
+        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
+        Some(TxnOffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
     });
     if request.topics.is_empty() {
         return Verdict::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
@@ -58,11 +48,7 @@ pub(super) async fn handle(
         producer: Producer::new(request.producer_id.0, request.producer_epoch),
         mode: if version >= ADDS_GROUP { Enlist::Add } else { Enlist::Verify },
         group: GroupId::new(request.group_id.as_str()),
-        caller: Caller {
-            member: MemberId::new(request.member_id.as_str()),
-            instance: request.group_instance_id.as_ref().map(ToString::to_string),
-            generation: Generation::new(request.generation_id),
-        },
+        caller: names::caller(&request.member_id, &request.group_instance_id, request.generation_id),
         offsets: offsets.iter().flatten().cloned().collect(),
         connection: context.connection.presence.clone(),
     };
@@ -80,13 +66,9 @@ pub(super) async fn handle(
                 code,
                 format_args!("a transactional commit of group {:?}", request.group_id.as_str()),
             );
-            TxnOffsetCommitResponsePartition::default()
-                .with_partition_index(partition.partition_index)
-                .with_error_code(code.raw())
+            TxnOffsetCommitResponseTopic::partition(partition.partition_index, code)
         });
-        TxnOffsetCommitResponseTopic::default()
-            .with_name(topic.name.clone())
-            .with_partitions(partitions.collect())
+        TxnOffsetCommitResponseTopic::new(&topic.name, partitions)
     });
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }

@@ -1,21 +1,13 @@
 //! UnregisterBroker. A registration ends with its session, so this only confirms that it has ended.
 
-use loggos_protocol::acl::Operation::Alter;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use loggos_protocol::registry::path;
 
-use super::guard::{Check, Verdict};
+use super::results::WithError;
 use super::{RequestContext, invalid_request};
 use crate::controller::AdminError;
-
-pub(super) fn guard(_: &UnregisterBrokerRequest, check: &mut Check<'_>) -> Verdict<UnregisterBrokerResponse> {
-    check.whole(Alter, Resource::CLUSTER, |denial| {
-        UnregisterBrokerResponse::default().with_error_code(denial.code).with_error_message(denial.message)
-    })
-}
 
 pub(super) async fn handle(
     context: &RequestContext,
@@ -24,9 +16,7 @@ pub(super) async fn handle(
     let response = UnregisterBrokerResponse::default();
     match check_departed(context, BrokerId::new(request.broker_id.0)).await {
         Ok(()) => response,
-        Err(error) => {
-            response.with_error_code(error.code.raw()).with_error_message(Some(error.message.into()))
-        }
+        Err(error) => response.with_error(error),
     }
 }
 

@@ -1,25 +1,17 @@
 //! UpdateFeatures (KIP-584). A feature reaches its level once all brokers support it, and stays there. So an
 //! upgrade succeeds or names the broker that holds it back, and a downgrade is rejected.
 
-use loggos_protocol::acl::Operation::Alter;
-use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::update_features_request::FeatureUpdateKey;
 use loggos_protocol::kafka::messages::update_features_response::UpdatableFeatureResult;
 use loggos_protocol::kafka::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 
+use super::RequestContext;
 use super::api_versions::FEATURE_LEVELS;
 use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict};
-use super::{RequestContext, code_and_message};
+use super::results::WithError;
 use crate::controller::{AdminError, FeatureError};
 use crate::features::Feature;
-
-pub(super) fn guard(_: &UpdateFeaturesRequest, check: &mut Check<'_>) -> Verdict<UpdateFeaturesResponse> {
-    check.whole(Alter, Resource::CLUSTER, |denial| {
-        UpdateFeaturesResponse::default().with_error_code(denial.code).with_error_message(denial.message)
-    })
-}
 
 impl Audited for UpdateFeaturesRequest {
     fn actions(&self) -> Vec<String> {
@@ -38,14 +30,12 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
-    let (code, message) = code_and_message(update(context, &request).await);
-    let results = request.feature_updates.into_iter().filter(|_| code == 0).map(|update| {
+    let response = UpdateFeaturesResponse::from_result(update(context, &request).await);
+    let has_succeeded = response.error_code == 0;
+    let results = request.feature_updates.into_iter().filter(|_| has_succeeded).map(|update| {
         UpdatableFeatureResult::default().with_feature(update.feature).with_error_message(None)
     });
-    UpdateFeaturesResponse::default()
-        .with_error_code(code)
-        .with_error_message(message)
-        .with_results(results.collect())
+    response.with_results(results.collect())
 }
 
 async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Result<(), AdminError> {

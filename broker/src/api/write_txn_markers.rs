@@ -18,9 +18,10 @@ use loggos_protocol::kafka::messages::{WriteTxnMarkersRequest, WriteTxnMarkersRe
 use loggos_registry::clock;
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, topic_failures};
 use super::guard::{Check, Verdict};
 use super::replicas::Topic;
+use super::results::WithPartitions;
 use super::{Context, names};
 use crate::log::MarkerSource;
 
@@ -39,14 +40,9 @@ pub(super) fn guard(
     let operation =
         if check.access.is_granted(ClusterAction, Resource::CLUSTER) { ClusterAction } else { Alter };
     check.whole(operation, Resource::CLUSTER, |denial| {
-        let failed = WritableTxnMarkerPartitionResult::default().with_error_code(denial.code);
         let markers = request.markers.iter().map(|marker| {
             let topics = marker.topics.iter().map(|topic| {
-                let partitions =
-                    topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
-                WritableTxnMarkerTopicResult::default()
-                    .with_name(topic.name.clone())
-                    .with_partitions(partitions.collect())
+                WritableTxnMarkerTopicResult::denied(&topic.name, &topic.partition_indexes, &denial)
             });
             WritableTxnMarkerResult::default()
                 .with_producer_id(marker.producer_id)
@@ -58,25 +54,19 @@ pub(super) fn guard(
 
 impl Audited for WriteTxnMarkersRequest {
     fn actions(&self) -> Vec<String> {
-        let topics = self
-            .markers
-            .iter()
-            .flat_map(|marker| marker.topics.iter().map(|topic| (marker.producer_id.0, topic)));
-        topics
-            .map(|(producer, topic)| {
-                format!(
-                    "end the transaction of producer {producer} in {} {:?}",
-                    topic.name.0, topic.partition_indexes
-                )
-            })
-            .collect()
+        let mut actions = Vec::new();
+        for marker in &self.markers {
+            for topic in &marker.topics {
+                let (producer, name, partitions) =
+                    (marker.producer_id.0, &topic.name.0, &topic.partition_indexes);
+                actions.push(format!("end the transaction of producer {producer} in {name} {partitions:?}"));
+            }
+        }
+        actions
     }
 
     fn errors(response: &WriteTxnMarkersResponse) -> Vec<String> {
-        let topics = response.markers.iter().flat_map(|marker| &marker.topics).filter_map(|topic| {
-            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
-        });
-        topics.collect()
+        response.markers.iter().flat_map(|marker| topic_failures(&marker.topics)).collect()
     }
 }
 
@@ -122,9 +112,7 @@ fn begin(
             written.push(begun.unwrap_or_else(|code| std::future::ready(Err(code)).boxed()));
             WritableTxnMarkerPartitionResult::default().with_partition_index(*index)
         });
-        WritableTxnMarkerTopicResult::default()
-            .with_name(topic.name.clone())
-            .with_partitions(partitions.collect())
+        WritableTxnMarkerTopicResult::new(&topic.name, partitions)
     });
     WritableTxnMarkerResult::default().with_producer_id(entry.producer_id).with_topics(topics.collect())
 }

@@ -1,0 +1,72 @@
+//! What the descriptions of consumer, share and streams groups have in common.
+
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::{GroupId, TopicName};
+
+use super::Context;
+use super::guard::{Check, Verdict, restrict, take_denied};
+use super::results::WithError;
+use crate::group::machine::Machine;
+
+/// One group in a response.
+pub(super) trait Description: WithError + Clone + Send + Sync + 'static {
+    /// The kind of group, and what it does with its topics, for error messages.
+    const KIND: &str;
+    const VERB: &str = "reads";
+
+    fn id_and_operations(&mut self) -> (&mut GroupId, &mut i32);
+
+    /// The topics that it reveals.
+    fn topics(&self) -> impl Iterator<Item = &TopicName>;
+
+    fn named(mut self, id: GroupId) -> Self {
+        *self.id_and_operations().0 = id;
+        self
+    }
+}
+
+/// A client sees a group only if it may also describe all of its topics.
+pub(super) fn guard<R: 'static, G: Description>(
+    ids: &mut Vec<GroupId>,
+    check: &mut Check<'_>,
+    groups: fn(&mut R) -> &mut Vec<G>,
+) -> Verdict<R> {
+    let denied =
+        take_denied(ids, |id| Some(G::failed(check.deny(Describe, Resource::group(id))?).named(id.clone())));
+    Verdict::amend(move |response: &mut R, access| {
+        for group in groups(response) {
+            let is_visible = group.topics().all(|topic| access.allows(Describe, Resource::topic(topic)));
+            let (id, operations) = group.id_and_operations();
+            restrict(operations, access, Resource::group(id));
+            if !is_visible {
+                let message = format!("The group {} a topic that the client may not describe.", G::VERB);
+                *group = G::failed((ErrorCode::TOPIC_AUTHORIZATION_FAILED, message)).named(id.clone());
+            }
+        }
+        groups(response).extend(denied);
+    })
+}
+
+/// `describe` returns `None` for a group of another kind. An error is set in a copy of `blank`.
+pub(super) async fn describe_all<G: Description>(
+    context: &Context,
+    ids: Vec<GroupId>,
+    blank: &G,
+    describe: impl Fn(Machine) -> Option<G>,
+) -> Vec<G> {
+    let mut groups = Vec::with_capacity(ids.len());
+    for id in ids {
+        let group = match context.groups.describe(&id.as_str().into()).await {
+            _ if id.is_empty() => blank.clone().with_error(ErrorCode::INVALID_GROUP_ID),
+            Ok(found) => describe(found.machine).unwrap_or_else(|| {
+                let why = if found.exists { &format!("is not a {} group", G::KIND) } else { "not found" };
+                blank.clone().with_error((ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {} {why}.", id.0)))
+            }),
+            Err(code) => blank.clone().with_error(code),
+        };
+        groups.push(group.named(id));
+    }
+    groups
+}
