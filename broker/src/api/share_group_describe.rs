@@ -65,8 +65,8 @@ fn describe_member(member: &ShareMember, view: &View) -> Member {
         .with_member_id(names::text(member.id.as_str()))
         .with_rack_id(names::optional(profile.rack.clone()))
         .with_member_epoch(member.epoch)
-        .with_client_id(names::text(&profile.client_id))
-        .with_client_host(names::text(&profile.client_host))
+        .with_client_id(names::text(&profile.info.client_id))
+        .with_client_host(names::text(&profile.info.client_host))
         .with_subscribed_topic_names(profile.names.iter().map(names::wire_topic).collect())
         .with_assignment(Assignment::default().with_topic_partitions(assigned.collect()))
 }

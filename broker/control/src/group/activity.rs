@@ -52,32 +52,20 @@ impl Activity {
     }
 
     pub(super) fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
-        let client = match machine {
-            Machine::Classic(state) => state
-                .members
-                .get(member)
-                .map(|one| ClientName::new(&one.info.client_id, &one.info.client_host)),
-            Machine::Streams(state) => state
-                .members
-                .get(member)
-                .map(|one| ClientName::new(&one.info.client_id, &one.info.client_host)),
-            Machine::Consumer(state) => {
-                let profile = state.members.get(member).map(|one| &one.profile);
-                profile.map(|profile| ClientName::new(&profile.client_id, &profile.client_host))
-            }
-            Machine::Share(state) => state
-                .members
-                .get(member)
-                .map(|one| ClientName::new(&one.profile.client_id, &one.profile.client_host)),
+        let info = match machine {
+            Machine::Classic(state) => state.members.get(member).map(|one| &one.info),
+            Machine::Streams(state) => state.members.get(member).map(|one| &one.info),
+            Machine::Consumer(state) => state.members.get(member).map(|one| &one.profile.info),
+            Machine::Share(state) => state.members.get(member).map(|one| &one.profile.info),
         };
-        let Some(client) = client else { return };
+        let Some(info) = info else { return };
         if self.departures.len() == DEPARTURES_MAX {
             self.departures.pop_front();
         }
         self.departures.push_back(Departure {
             at,
             member: member.to_string(),
-            client,
+            client: ClientName::new(&info.client_id, &info.client_host),
             reason: reason.to_owned(),
         });
     }
@@ -105,7 +93,7 @@ impl Activity {
         let delay = machine.delays(now).into_iter().min_by_key(|delay| delay.until);
         let awaited = delay.zip(self.waiting_since).map(|(delay, since)| Awaited {
             member: delay.member.to_string(),
-            client: ClientName::new(delay.client_id, delay.host),
+            client: ClientName::new(&delay.info.client_id, &delay.info.client_host),
             task: String::from(match delay.omission {
                 Omission::Heartbeat | Omission::Join => "rejoin",
                 Omission::Assignment => "send the assignments",

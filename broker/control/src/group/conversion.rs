@@ -70,10 +70,10 @@ impl ConsumerState {
         let owned = by_topic_id(&subscription.owned, &self.topics);
         let member = self.members.get_mut(&id).expect("inserted above");
         let mut profile = profile(&join.info, &subscription);
-        profile.since = member.profile.since;
+        profile.info.since = member.profile.info.since;
         let is_resubscribed = member.profile.names != profile.names;
         member.profile = profile;
-        let sync_deadline = Some(now + member.profile.rebalance_timeout);
+        let sync_deadline = Some(now + member.profile.info.rebalance_timeout);
         member.classic = Some(ClassicSide { protocols: join.info.protocols.clone(), sync_deadline });
         member.touch(now);
         self.members.dirty.insert(id.clone());
@@ -200,7 +200,7 @@ impl ConsumerState {
         state.protocol_type = Some(CONSUMER.to_owned());
         for current in self.members.values() {
             let classic = current.classic.as_ref()?;
-            let info = current.profile.info(classic.protocols.clone());
+            let info = current.profile.info_with(classic.protocols.clone());
             let mut member = Member::new(current.id.clone(), info, now);
             member.assignment = classic_assignment(current, &self.topics);
             if let Some(instance) = &member.info.instance {

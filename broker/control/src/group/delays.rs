@@ -8,6 +8,7 @@ use loggos_protocol::ids::MemberId;
 use super::classic::member::Member;
 use super::classic::state::{ClassicState, Phase};
 use super::consumer::member::{ConsumerMember, Progress};
+use super::event::MemberInfo;
 use super::machine::Machine;
 use super::roster::Expiring;
 
@@ -43,8 +44,7 @@ impl fmt::Display for Omission {
 /// A member that is late.
 pub(super) struct Delay<'a> {
     pub member: &'a MemberId,
-    pub client_id: &'a str,
-    pub host: &'a str,
+    pub info: &'a MemberInfo,
     pub omission: Omission,
     /// When the group removes it, unless it responds.
     pub until: Instant,
@@ -62,8 +62,7 @@ impl Machine {
                 let expired = state.members.values().filter(|member| member.deadline <= now);
                 let delays = expired.map(|member| Delay {
                     member: &member.id,
-                    client_id: &member.profile.client_id,
-                    host: &member.profile.client_host,
+                    info: &member.profile.info,
                     omission: Omission::Heartbeat,
                     until: member.deadline,
                 });
@@ -76,8 +75,7 @@ impl Machine {
                     .filter(|(_, one)| one.deadline <= now || one.revoke_deadline.is_some());
                 late.map(|(member, one)| Delay {
                     member,
-                    client_id: &one.info.client_id,
-                    host: &one.info.client_host,
+                    info: &one.info,
                     omission: if one.deadline <= now { Omission::Heartbeat } else { Omission::Revocation },
                     until: one.first_deadline(),
                 })
@@ -95,14 +93,7 @@ fn classic<'a>(state: &ClassicState, member: &'a Member, now: Instant) -> Option
         _ => return None,
     };
     let until = state.phase_deadline.map_or(member.deadline, |deadline| deadline.min(member.deadline));
-    let client = &member.info;
-    Some(Delay {
-        member: &member.id,
-        client_id: &client.client_id,
-        host: &client.client_host,
-        omission,
-        until,
-    })
+    Some(Delay { member: &member.id, info: &member.info, omission, until })
 }
 
 fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
@@ -112,12 +103,5 @@ fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
         _ if member.is_expired(now) => Omission::Join,
         _ => return None,
     };
-    let (client, until) = (&member.profile, member.first_deadline());
-    Some(Delay {
-        member: &member.id,
-        client_id: &client.client_id,
-        host: &client.client_host,
-        omission,
-        until,
-    })
+    Some(Delay { member: &member.id, info: &member.profile.info, omission, until: member.first_deadline() })
 }

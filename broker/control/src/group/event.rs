@@ -39,8 +39,8 @@ pub struct Protocol {
     pub metadata: Bytes,
 }
 
-/// A member's details from JoinGroup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A member's details, in any kind of group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberInfo {
     /// Its `group.instance.id`, if it is a static member (KIP-345).
     pub instance: Option<String>,
@@ -57,6 +57,16 @@ pub struct MemberInfo {
 }
 
 impl MemberInfo {
+    /// A dynamic member that joins by a heartbeat, which then sets its timeouts.
+    pub(super) fn new(client_id: &str, client_host: &str, since: Timestamp) -> Self {
+        Self {
+            client_id: client_id.to_owned(),
+            client_host: client_host.to_owned(),
+            since,
+            ..Self::default()
+        }
+    }
+
     /// The stored form, without an assignment. `topics` and `pattern` fill the fields that Kafka 0.8's tools
     /// read.
     pub(super) fn into_record<'a>(

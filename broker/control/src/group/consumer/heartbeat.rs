@@ -11,8 +11,8 @@ use super::member::{ConsumerMember, Profile, Progress};
 use super::state::{ConsumerState, matching};
 use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{
-    Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, Rejection, Reply, RequestId,
-    fenced, next_epoch, unknown,
+    Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, MemberInfo, Rejection,
+    Reply, RequestId, fenced, next_epoch, unknown,
 };
 use crate::group::record::CONSUMER;
 
@@ -184,19 +184,13 @@ impl ConsumerState {
     }
 
     fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
-        Profile {
+        let info = MemberInfo {
             instance: beat.instance.clone(),
-            rack: beat.rack.clone(),
-            since: beat.at,
-            client_id: beat.client_id.clone(),
-            client_host: beat.client_host.clone(),
             session_timeout: self.limits.session,
-            rebalance_timeout: beat.rebalance_timeout.unwrap_or_default(),
-            // The subscription is applied afterwards, as a change.
-            names: BTreeSet::new(),
-            regex: None,
-            assignor: None,
-        }
+            ..MemberInfo::new(&beat.client_id, &beat.client_host, beat.at)
+        };
+        // The other fields are applied afterwards, as a change.
+        Profile::new(&info, None, BTreeSet::new())
     }
 
     /// Moves a static member's assignment to its new member id.
@@ -232,13 +226,13 @@ impl ConsumerState {
             profile.assignor = assignor;
         }
         if let Some(timeout) = beat.rebalance_timeout {
-            profile.rebalance_timeout = timeout;
+            profile.info.rebalance_timeout = timeout;
         }
         if beat.rack.is_some() {
             profile.rack.clone_from(&beat.rack);
         }
         let was_classic = member.classic.take().is_some();
-        profile.session_timeout = self.limits.session;
+        profile.info.session_timeout = self.limits.session;
         if *profile == before && !was_classic {
             return false;
         }

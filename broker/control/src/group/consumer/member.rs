@@ -2,9 +2,9 @@
 //! acknowledges that, then takes those that other members have released. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{MemberId, TopicId, TopicName};
 
 use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{JOINING, MemberInfo, Protocol};
@@ -34,17 +34,9 @@ pub struct ClassicSide {
 /// A member's client details, timeouts and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its instance id, if it is static.
-    pub instance: Option<String>,
+    /// Without protocols, which [`ClassicSide`] has.
+    pub info: MemberInfo,
     pub rack: Option<String>,
-    pub since: Timestamp,
-    /// Its `client.id`.
-    pub client_id: String,
-    /// Its address.
-    pub client_host: String,
-    pub session_timeout: Duration,
-    /// How long it may take to revoke partitions.
-    pub rebalance_timeout: Duration,
     pub names: BTreeSet<TopicName>,
     pub regex: Option<String>,
     pub assignor: Option<Assignor>,
@@ -53,31 +45,13 @@ pub struct Profile {
 impl Profile {
     /// A profile without a regex or an assignor.
     pub fn new(info: &MemberInfo, rack: Option<String>, names: BTreeSet<TopicName>) -> Self {
-        Self {
-            instance: info.instance.clone(),
-            rack,
-            since: info.since,
-            client_id: info.client_id.clone(),
-            client_host: info.client_host.clone(),
-            session_timeout: info.session_timeout,
-            rebalance_timeout: info.rebalance_timeout,
-            names,
-            regex: None,
-            assignor: None,
-        }
+        let info = MemberInfo { protocols: Vec::new(), ..info.clone() };
+        Self { info, rack, names, regex: None, assignor: None }
     }
 
     /// The same member in terms of the classic protocol.
-    pub fn info(&self, protocols: Vec<Protocol>) -> MemberInfo {
-        MemberInfo {
-            instance: self.instance.clone(),
-            since: self.since,
-            client_id: self.client_id.clone(),
-            client_host: self.client_host.clone(),
-            session_timeout: self.session_timeout,
-            rebalance_timeout: self.rebalance_timeout,
-            protocols,
-        }
+    pub fn info_with(&self, protocols: Vec<Protocol>) -> MemberInfo {
+        MemberInfo { protocols, ..self.info.clone() }
     }
 }
 
@@ -115,7 +89,7 @@ impl Expiring for ConsumerMember {
 
 impl ConsumerMember {
     pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
-        let deadline = now + profile.session_timeout;
+        let deadline = now + profile.info.session_timeout;
         Self {
             id,
             profile,
@@ -134,7 +108,7 @@ impl ConsumerMember {
 
     /// Renews its session.
     pub fn touch(&mut self, now: Instant) {
-        self.deadline = now + self.profile.session_timeout;
+        self.deadline = now + self.profile.info.session_timeout;
     }
 
     /// The partitions that no other member may take.
@@ -186,7 +160,7 @@ impl ConsumerMember {
                 self.assigned.contains(topic_partition) || self.revoking.contains(topic_partition)
             });
             self.progress = Progress::Revoking;
-            self.revoke_deadline.get_or_insert(now + self.profile.rebalance_timeout);
+            self.revoke_deadline.get_or_insert(now + self.profile.info.rebalance_timeout);
         } else {
             let others = |topic_partition: &TopicIdPartition| {
                 owners.get(topic_partition).is_some_and(|owner| *owner != self.id)

@@ -47,7 +47,7 @@ fn record(member: &ConsumerMember, target: Option<&PartitionSet>) -> MemberRecor
             revoking: to_stored(&member.revoking),
             target: target.map(to_stored).unwrap_or_default(),
         }),
-        ..profile.info(protocols).into_record(member.id.clone(), &profile.names, pattern)
+        ..profile.info_with(protocols).into_record(member.id.clone(), &profile.names, pattern)
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn restore(
             (true, _) => Progress::Stable,
         };
         if member.progress == Progress::Revoking {
-            member.revoke_deadline = Some(now + member.profile.rebalance_timeout);
+            member.revoke_deadline = Some(now + member.profile.info.rebalance_timeout);
         }
         if part.classic {
             member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });

@@ -63,7 +63,7 @@ impl ConsumerState {
 
     /// Inserts a member with its target assignment.
     pub(crate) fn insert_member(&mut self, member: ConsumerMember, target: PartitionSet) {
-        if let Some(instance) = &member.profile.instance {
+        if let Some(instance) = &member.profile.info.instance {
             self.static_members.insert(instance.clone(), member.id.clone());
         }
         self.owners.extend(member.holds().map(|topic_partition| (*topic_partition, member.id.clone())));
@@ -124,7 +124,7 @@ impl ConsumerState {
     /// Removes a member and releases its partitions.
     pub(crate) fn remove_member(&mut self, id: &MemberId) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
-        if let Some(instance) = &member.profile.instance
+        if let Some(instance) = &member.profile.info.instance
             && self.static_members.get(instance) == Some(id)
         {
             self.static_members.remove(instance);
@@ -185,7 +185,7 @@ impl ConsumerState {
             .values()
             .map(|member| Subscriber {
                 id: member.id.clone(),
-                instance: member.profile.instance.clone(),
+                instance: member.profile.info.instance.clone(),
                 topics: self.topics_of(member),
                 previous: self.target.get(&member.id).cloned().unwrap_or_default(),
             })

@@ -207,8 +207,8 @@ fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
         tracing::warn!(
             group = id.as_str(),
             member = first.member.as_str(),
-            client_id = first.client_id,
-            client = first.host,
+            client_id = first.info.client_id,
+            client = first.info.client_host,
             members,
             "a group {what} a member that {}",
             first.omission

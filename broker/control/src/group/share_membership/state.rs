@@ -194,8 +194,9 @@ impl ShareState {
         let profile = &mut self.members.get_mut(&id).expect("it is a member by now").profile;
         let names = beat.names.filter(|names| *names != profile.names);
         let rack = beat.rack.filter(|rack| profile.rack.as_ref() != Some(rack));
-        let mut has_changed = names.is_some() || rack.is_some() || profile.session_timeout != limits.session;
-        (profile.rack, profile.session_timeout) = (rack.or(profile.rack.take()), limits.session);
+        let mut has_changed =
+            names.is_some() || rack.is_some() || profile.info.session_timeout != limits.session;
+        (profile.rack, profile.info.session_timeout) = (rack.or(profile.rack.take()), limits.session);
         if let Some(names) = names {
             profile.names = names;
             self.bump_epoch();
@@ -252,15 +253,7 @@ impl Expiring for ShareMember {
 impl ShareMember {
     /// A member without a subscription.
     fn new(beat: &ShareHeartbeat, now: Instant) -> Self {
-        let info = MemberInfo {
-            instance: None,
-            since: beat.at,
-            client_id: beat.client_id.clone(),
-            client_host: beat.client_host.clone(),
-            session_timeout: Duration::ZERO,
-            rebalance_timeout: Duration::ZERO,
-            protocols: Vec::new(),
-        };
+        let info = MemberInfo::new(&beat.client_id, &beat.client_host, beat.at);
         Self {
             id: beat.member.clone(),
             profile: Profile::new(&info, None, BTreeSet::new()),
@@ -286,7 +279,7 @@ impl ShareMember {
                 revoking: BTreeMap::new(),
                 target: to_stored(&self.target),
             }),
-            ..self.profile.info(Vec::new()).into_record(self.id.clone(), &self.profile.names, "static")
+            ..self.profile.info.clone().into_record(self.id.clone(), &self.profile.names, "static")
         }
     }
 }

@@ -223,15 +223,7 @@ impl StreamsState {
         if self.members.is_empty() && !config.streams.initial_delay.is_zero() {
             self.delayed_until = Some(now + config.streams.initial_delay);
         }
-        let info = MemberInfo {
-            instance: None,
-            since: beat.at,
-            client_id: beat.client.0.clone(),
-            client_host: beat.client.1.clone(),
-            session_timeout: config.streams.session,
-            rebalance_timeout: Duration::ZERO,
-            protocols: Vec::new(),
-        };
+        let info = MemberInfo::new(&beat.client.0, &beat.client.1, beat.at);
         let stored = StreamsPart { process, ..StreamsPart::default() };
         self.members.insert(id.clone(), StreamsMember::new(info, stored, now));
         self.bump_epoch();
