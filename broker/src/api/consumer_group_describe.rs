@@ -53,7 +53,7 @@ fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> Descr
     let members = state.members().map(|member| describe_member(state, member, version));
     group
         .with_group_state(names::text(state.phase()))
-        .with_group_epoch(state.epoch())
+        .with_group_epoch(state.epoch)
         .with_assignment_epoch(state.assignment_epoch)
         .with_assignor_name(names::text(state.assignor().name()))
         .with_members(members.collect())
@@ -61,7 +61,7 @@ fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> Descr
 
 fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16) -> Member {
     let profile = &member.profile;
-    let target = state.target(&member.id).cloned().unwrap_or_default();
+    let target = state.target.get(&member.id).cloned().unwrap_or_default();
     let described = Member::default()
         .with_member_id(names::text(member.id.as_str()))
         .with_instance_id(names::optional(profile.info.instance.clone()))
@@ -71,8 +71,8 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
         .with_client_host(names::text(&profile.info.client_host))
         .with_subscribed_topic_names(profile.names.iter().map(names::wire_topic).collect())
         .with_subscribed_topic_regex(Some(names::text(profile.regex.as_deref().unwrap_or_default())))
-        .with_assignment(assignment(&member.holds().copied().collect(), state.topics()))
-        .with_target_assignment(assignment(&target, state.topics()));
+        .with_assignment(assignment(&member.holds().copied().collect(), &state.topics))
+        .with_target_assignment(assignment(&target, &state.topics));
     if version < MEMBER_TYPES {
         return described;
     }

@@ -10,6 +10,7 @@ use loggos_protocol::ids::{GroupId, MemberId, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_registry::clock;
 
 use super::guard::{Check, Verdict};
 use super::results::WithError;
@@ -19,7 +20,6 @@ use crate::group::consumer::state::whole_name_regex;
 use crate::group::event::{
     ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Reply, TopicFilter,
 };
-use crate::group::ownership::table::Groups;
 use crate::offsets_topic;
 use crate::security::Enforcement;
 
@@ -152,7 +152,7 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
         owned,
         client_id,
         client_host,
-        at: Groups::now(),
+        at: clock::now(),
     }
 }
 

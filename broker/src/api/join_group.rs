@@ -6,10 +6,10 @@ use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::messages::join_group_response::JoinGroupResponseMember;
 use loggos_protocol::kafka::messages::{JoinGroupRequest, JoinGroupResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_registry::clock;
 
 use super::{RequestContext, names};
 use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
-use crate::group::ownership::table::Groups;
 
 /// The first version whose new members must rejoin with the id that they are given.
 const MEMBER_ID_REQUIRED: i16 = 4;
@@ -40,7 +40,7 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
             instance: request.group_instance_id.as_ref().map(ToString::to_string),
             client_id,
             client_host,
-            since: Groups::now(),
+            since: clock::now(),
             session_timeout,
             rebalance_timeout,
             protocols: protocols.collect(),

@@ -11,12 +11,12 @@ use loggos_protocol::kafka::messages::offset_commit_response::OffsetCommitRespon
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_registry::clock;
 
 use super::guard::{Check, Verdict, take_denied};
 use super::results::WithPartitions;
 use super::{Context, RequestContext, names};
 use crate::group::Offsets;
-use crate::group::ownership::table::Groups;
 use crate::metadata::TopicView;
 
 /// The first version for members of KIP-848 groups.
@@ -115,5 +115,5 @@ pub(super) fn checked(
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
     let at = (Offset::new(requested.committed_offset), LeaderEpoch::new(requested.committed_leader_epoch));
-    Ok(((topic.name.clone(), id), OffsetRecord::new(topic.id, at, metadata, Groups::now())))
+    Ok(((topic.name.clone(), id), OffsetRecord::new(topic.id, at, metadata, clock::now())))
 }

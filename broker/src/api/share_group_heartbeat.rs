@@ -4,6 +4,7 @@ use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use loggos_registry::clock;
 
 use super::guard::{Check, Verdict};
 use super::results::WithError;
@@ -12,7 +13,6 @@ use super::{RequestContext, names};
 use crate::controller::FeatureError;
 use crate::features::Feature;
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
-use crate::group::ownership::table::Groups;
 use crate::group::share_membership::state::ShareHeartbeat;
 
 pub(super) fn guard(
@@ -73,7 +73,7 @@ async fn heartbeat(
         names: request.subscribed_topic_names.map(|topics| topics.iter().map(names::topic).collect()),
         client_id,
         client_host,
-        at: Groups::now(),
+        at: clock::now(),
     };
     context.groups.share_heartbeat(group, beat).await
 }

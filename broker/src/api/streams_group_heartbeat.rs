@@ -6,6 +6,7 @@ use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::streams_group::TopicInfo;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
+use loggos_registry::clock;
 
 use super::consumer_group_heartbeat::{check_enabled, error_message};
 use super::guard::{Check, Verdict};
@@ -15,7 +16,6 @@ use super::{RequestContext, names};
 use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
 use crate::features::Feature;
 use crate::group::event::{Event, Rejection, Reply};
-use crate::group::ownership::table::Groups;
 use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply, topics_in};
 use crate::security::audit::{self, EventKind};
 
@@ -70,7 +70,7 @@ async fn heartbeat(
         return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, message));
     }
     let member = request.member_id.clone();
-    let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), Groups::now())?);
+    let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), clock::now())?);
     let required = context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable);
     required.map_err(|error| (error.code, error.message))?;
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {

@@ -153,12 +153,8 @@ impl ConsumerState {
     }
 
     fn check_classic(&self, caller: &Caller) -> ErrorCode {
-        if let Some(instance) = &caller.instance {
-            match self.static_members.get(instance) {
-                None => return ErrorCode::UNKNOWN_MEMBER_ID,
-                Some(current_id) if *current_id != caller.member => return ErrorCode::FENCED_INSTANCE_ID,
-                Some(_) => {}
-            }
+        if let Err((code, _)) = self.check_instance(&caller.member, caller.instance.as_deref()) {
+            return code;
         }
         match self.members.get(&caller.member) {
             None => ErrorCode::UNKNOWN_MEMBER_ID,

@@ -173,7 +173,7 @@ impl Machine {
     pub fn is_untouched(&self) -> bool {
         match self {
             Self::Classic(state) => state.is_untouched(),
-            Self::Consumer(state) => state.epoch() == INITIAL_EPOCH && state.members().next().is_none(),
+            Self::Consumer(state) => state.epoch == INITIAL_EPOCH && state.members().next().is_none(),
             Self::Share(_) | Self::Streams(_) => false,
         }
     }
@@ -226,7 +226,7 @@ impl Machine {
             Self::Streams(state) => Some(state.subscribed_topics()),
             Self::Consumer(state) => {
                 let ids = state.members().flat_map(|member| state.topics_of(member));
-                Some(ids.filter_map(|id| state.topics().name(id).cloned()).collect())
+                Some(ids.filter_map(|id| state.topics.name(id).cloned()).collect())
             }
         }
     }
@@ -255,7 +255,7 @@ impl Machine {
             Self::Streams(state) => return state.has_held(caller, &(topic.clone(), *partition)),
             _ => return false,
         };
-        let found = state.members.get(&caller.member).zip(state.topics().id(topic));
+        let found = state.members.get(&caller.member).zip(state.topics.id(topic));
         found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
     }
 
@@ -273,7 +273,7 @@ fn owned_by<'a>(
     state: &ConsumerState,
     member: &'a ConsumerMember,
 ) -> (&'a MemberId, consumer_protocol::Partitions) {
-    (&member.id, by_topic_name(&member.holds().copied().collect(), state.topics()))
+    (&member.id, by_topic_name(&member.holds().copied().collect(), &state.topics))
 }
 
 fn by_partition<'a>(

@@ -29,8 +29,8 @@ impl ConsumerState {
             self.leave(now, &beat)
         } else {
             match self.apply_heartbeat(now, &beat) {
-                Ok((id, true)) => return self.delay_response(now, id, request, replies),
-                Ok((id, false)) => Ok(self.respond(now, &id, beat.owned.as_ref(), beat.is_full())),
+                Ok(true) => return self.delay_response(now, beat.member, request, replies),
+                Ok(false) => Ok(self.respond(now, &beat.member, beat.owned.as_ref(), beat.is_full())),
                 Err(error) => Err(error),
             }
         };
@@ -68,13 +68,8 @@ impl ConsumerState {
         }
     }
 
-    /// Applies a heartbeat. Returns the member's id, and whether it is a new member that awaits an
-    /// assignment.
-    fn apply_heartbeat(
-        &mut self,
-        now: Instant,
-        beat: &ConsumerHeartbeat,
-    ) -> Result<(MemberId, bool), Rejection> {
+    /// Applies a heartbeat. Returns whether its sender is a new member that awaits an assignment.
+    fn apply_heartbeat(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<bool, Rejection> {
         let assignor = match &beat.assignor {
             Some(name) => Some(Assignor::from_name(name).ok_or_else(|| {
                 let message =
@@ -86,16 +81,16 @@ impl ConsumerState {
         if let Some(pattern) = beat.regex.as_deref().filter(|pattern| !pattern.is_empty()) {
             self.compile_pattern(pattern)?;
         }
-        let was_member = self.members.contains_key(&beat.member);
-        let id = self.identify(now, beat)?;
-        let is_resubscribed = self.update_profile(&id, beat, assignor) | self.update_authorized(&id, beat);
+        let (id, was_member) = (&beat.member, self.members.contains_key(&beat.member));
+        self.identify(now, beat)?;
+        let is_resubscribed = self.update_profile(id, beat, assignor) | self.update_authorized(id, beat);
         // A static member that rejoins with its assignment continues at once.
-        let owns_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
-        let is_new = self.new_members.contains(&id) || (!was_member && is_resubscribed && owns_nothing);
+        let owns_nothing = self.members.get(id).is_some_and(|member| member.assigned.is_empty());
+        let is_new = self.new_members.contains(id) || (!was_member && is_resubscribed && owns_nothing);
         if is_resubscribed && !is_new {
             self.bump_epoch();
         }
-        Ok((id, is_new))
+        Ok(is_new)
     }
 
     /// Reconciles a member and builds its response. With `is_full`, that has the assignment even if it is
@@ -126,27 +121,19 @@ impl ConsumerState {
     }
 
     /// Validates the sender of a heartbeat, and adds it if it joins.
-    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<MemberId, Rejection> {
+    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(), Rejection> {
         let joins = beat.epoch == JOINING;
-        if let Some(instance) = &beat.instance {
-            match self.static_members.get(instance).cloned() {
-                None if joins => {}
-                None => return Err(unknown(&beat.member)),
-                Some(current_id) if joins && current_id != beat.member => {
-                    let is_active =
-                        |old: &ConsumerMember| old.epoch != LEAVING_STATIC && old.classic.is_none();
-                    if self.members.get(&current_id).is_some_and(is_active) {
-                        let message = format!("Member {current_id} is still there under that instance id.");
-                        return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
-                    }
-                    self.replace(now, &current_id, &beat.member);
-                }
-                Some(current_id) if current_id != beat.member => {
-                    let message = format!("Instance id {instance} is another member's now.");
-                    return Err((ErrorCode::FENCED_INSTANCE_ID, message));
-                }
-                Some(_) => {}
+        if !joins {
+            self.check_instance(&beat.member, beat.instance.as_deref())?;
+        } else if let Some(instance) = &beat.instance
+            && let Some(old) = self.static_members.get(instance).filter(|old| **old != beat.member).cloned()
+        {
+            if self.members.get(&old).is_some_and(|old| old.epoch != LEAVING_STATIC && old.classic.is_none())
+            {
+                let message = format!("Member {old} is still there under that instance id.");
+                return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
             }
+            self.replace(now, &old, &beat.member);
         }
         let Some(member) = self.members.get_mut(&beat.member) else {
             if !joins {
@@ -159,7 +146,7 @@ impl ConsumerState {
             let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
             self.insert_member(member, PartitionSet::new());
             self.members.dirty.insert(beat.member.clone());
-            return Ok(beat.member.clone());
+            return Ok(());
         };
         if joins {
             // A member that rejoins under its old id has released all its partitions.
@@ -173,14 +160,23 @@ impl ConsumerState {
                     self.owners.remove(&topic_partition);
                 }
             }
-            return Ok(beat.member.clone());
+            return Ok(());
         }
         let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
         let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
         if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
-            return Ok(beat.member.clone());
+            return Ok(());
         }
         Err(fenced(CONSUMER, beat.epoch, member.epoch))
+    }
+
+    /// Checks that a static member still has its instance id.
+    pub(crate) fn check_instance(&self, id: &MemberId, instance: Option<&str>) -> Result<(), Rejection> {
+        let Some(instance) = instance else { return Ok(()) };
+        if self.static_members.get(instance).ok_or_else(|| unknown(id))? == id {
+            return Ok(());
+        }
+        Err((ErrorCode::FENCED_INSTANCE_ID, format!("Instance id {instance} is another member's now.")))
     }
 
     fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
@@ -258,17 +254,8 @@ impl ConsumerState {
     }
 
     fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Rejection> {
-        let id = match &beat.instance {
-            Some(instance) => match self.static_members.get(instance) {
-                None => return Err(unknown(&beat.member)),
-                Some(current_id) if *current_id != beat.member => {
-                    let message = format!("Instance id {instance} is another member's now.");
-                    return Err((ErrorCode::FENCED_INSTANCE_ID, message));
-                }
-                Some(current_id) => current_id.clone(),
-            },
-            None => beat.member.clone(),
-        };
+        let id = beat.member.clone();
+        self.check_instance(&id, beat.instance.as_deref())?;
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
         if beat.epoch == LEAVING_STATIC && beat.instance.is_some() {
             member.epoch = LEAVING_STATIC;

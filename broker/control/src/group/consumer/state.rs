@@ -76,21 +76,8 @@ impl ConsumerState {
         self.members.insert(member.id.clone(), member);
     }
 
-    pub fn epoch(&self) -> i32 {
-        self.epoch
-    }
-
     pub fn members(&self) -> impl Iterator<Item = &ConsumerMember> {
         self.members.values()
-    }
-
-    /// A member's target assignment.
-    pub fn target(&self, member: &MemberId) -> Option<&PartitionSet> {
-        self.target.get(member)
-    }
-
-    pub fn topics(&self) -> &Topics {
-        &self.topics
     }
 
     /// The state's name as Kafka's tools show it.

@@ -9,7 +9,7 @@ use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{RegistryError, clock};
+use loggos_registry::RegistryError;
 use tokio::sync::oneshot;
 
 use super::committed::{Committed, Offsets};
@@ -269,22 +269,13 @@ impl Groups {
                 _ => Err(ErrorCode::NON_EMPTY_GROUP),
             };
         };
-        let outcomes: Vec<Result<(), ErrorCode>> =
-            partitions
-                .iter()
-                .map(|(topic, _)| {
-                    if subscribed.contains(topic) {
-                        Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC)
-                    } else {
-                        Ok(())
-                    }
-                })
-                .collect();
-        let deletable = partitions.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
-        let deletable: BTreeSet<TopicNamePartition> =
-            deletable.map(|(partition, _)| partition.clone()).collect();
-        self.remove_offsets(id, &group.committed, deletable).await?;
-        Ok(outcomes)
+        let deletable = partitions.iter().filter(|(topic, _)| !subscribed.contains(topic));
+        self.remove_offsets(id, &group.committed, BTreeSet::from_iter(deletable.cloned())).await?;
+        let outcomes = partitions.iter().map(|(topic, _)| match subscribed.contains(topic) {
+            true => Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC),
+            false => Ok(()),
+        });
+        Ok(outcomes.collect())
     }
 
     /// Removes a group that has no members, with its offsets.
@@ -333,11 +324,6 @@ impl Groups {
         let changes = deletable.into_iter().map(|partition| (partition, None)).collect();
         let written = self.committer.submit(id, committed, changes)?;
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
-    }
-
-    /// The commit's time.
-    pub fn now() -> Timestamp {
-        clock::now()
     }
 }
 
@@ -402,7 +388,7 @@ fn check_version(
     }
 }
 
-fn is_member_of_missing(group: &LockedGroup, caller: &Caller) -> bool {
+pub(super) fn is_member_of_missing(group: &LockedGroup, caller: &Caller) -> bool {
     !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty()
 }
 

@@ -12,6 +12,7 @@ use loggos_protocol::registry::transaction::Outcome;
 use super::committed::Offsets;
 use super::connection::ClientConnection;
 use super::guards::CommitGuard;
+use super::requests::is_member_of_missing;
 use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
 use crate::group::ownership::table::{Groups, LockedGroup};
@@ -41,7 +42,7 @@ impl Groups {
         producer: ProducerId,
     ) -> Result<CommitGuard, ErrorCode> {
         let mut group = self.lock_group(id).await?;
-        if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
+        if is_member_of_missing(&group, caller) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         if group.machine.kind() == Kind::Share {

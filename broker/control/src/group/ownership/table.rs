@@ -397,26 +397,15 @@ impl Groups {
         if id.as_str().is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        let group = self.lock_group(id).await?;
+        let mut group = self.lock_group(id).await?;
         let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
-        let receiver = self.step(id, group, event, request).await;
+        let (sender, receiver) = oneshot::channel();
+        group.responders.insert(request, sender);
+        self.perform(id, group, event(request)).await;
         match tokio::time::timeout(MAX_WAIT, receiver).await {
             Ok(Ok(reply)) => reply,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
-    }
-
-    async fn step(
-        &self,
-        id: &GroupId,
-        mut group: LockedGroup,
-        event: impl FnOnce(RequestId) -> Event,
-        request: RequestId,
-    ) -> oneshot::Receiver<Result<Reply, ErrorCode>> {
-        let (sender, receiver) = oneshot::channel();
-        group.responders.insert(request, sender);
-        self.perform(id, group, event(request)).await;
-        receiver
     }
 
     /// Steps a group's machine and performs its actions in order. If a write fails, all waiting requests fail

@@ -13,7 +13,7 @@ use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{GroupNodes, Op, RegistryError};
+use loggos_registry::{GroupNodes, Op, RegistryError, clock};
 use loggos_share::Stored;
 
 use super::Backlogs;
@@ -291,7 +291,7 @@ impl Groups {
     }
 
     async fn postpone_expiry(&self, group: &mut Group) -> Result<(), Rejection> {
-        group.head.empty_since = group.head.empty_since.map(|_| Self::now());
+        group.head.empty_since = group.head.empty_since.map(|_| clock::now());
         state_of(group).members.is_head_dirty = true;
         self.persist_share_group(group).await
     }
