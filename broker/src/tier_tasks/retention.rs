@@ -18,8 +18,6 @@ use crate::partition::retention::expiry_time;
 use crate::tasks;
 
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-/// From this share of the disk on, nothing is kept locally that the tier has.
-const USED_MAX: f64 = 0.8;
 /// Partitions whose retention is checked at once.
 const CHECKS_MAX: usize = 8;
 
@@ -34,7 +32,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let (table, is_owner) = (Arc::clone(&tier.table), tier.generation().is_some());
             let (used, disk_bytes) =
                 tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
-            let is_short = used >= USED_MAX;
+            let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
                 let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;

@@ -23,6 +23,13 @@ pub const EAGER: [&str; 6] = [
     "--set",
     "log.cleaner.backoff.ms=100",
 ];
+/// Without these options, a test would depend on how full the machine's disk is.
+const ANY_DISK: [&str; 4] = [
+    "--set",
+    "loggos.tier.eviction.disk.percent=100",
+    "--set",
+    "loggos.share.retention.hold.disk.percent=100",
+];
 /// The configs of a topic that keeps locally only what isn't uploaded yet.
 pub const EVICTING: &str = "--config remote.storage.enable=true --config local.retention.ms=1";
 /// The bytes of each value that [`Tiered::produce`] writes.
@@ -57,7 +64,7 @@ impl Tiered {
     pub fn start(count: usize, url: Option<&str>, extra: &[&str]) -> Self {
         let dir = TempDir::with_prefix("loggos-tiering-").expect("a temporary directory");
         let url = url.map_or_else(|| dir.path().join("store").display().to_string(), str::to_owned);
-        let options = [&["--tier", &url], &EAGER[..], extra].concat();
+        let options = [&["--tier", &url], &EAGER[..], &ANY_DISK, extra].concat();
         let servers = match count {
             1 => vec![Server::start_in(&dir.path().join("server0"), &options)],
             _ => combined::cluster(&dir, &options),

@@ -81,3 +81,15 @@ fn switching_off_deletes_what_only_the_tier_has() {
     tiered.assert_history("events", evicted..end);
     eventually("the segments are gone", || local_bytes(&tiered.servers[0], "events") == 0);
 }
+
+#[test]
+fn a_filling_disk_keeps_nothing_that_the_tier_has() {
+    let tiered = Tiered::lone(&["--set", "loggos.tier.eviction.disk.percent=0"]);
+    tiered.cli("topic create orders --partitions 1 --config segment.ms=1000");
+    for _ in 0..2 {
+        tiered.produce("orders", 10);
+        tiered.wait_until_uploaded("orders");
+    }
+    eventually("the first segment is evicted", || tiered.offset("orders", EARLIEST_LOCAL) >= 10);
+    tiered.assert_history("orders", 0..20);
+}

@@ -118,6 +118,9 @@ configs! {
             ("loggos.share.retention.hold.disk.percent", Int(between(0, 100)), "90");
         /// The memory for share groups' unfinished records. Above it, the largest groups get no new ones.
         loggos_share_state_max_bytes: usize = ("loggos.share.state.max.bytes", Long(at_least(1)), "33554432");
+        /// From this use of the disk on, nothing is kept locally that the tier has.
+        loggos_tier_eviction_disk_percent: u32 =
+            ("loggos.tier.eviction.disk.percent", Int(between(0, 100)), "80");
         /// How often the tier is listed for objects that failed uploads have left.
         loggos_tier_orphan_scan_interval: Duration =
             ("loggos.tier.orphan.scan.interval.ms", Long(at_least(100)), "86400000");
