@@ -177,8 +177,9 @@ fn a_secured_cluster_compares_its_clocks() {
     }
     let machines = ensemble("--secure");
     let findings = || {
-        let (_, findings) = failed_checks(&machines[0].server, "finding");
+        let (code, findings) = failed_checks(&machines[0].server, "finding");
         println!("doctor: {findings:?}");
+        assert!(findings.is_empty() || code != Some(0));
         findings
     };
     machines[1].set_clock(DAY);
