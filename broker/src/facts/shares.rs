@@ -11,8 +11,7 @@ pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     (facts.start_offset, facts.delivery_end) = (status.start, status.end);
     [facts.acquired, facts.waiting, facts.archiving] =
         [status.acquired, status.waiting, status.archiving].map(i64::unsigned_abs);
-    let undelivered =
-        partition.high_watermark().raw() - facts.delivery_end.max(partition.log().log_start()).raw();
+    let undelivered = partition.high_watermark().raw() - facts.delivery_end.max(partition.log_start()).raw();
     facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
     (facts.is_window_full, facts.is_waiting_full) = (status.is_window_full, status.is_waiting_full);
     (facts.dead_letter_error, facts.is_over_budget, facts.idle_ms) =

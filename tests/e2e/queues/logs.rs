@@ -177,6 +177,11 @@ fn a_queue_delivers_and_copies_records_that_only_the_tier_has() {
     let queue = Queue::on(&tiered.bootstrap(), "cold", 1, &[], &[]);
     let (target, mut member) = (queue.add_dead_letter_topic(1, true), queue.join());
     assert_eq!(member.acquire(150), attempt(0..150, 1));
+    eventually("the leader counts evicted records as lag", || {
+        let group: serde_json::Value =
+            serde_json::from_str(&queue.cli("group describe cold --json")).expect("JSON");
+        group["partitions"][0]["share"]["lag"] == end
+    });
     member.acknowledge(&[ack(0..=0, REJECT), ack(1..=149, RELEASE)]);
     assert!(drain(&queue, &mut member, end) == Vec::from_iter((1..end).map(value)));
     assert_eq!(values(&queue.brokers.read(&target, 0)), [value(0)]);
