@@ -24,6 +24,7 @@ use super::replicas::Topic;
 use super::results::WithPartitions;
 use super::{Context, names};
 use crate::log::MarkerSource;
+use crate::offsets_topic;
 
 /// How long a coordinator's marker is awaited. It is retried, so a slow partition holds up no other.
 const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
@@ -126,6 +127,10 @@ fn write(
 ) -> Result<Written, ErrorCode> {
     if marker.producer_id.raw() < 0 || marker.producer_epoch.raw() < 0 {
         return Err(ErrorCode::INVALID_REQUEST);
+    }
+    // No transaction includes this topic, which may have no replica to retry on.
+    if topic.as_str() == offsets_topic::TOPIC {
+        return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;

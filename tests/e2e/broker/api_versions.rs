@@ -549,17 +549,20 @@ fn moves(client: &mut Client) {
 }
 
 fn markers(client: &mut Client) {
+    let request = |topic, epoch| {
+        let topic = write_txn_markers_request::WritableTxnMarkerTopic::default()
+            .with_name(name(topic))
+            .with_partition_indexes(vec![0]);
+        let marker = write_txn_markers_request::WritableTxnMarker::default()
+            .with_producer_id(i64::MAX.into())
+            .with_producer_epoch(epoch)
+            .with_topics(vec![topic]);
+        WriteTxnMarkersRequest::default().with_markers(vec![marker])
+    };
+    let internal = client.call(1, &request("__consumer_offsets", 0));
+    assert_eq!(internal.markers[0].topics[0].partitions[0].error_code, 17, "a permanent error");
     client.sweep::<WriteTxnMarkersRequest>(
-        |version| {
-            let topic = write_txn_markers_request::WritableTxnMarkerTopic::default()
-                .with_name(name("swept"))
-                .with_partition_indexes(vec![0]);
-            let marker = write_txn_markers_request::WritableTxnMarker::default()
-                .with_producer_id(i64::MAX.into())
-                .with_producer_epoch(version)
-                .with_topics(vec![topic]);
-            WriteTxnMarkersRequest::default().with_markers(vec![marker])
-        },
+        |version| request("swept", version),
         |version, response| {
             assert_eq!(response.markers[0].topics[0].partitions[0].error_code, 0, "WriteTxnMarkers {version}")
         },
