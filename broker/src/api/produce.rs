@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::call::Responder;
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::produce_checks::{Candidate, Checks, State};
+use super::produce_checks::{Candidate, CheckStage, Checks};
 use super::produce_response::{Accepted, Appended, Topics, respond};
 use super::produce_transaction::Transaction;
 use super::replicas::{Absent, Topic};
@@ -92,7 +92,7 @@ fn batches_of(context: &RequestContext, body: &ProduceRequest) -> Vec<Result<Can
         for data in &data.partition_data {
             batches.push(context.replica(topic, PartitionId::new(data.index)).map(|partition| Candidate {
                 policy: partition.appender.policy(),
-                state: State::Unchecked(data.records.clone().unwrap_or_default()),
+                state: CheckStage::Unchecked(data.records.clone().unwrap_or_default()),
                 partition,
             }));
         }
@@ -182,7 +182,7 @@ impl Appender<'_> {
         data: &PartitionProduceData,
         partition: &Arc<Partition>,
         policy: &AppendPolicy,
-        state: State,
+        state: CheckStage,
     ) -> Result<Accepted, Rejection> {
         let Self { context, acks, now, .. } = *self;
         let transaction = self.transaction.as_ref().map_err(|code| *code)?.as_ref();

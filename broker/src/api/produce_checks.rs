@@ -43,10 +43,10 @@ impl Default for Validation {
 pub(super) struct Candidate {
     pub partition: Arc<Partition>,
     pub policy: AppendPolicy,
-    pub state: State,
+    pub state: CheckStage,
 }
 
-pub(super) enum State {
+pub(super) enum CheckStage {
     Unchecked(Bytes),
     /// It is valid, except that its schemas aren't checked.
     AwaitsSchemas(Batch),
@@ -54,7 +54,7 @@ pub(super) enum State {
     Checked(Checked),
 }
 
-impl State {
+impl CheckStage {
     fn after(policy: &AppendPolicy, checked: Checked) -> Self {
         match checked {
             Ok(batch) if policy.needs_schemas => Self::AwaitsSchemas(batch),
@@ -102,10 +102,10 @@ impl Checks {
     pub(super) fn begin(&mut self) {
         for candidate in &mut self.batches {
             if let Ok(Candidate { policy, state, .. }) = candidate
-                && let State::Unchecked(bytes) = &*state
+                && let CheckStage::Unchecked(bytes) = &*state
                 && !policy.decompresses(bytes, self.now)
             {
-                *state = State::after(policy, policy.check(bytes, self.now));
+                *state = CheckStage::after(policy, policy.check(bytes, self.now));
                 state.limit_records(&mut self.nameable);
             }
         }
@@ -116,19 +116,19 @@ impl Checks {
             .batches
             .iter()
             .flatten()
-            .any(|one| matches!(one.state, State::Unchecked(_) | State::AwaitsSchemas(_)))
+            .any(|one| matches!(one.state, CheckStage::Unchecked(_) | CheckStage::AwaitsSchemas(_)))
     }
 
     /// Checks the others, and those with unknown schemas once more after a catch-up. `None` if a thread of
     /// the pool was lost.
     pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
         if let [Ok(Candidate { policy, state, .. })] = &mut self.batches[..]
-            && let State::Unchecked(bytes) = state
+            && let CheckStage::Unchecked(bytes) = state
         {
             if let Some(checked) =
                 throttling::timed(&context.throttle, || policy.check_quickly(bytes, self.now))
             {
-                *state = State::after(policy, checked);
+                *state = CheckStage::after(policy, checked);
             }
             // A pipeline of such requests must not keep the thread.
             tokio::task::yield_now().await;
@@ -146,9 +146,9 @@ impl Checks {
 
     async fn pass(mut self, context: &RequestContext) -> Option<Self> {
         let is_slow = self.batches.iter().flatten().any(|one| match &one.state {
-            State::Unchecked(_) => true,
-            State::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
-            State::ViolatesSchemas(..) | State::Checked(_) => false,
+            CheckStage::Unchecked(_) => true,
+            CheckStage::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
+            CheckStage::ViolatesSchemas(..) | CheckStage::Checked(_) => false,
         });
         let mut next = 0;
         while next < self.batches.len() {
@@ -173,17 +173,17 @@ impl Checks {
         let began = Instant::now();
         for (index, candidate) in self.batches.iter_mut().enumerate().skip(first) {
             let Ok(Candidate { partition, policy, state }) = candidate else { continue };
-            if let State::Unchecked(bytes) = state {
-                *state = State::after(policy, policy.check(bytes, self.now));
+            if let CheckStage::Unchecked(bytes) = state {
+                *state = CheckStage::after(policy, policy.check(bytes, self.now));
                 state.limit_records(&mut self.nameable);
             }
-            if let State::AwaitsSchemas(batch) = state
+            if let CheckStage::AwaitsSchemas(batch) = state
                 && let Some(validator) = validation.validator.get()
                 && let Some(verdict) = self.schemas.check(validator.as_ref(), partition, batch, self.nameable)
             {
                 *state = match verdict {
-                    Ok(()) => State::Checked(Ok(batch.clone())),
-                    Err(rejection) => State::ViolatesSchemas(batch.clone(), Box::new(rejection)),
+                    Ok(()) => CheckStage::Checked(Ok(batch.clone())),
+                    Err(rejection) => CheckStage::ViolatesSchemas(batch.clone(), Box::new(rejection)),
                 };
                 state.limit_records(&mut self.nameable);
             }

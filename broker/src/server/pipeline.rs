@@ -302,7 +302,7 @@ async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End>
             }
         };
         if let Some((key, bytes, at)) = stats {
-            request_metrics::record(key, (bytes, sent), at.elapsed());
+            request_metrics::record(key, bytes, sent, at.elapsed());
         }
         window.release(slot);
     }

@@ -44,7 +44,7 @@ fn key_metrics(key: ApiKey) -> Option<&'static KeyMetrics> {
 }
 
 /// Records a completed request. A fetch's latency is left out, because it is mostly the wait for records.
-pub(super) fn record(key: ApiKey, (bytes_in, bytes_out): (usize, usize), took: Duration) {
+pub(super) fn record(key: ApiKey, bytes_in: usize, bytes_out: usize, took: Duration) {
     let Some(key_metrics) = key_metrics(key) else { return };
     key_metrics.requests.increment(1);
     key_metrics.bytes_in.increment(bytes_in as u64);

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 /// The most in-flight requests per connection.
 const REQUESTS_MAX: usize = 64;
 
-pub(super) struct Window<T>(Mutex<State<T>>);
+pub(super) struct Window<T>(Mutex<Occupancy<T>>);
 
-struct State<T> {
+struct Occupancy<T> {
     queue: VecDeque<(T, Slot)>,
     /// The slots that are taken, and their KiB.
     requests: usize,
@@ -31,7 +31,7 @@ pub(super) struct Slot {
 
 impl<T> Window<T> {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(Occupancy {
             queue: VecDeque::new(),
             requests: 0,
             kib: 0,
