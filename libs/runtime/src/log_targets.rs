@@ -25,10 +25,13 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos_broker::log::dir::upkeep", "loggos_log::dir::maintenance"),
     ("loggos_broker::log::folders", "loggos_log::replica_dir"),
     ("loggos_broker::metadata", "loggos_control::metadata"),
+    ("loggos_broker::partition::tier", "loggos_broker::partition::remote_log"),
     ("loggos_broker::refusal_log", "loggos_control::rejection_log"),
     ("loggos_broker::registration", "loggos_broker::lifecycle::registration"),
     ("loggos_broker::replaced_directory", "loggos_broker::lifecycle::replaced_directory"),
     ("loggos_broker::security", "loggos_control::security"),
+    ("loggos_broker::share", "loggos_broker::share_delivery"),
+    ("loggos_broker::tier", "loggos_broker::tier_tasks"),
     ("loggos_broker::transaction", "loggos_control::transaction"),
 ];
 
