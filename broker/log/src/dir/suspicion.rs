@@ -37,7 +37,7 @@ impl LogDir {
         }
     }
 
-    /// The logs that [need a repair](Log::needs_repair). It doesn't visit the others.
+    /// The logs that [need a repair](crate::LogIntegrity::needs_repair). It doesn't visit the others.
     pub fn logs_to_repair(&self) -> Vec<Arc<Log>> {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
