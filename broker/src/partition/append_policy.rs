@@ -209,7 +209,10 @@ impl AppendPolicy {
         } else {
             let index = first.batch_index;
             let message = format!("{NO_KEY} (record {index} of the batch; {keyless} invalid in total)");
-            Rejection::new(ErrorCode::INVALID_RECORD, message)
+            Rejection {
+                remedy: Some("give each record a key"),
+                ..Rejection::new(ErrorCode::INVALID_RECORD, message)
+            }
         };
         Ok(Some(Rejection { records, ..rejection }))
     }
