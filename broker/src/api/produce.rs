@@ -12,7 +12,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use loggos_protocol::kafka::messages::produce_response::TopicProduceResponse;
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_registry::clock;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::call::Responder;
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_checks::{Candidate, CheckStage, Checks};
-use super::produce_response::{Accepted, Appended, Topics, respond};
+use super::produce_response::{Accepted, Appended, respond, without_offsets};
 use super::produce_transaction::Transaction;
 use super::replicas::{Absent, Topic};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, names};
@@ -48,8 +48,8 @@ pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verd
                 None => Denial::UNKNOWN_ID,
             },
         };
-        let failed = PartitionProduceResponse::default().with_error_code(denial.code).with_base_offset(-1);
-        let partitions = topic.partition_data.iter().map(|data| failed.clone().with_index(data.index));
+        let partitions =
+            topic.partition_data.iter().map(|data| without_offsets(data.index).with_error_code(denial.code));
         Some(
             TopicProduceResponse::default()
                 .with_name(topic.name.clone())
@@ -111,11 +111,11 @@ fn append_all(
         acks.ok_or(ErrorCode::INVALID_REQUIRED_ACKS).and_then(|_| Transaction::of(&body, context.version()));
     let acks = acks.unwrap_or(Acks::All);
     let appender = Appender { context, acks, now: checks.now, transaction };
-    let topics = blocking_if_wide(checks.batches.len(), || appender.append_topics(&body.topic_data, checks));
+    let mut appended =
+        blocking_if_wide(checks.batches.len(), || appender.append_topics(&body.topic_data, checks));
     if acks == Acks::None {
         // Without a response, only closing the connection can report an error, as in Kafka.
-        let failed =
-            topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
+        let failed = appended.iter().find_map(|done| done.result.as_ref().err());
         return Progress::Complete(match failed {
             Some(Rejection { code, .. }) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
             None if responder.is_amended() => Outcome::Close("an append with acks=0 was denied".to_owned()),
@@ -124,11 +124,26 @@ fn append_all(
     }
     let deadline =
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
-    let context = context.clone();
+    let (context, topics) = (context.clone(), topic_responses(body.topic_data));
     Progress::pending(async move {
-        let response = respond(&context, topics, deadline).await;
+        let response = respond(&context, topics, &mut appended, deadline).await;
         responder.reply(&context, response)
     })
+}
+
+fn topic_responses(topics: Vec<TopicProduceData>) -> Vec<TopicProduceResponse> {
+    let batches = topics.iter().flat_map(|topic| &topic.partition_data);
+    let bytes: usize = batches.filter_map(|data| Some(data.records.as_ref()?.len())).sum();
+    let responses = topics.into_iter().map(|topic| {
+        let mut response = TopicProduceResponse::default();
+        // The records are freed once they are written, and not only with the response.
+        response.name = if bytes > SMALL_BYTES { names::detached(&topic.name).into() } else { topic.name };
+        response.topic_id = topic.topic_id;
+        response.partition_responses =
+            topic.partition_data.iter().map(|data| without_offsets(data.index)).collect();
+        response
+    });
+    responses.collect()
 }
 
 /// Each append may open or create a file. Thousands of them must not delay the renewal of the lease.
@@ -150,13 +165,10 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    fn append_topics(&self, topics: &[TopicProduceData], checks: Checks) -> Topics {
-        let batches = topics.iter().flat_map(|topic| &topic.partition_data);
-        let bytes: usize = batches.filter_map(|data| Some(data.records.as_ref()?.len())).sum();
+    fn append_topics(&self, topics: &[TopicProduceData], checks: Checks) -> Vec<Appended> {
         let mut checked = checks.batches.into_iter();
-        let mut responses = Vec::with_capacity(topics.len());
+        let mut appended = Vec::with_capacity(checked.len());
         for topic in topics {
-            let mut appended = Vec::with_capacity(topic.partition_data.len());
             for (data, candidate) in topic.partition_data.iter().zip(&mut checked) {
                 let (result, partition) = match candidate {
                     Ok(Candidate { partition, policy, state }) => {
@@ -165,15 +177,10 @@ impl Appender<'_> {
                     Err(absent) => (Err(self.reject_absent(topic, data, absent)), None),
                 };
                 let result = result.inspect_err(|rejection| self.log(rejection, partition.as_deref()));
-                appended.push(Appended { index: data.index, result, partition });
+                appended.push(Appended { result, partition });
             }
-            // The records are freed once they are written, and not only with the response.
-            let name =
-                if bytes > SMALL_BYTES { names::detached(&topic.name).into() } else { topic.name.clone() };
-            let response = TopicProduceResponse::default().with_name(name).with_topic_id(topic.topic_id);
-            responses.push((response, appended));
         }
-        responses
+        appended
     }
 
     fn append(

@@ -30,27 +30,35 @@ pub(super) enum Accepted {
 }
 
 pub(super) struct Appended {
-    pub index: i32,
     pub result: Result<Accepted, Rejection>,
     /// For the leader hint.
     pub partition: Option<Arc<Partition>>,
 }
 
-/// Each topic's response without its partitions, and what became of its batches.
-pub(super) type Topics = Vec<(TopicProduceResponse, Vec<Appended>)>;
+/// A partition's response until its batch is acknowledged.
+pub(super) fn without_offsets(index: i32) -> PartitionProduceResponse {
+    PartitionProduceResponse::default()
+        .with_index(index)
+        .with_base_offset(-1)
+        .with_log_append_time_ms(-1)
+        .with_log_start_offset(-1)
+}
 
-pub(super) async fn respond(context: &RequestContext, topics: Topics, deadline: Instant) -> ProduceResponse {
-    let mut responses = Vec::with_capacity(topics.len());
-    for (topic, partitions) in topics {
-        let mut results = Vec::with_capacity(partitions.len());
-        for appended in partitions {
-            results.push(complete(context, appended, deadline).await);
+/// Completes the partitions of `topics`, whose batches `appended` has in the same order.
+pub(super) async fn respond(
+    context: &RequestContext,
+    mut topics: Vec<TopicProduceResponse>,
+    appended: &mut [Appended],
+    deadline: Instant,
+) -> ProduceResponse {
+    let mut appended = appended.iter_mut();
+    for topic in &mut topics {
+        for (response, appended) in topic.partition_responses.iter_mut().zip(&mut appended) {
+            complete(context, response, appended, deadline).await;
         }
-        responses.push(topic.with_partition_responses(results));
     }
-    let endpoints =
-        if context.version() >= LEADER_HINTS { endpoints(context, &responses) } else { Vec::new() };
-    ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints)
+    let endpoints = if context.version() >= LEADER_HINTS { endpoints(context, &topics) } else { Vec::new() };
+    ProduceResponse::default().with_responses(topics).with_node_endpoints(endpoints)
 }
 
 /// The endpoints of the leaders that a response hints at.
@@ -66,35 +74,34 @@ fn endpoints(context: &RequestContext, topics: &[TopicProduceResponse]) -> Vec<N
     })
 }
 
-/// Awaits the flush or replication that a ticket needs.
+/// Awaits the flush or replication that a ticket needs. It borrows, because the future is copied with all
+/// that it owns.
 async fn complete(
     context: &RequestContext,
-    appended: Appended,
+    response: &mut PartitionProduceResponse,
+    appended: &mut Appended,
     deadline: Instant,
-) -> PartitionProduceResponse {
-    let mut response = PartitionProduceResponse::default()
-        .with_index(appended.index)
-        .with_base_offset(-1)
-        .with_log_append_time_ms(-1)
-        .with_log_start_offset(-1);
+) {
     let mut message = None;
-    let ticket = match appended.result {
+    let mut admitted;
+    let ticket = match &mut appended.result {
         Ok(Accepted::Plain(ticket)) => Ok(ticket),
         // Admission has its own deadline.
-        Ok(Accepted::Transactional(admitted)) => {
-            admitted.await.unwrap_or(Err(RETRY_BATCH)).inspect_err(|code| message = explain(*code))
+        Ok(Accepted::Transactional(admission)) => {
+            admitted = admission.await.unwrap_or(Err(RETRY_BATCH));
+            admitted.as_mut().map_err(|code| *code).inspect_err(|code| message = explain(*code))
         }
         Err(rejection) => {
             if context.version() >= RECORD_ERRORS {
-                response.record_errors = rejection.records;
+                response.record_errors = std::mem::take(&mut rejection.records);
             }
-            message = rejection.message;
+            message = rejection.message.take();
             Err(rejection.code)
         }
     };
     let code = match ticket {
         Err(code) => code,
-        Ok(mut ticket) => {
+        Ok(ticket) => {
             let waited = context.connection.until(deadline, ticket.outcome()).await;
             let waited = waited.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT));
             if waited.is_ok() {
@@ -114,11 +121,10 @@ async fn complete(
     response.error_message = names::optional(message);
     if context.version() >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
         let successor =
-            appended.partition.and_then(|partition| leader_hints::successor(&partition, context.me));
+            appended.partition.as_ref().and_then(|partition| leader_hints::successor(partition, context.me));
         let hint = |(leader, epoch): (BrokerId, LeaderEpoch)| {
             LeaderIdAndEpoch::default().with_leader_id(names::broker(leader)).with_leader_epoch(epoch.raw())
         };
         response.current_leader = successor.map(hint).unwrap_or_default();
     }
-    response
 }
