@@ -88,19 +88,20 @@ fn a_kip_848_member_that_keeps_its_partitions_is_removed() {
 
 /// A transaction holds a group up and is aborted. The aborted records and the markers are no backlog.
 pub fn abort_an_open_transaction(api: &Api) {
-    api.topic("pay", 1, 3);
-    let producer = api.producer(&[("transactional.id", "pay-7"), ("transaction.timeout.ms", "600000")]);
+    api.topic("refunds", 1, 3);
+    let producer = api.producer(&[("transactional.id", "refunds-7"), ("transaction.timeout.ms", "600000")]);
     producer.init_transactions(DEADLINE).expect("a producer id");
     producer.begin_transaction().expect("a transaction");
-    fill(&producer, "pay", 3..6);
-    let _member = api.member("pay", Healthy, &[]);
-    let finding = api.finding("groups/pay", "open_transaction", "at offset 3 of pay-0; it times out in");
-    assert_eq!(column(&api.get("topics/pay/records?committed")["records"], "offset"), json!([2, 1, 0]));
+    fill(&producer, "refunds", 3..6);
+    let _member = api.member("refunds", Healthy, &[]);
+    let finding =
+        api.finding("groups/refunds", "open_transaction", "at offset 3 of refunds-0; it times out in");
+    assert_eq!(column(&api.get("topics/refunds/records?committed")["records"], "offset"), json!([2, 1, 0]));
     api.post("transactions/abort", json!({ "id": finding["fixes"][0]["transactional_id"] }));
-    catches_up(api, "pay");
-    assert_eq!(column(&api.get("topics/pay/records?limit=2")["records"], "offset"), json!([5, 4]));
-    fill(&api.producer(&[]), "pay", 7..8);
-    api.wait("groups/pay", |group| group["partitions"][0]["committed"] == 8);
+    catches_up(api, "refunds");
+    assert_eq!(column(&api.get("topics/refunds/records?limit=2")["records"], "offset"), json!([5, 4]));
+    fill(&api.producer(&[]), "refunds", 7..8);
+    api.wait("groups/refunds", |group| group["partitions"][0]["committed"] == 8);
 }
 
 #[test]
