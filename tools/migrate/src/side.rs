@@ -147,15 +147,23 @@ impl Side {
         found
     }
 
+    /// Fails with `OffsetOutOfRange` for deleted records. A range reader would skip them, which looks like a
+    /// difference from the other cluster.
     pub async fn sample(
         &self,
         partition: &TopicPartition,
         range: Range<Offset>,
     ) -> Result<Sample, ClientError> {
-        let mut range = self.consumer(Isolation::ReadCommitted).range(partition, range, SAMPLE_BYTES);
-        let mut sample = Sample::new();
-        while let Some(records) = range.read().await? {
-            sample.extend(records.iter().filter_map(|record| Some((record.offset, digest(record)?))));
+        let (consumer, mut sample, mut next) =
+            (self.consumer(Isolation::ReadCommitted), Sample::new(), range.start);
+        while next < range.end {
+            let (fetched, _) = consumer.fetch_available(partition, next, SAMPLE_BYTES).await?;
+            let records = fetched.records.iter().filter(|record| range.contains(&record.offset));
+            sample.extend(records.filter_map(|record| Some((record.offset, digest(record)?))));
+            if fetched.next <= next {
+                break;
+            }
+            next = fetched.next;
         }
         Ok(sample)
     }
