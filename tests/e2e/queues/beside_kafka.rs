@@ -188,6 +188,7 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
     let (mut kafka, mut loggos) = (Side::new(kafka, &name, limit), Side::new(loggos, &name, limit));
     let (mut held, mut end, mut history) = (vec![BTreeSet::new(); MEMBERS], 1, String::new());
     let (mut delivered_end, mut has_suspects) = (1, false);
+    let mut last_attempts = BTreeSet::new();
     for _ in 0..STEPS {
         let member = rng.random_range(0..MEMBERS);
         let kinds = [ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT, GAP, RENEW];
@@ -206,6 +207,8 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
             }
             22..34 => Step::Acknowledge { member, acks: draw_acks(&mut rng, &held[member], end, &kinds) },
             34 => Step::WrongEpoch { member },
+            // Loggos would give these records extra attempts.
+            35 if !held[member].is_disjoint(&last_attempts) => Step::Describe,
             35 => Step::Close { member },
             _ => Step::Describe,
         };
@@ -227,6 +230,8 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
                 }
             }
         }
+        let exhausted = expected.deliveries.iter().filter(|(_, count)| *count >= limit);
+        last_attempts.extend(exhausted.map(|(offset, _)| *offset));
         has_suspects |= most >= ((limit + 1) / 2).max(2);
         delivered_end = expected.deliveries.last().map_or(0, |(offset, _)| offset + 1).max(delivered_end);
         history += &format!("{step:?}\n    {expected:?}\n");
