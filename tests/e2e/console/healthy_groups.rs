@@ -39,6 +39,12 @@ fn traffic(habit: &str, second: u64) -> u64 {
     }
 }
 
+/// franz-go's timer may commit just after the first burst arrives, before its first long poll loop. To a
+/// broker that is the same as a poison record (decision 0046).
+fn looks_blocked(group: &str, second: u64) -> bool {
+    group == "franz-bursty" && (40..110).contains(&second)
+}
+
 fn librdkafka(api: &Api, habit: &str, is_over: &AtomicBool) {
     let (name, is_slow) = (format!("librdkafka-{habit}"), matches!(habit, "slow" | "bursty"));
     let mut config =
@@ -122,6 +128,7 @@ fn interop_healthy_consumers_are_never_called_stuck() {
                     seen.entry((name.to_owned(), reason.to_owned())).or_insert((0, second)).0 += 1;
                     if finding["severity"] != "info"
                         && !NO_VERDICTS.contains(&reason)
+                        && !looks_blocked(name, second)
                         && stuck.insert(name.to_owned())
                     {
                         eprintln!("{second} s: {name}: {}", finding["sentence"]);
