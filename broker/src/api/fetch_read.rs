@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
@@ -218,7 +218,7 @@ fn read_for_consumer(
     is_first: bool,
     limits: &Limits<'_>,
 ) -> PartitionRead {
-    let mut read = read(context, cached, (left, is_first && !limits.is_over_quota), limits);
+    let mut read = read(context, cached, left, is_first && !limits.is_over_quota, limits);
     let (result, _) = &mut read.result;
     if let (Some(rack), Some(partition)) = (limits.rack, &cached.partition)
         && result.error.is_none()
@@ -243,12 +243,12 @@ fn read_for_follower(
         .partition
         .as_ref()
         .is_some_and(|partition| partition.leader.is_throttled_for(context.me, follower));
-    let budget = if is_throttled && !context.table.may_send_throttled() {
+    let (left, at_least_one) = if is_throttled && !context.table.may_send_throttled() {
         (0, false)
     } else {
         (left, is_first || left > 0)
     };
-    let read = read(context, cached, budget, limits);
+    let read = read(context, cached, left, at_least_one, limits);
     if is_throttled {
         context.table.sent_throttled(read.result.0.records.as_ref().map_or(0, LogSlice::len));
     }
@@ -274,7 +274,8 @@ pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> Fetch
 fn read(
     context: &Context,
     CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
-    (left, at_least_one): (usize, bool),
+    left: usize,
+    at_least_one: bool,
     limits: &Limits<'_>,
 ) -> PartitionRead {
     let (mut result, mut transactions) = without_records(requested.partition, ErrorCode::NONE);
@@ -299,34 +300,14 @@ fn read(
     }
     .at(*cursor);
     let is_consumer = limits.origin.is_consumer();
-    let mut read = context.tier.cold().read(partition, read_request, requested.current_leader_epoch);
-    // The offsets topic is written only while its leader sees readers.
-    if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
-        && limits.accepts_follower
-        && partition.follower.serves_any_consumer()
-        && partition.topic().as_str() != offsets_topic::TOPIC
-    {
-        let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..read_request };
-        // Only the leader may make a consumer reset its position.
-        read = partition.replica.check_current_epoch(requested.current_leader_epoch).and_then(|()| {
-            partition.read(request, requested.current_leader_epoch).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
-        });
-    }
+    let read = read_replica(context, partition, read_request, requested.current_leader_epoch, limits);
     let waits_for_tier = match &read {
         Ok(read) => read.is_pending,
         Err(code) => {
             *code == ErrorCode::KAFKA_STORAGE_ERROR && requested.offset < partition.log().log_start()
         }
     };
-    let is_behind = read.as_ref().is_ok_and(|read| {
-        let visible_end = match (is_consumer, limits.read_committed) {
-            (true, true) => read.last_stable_offset,
-            (true, false) => read.high_watermark,
-            (false, _) => partition.log().log_end(),
-        };
-        // A reader whose log diverges may see nothing until it has truncated.
-        read.diverging.is_none() && read_request.offset < visible_end
-    });
+    let is_behind = read.as_ref().is_ok_and(|read| is_behind(partition, &read_request, read));
     match read {
         Ok(read) => {
             result.high_watermark = read.high_watermark;
@@ -358,6 +339,42 @@ fn read(
         }
     }
     PartitionRead { result: (result, transactions), is_behind, waits_for_tier }
+}
+
+/// Reads as the leader, or else as a follower that may serve this consumer.
+fn read_replica(
+    context: &Context,
+    partition: &Arc<Partition>,
+    request: partition::ReadRequest,
+    epoch: LeaderEpoch,
+    limits: &Limits<'_>,
+) -> Result<partition::Read, ErrorCode> {
+    let mut read = context.tier.cold().read(partition, request, epoch);
+    // The offsets topic is written only while its leader sees readers.
+    if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+        && limits.accepts_follower
+        && partition.follower.serves_any_consumer()
+        && partition.topic().as_str() != offsets_topic::TOPIC
+    {
+        let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..request };
+        // Only the leader may make a consumer reset its position.
+        read = partition
+            .replica
+            .check_current_epoch(epoch)
+            .and_then(|()| partition.read(request, epoch).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
+    }
+    read
+}
+
+/// Whether the fetch offset is below what the reader may see.
+fn is_behind(partition: &Partition, request: &partition::ReadRequest, read: &partition::Read) -> bool {
+    let visible_end = match (request.origin.is_consumer(), request.read_committed) {
+        (true, true) => read.last_stable_offset,
+        (true, false) => read.high_watermark,
+        (false, _) => partition.log().log_end(),
+    };
+    // A reader whose log diverges may see nothing until it has truncated.
+    read.diverging.is_none() && request.offset < visible_end
 }
 
 /// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
@@ -449,7 +466,7 @@ async fn verify_slice(
         // The batch may be intact, after corruption that its lookup could not pass.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await.map_err(interrupted)?;
-        (*result, *transactions) = read(context, cached, (1, true), limits).result;
+        (*result, *transactions) = read(context, cached, 1, true, limits).result;
     }
     let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
     let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
