@@ -128,13 +128,12 @@ fn write(
     if marker.producer_id.raw() < 0 || marker.producer_epoch.raw() < 0 {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    // No transaction includes this topic, which may have no replica to retry on.
-    if topic.as_str() == offsets_topic::TOPIC {
-        return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
-    }
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
-    let partition = context.replica(Topic::Name(topic), partition)?;
+    let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
+        // This topic is listed even without a replica, so a retry would never end.
+        if topic.as_str() == offsets_topic::TOPIC { ErrorCode::INVALID_TOPIC_EXCEPTION } else { absent.code }
+    })?;
     let mut ticket = partition.appender.append_marker(marker, source, clock::now())?;
     Ok(async move { ticket.acknowledged(deadline).await }.boxed())
 }
