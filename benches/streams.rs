@@ -1,6 +1,9 @@
 //! How soon a streams group settles, and the broker's CPU time until then: Loggos beside Apache Kafka, both
 //! on their defaults, with bare members that keep the heartbeat intervals that the broker gives them.
 //!
+//! Members learn of a change at their next heartbeat, so the figures for leaving and joining are means over
+//! changes that are spread evenly across the heartbeat interval.
+//!
 //! `cargo bench -p loggos-benches --bench streams -- --runs 3 loggos kafka`
 
 use std::path::PathBuf;
@@ -19,8 +22,10 @@ use loggos_protocol::kafka::ErrorCode;
 
 const TOPIC: &str = "input";
 const SUBTOPOLOGIES: usize = 10;
-/// Half a heartbeat interval: on average, that long passes before a member hears of a change.
-const CALM: Duration = Duration::from_millis(2500);
+/// The default of both systems.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest pause before a change, so that Kafka's minimum interval between assignments has passed.
+const CALM: Duration = Duration::from_secs(1);
 
 #[derive(Parser)]
 struct Options {
@@ -33,6 +38,9 @@ struct Options {
     /// Members, each with ten tasks
     #[arg(long, default_value_t = 100)]
     members: usize,
+    /// How often half of them leave and join in each run
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    cycles: u32,
     /// Seconds of rebalances before the measurement, to warm up a JVM
     #[arg(long, default_value_t = 10)]
     warm: u64,
@@ -94,26 +102,38 @@ fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), 
     brokers.create(TOPIC, all as i32, 1, &[]);
     until("a coordinator", || brokers.try_coordinator("warm"));
     warm_up(brokers, Duration::from_secs(options.warm));
-    let held: Vec<AtomicUsize> = (0..all).map(|_| AtomicUsize::new(0)).collect();
+    let held = &Vec::from_iter((0..all).map(|_| AtomicUsize::new(0)));
     std::thread::scope(|scope| {
-        let mut stops = Vec::new();
-        for (phase, members) in [("start", all), ("half leave", all / 2), ("half join", all)] {
-            std::thread::sleep(CALM);
+        let (mut stops, mut joined) = (Vec::new(), 0_usize);
+        let mut resize = |members: usize, pause: Duration| {
+            std::thread::sleep(pause);
             let (began, cpu) = (Instant::now(), cpu_time(broker.pid()));
             stops.truncate(members);
-            for (number, tasks) in held[..members].iter().enumerate().skip(stops.len()) {
+            for tasks in held[..members].iter().skip(stops.len()) {
                 let (sender, stop) = mpsc::channel();
                 tasks.store(0, Relaxed);
-                scope.spawn(move || {
-                    run_member(brokers, "app", &format!("{phase} {number}"), tasks, &stop, false)
-                });
+                joined += 1;
+                let id = joined.to_string();
+                scope.spawn(move || run_member(brokers, "app", &id, tasks, &stop, false));
                 stops.push(sender);
             }
             let share = all * SUBTOPOLOGIES / members;
-            eventually(phase, || held[..members].iter().all(|tasks| tasks.load(Relaxed) == share));
-            figures.note(format!("{phase}: settled, s"), began.elapsed().as_secs_f64());
-            figures
-                .note(format!("{phase}: broker CPU, ms"), (cpu_time(broker.pid()) - cpu).as_secs_f64() * 1e3);
+            eventually("a settled group", || {
+                held[..members].iter().all(|tasks| tasks.load(Relaxed) == share)
+            });
+            [began.elapsed().as_secs_f64(), (cpu_time(broker.pid()) - cpu).as_secs_f64() * 1e3]
+        };
+        let (start, mut leaves, mut joins) = (vec![resize(all, CALM)], Vec::new(), Vec::new());
+        for cycle in 0..options.cycles {
+            let pause = CALM + HEARTBEAT_INTERVAL * (2 * cycle + 1) / (2 * options.cycles);
+            leaves.push(resize(all / 2, pause));
+            joins.push(resize(all, pause));
+        }
+        for (change, samples) in [("start", start), ("half leave", leaves), ("half join", joins)] {
+            for (at, figure) in ["settled, s", "broker CPU, ms"].into_iter().enumerate() {
+                let sum: f64 = samples.iter().map(|sample| sample[at]).sum();
+                figures.note(format!("{change}: {figure}"), sum / samples.len() as f64);
+            }
         }
     });
     Ok(())
