@@ -153,6 +153,24 @@ fn members_return_just_when_the_initial_delay_ends() {
 }
 
 #[test]
+fn the_tasks_of_members_that_leave_are_assigned_at_the_next_heartbeat() {
+    let (mut group, topology) = (Group::new(&[("t", 8)]), [subtopology("0", "t")]);
+    group.config.streams.initial_delay = Duration::from_secs(3);
+    let joined = ["a", "b", "c", "d"].map(|id| (id, group.heartbeat(join(id, &topology)).expect("it joins")));
+    group.advance(Duration::from_secs(3));
+    let settled = joined
+        .map(|(id, reply)| (id, group.heartbeat(beat(id, reply.response.member_epoch)).expect("a member")));
+    for id in ["c", "d"] {
+        group.heartbeat(beat(id, -1)).expect("it leaves");
+    }
+    for (id, before) in settled.into_iter().take(2) {
+        let after = group.heartbeat(beat(id, before.response.member_epoch)).expect("a member");
+        assert_eq!((active(&before).len(), active(&after).len()), (2, 4));
+    }
+    assert_eq!(group.machine.phase(), "Stable");
+}
+
+#[test]
 fn a_member_that_never_revokes_is_removed_at_its_rebalance_timeout() {
     let (mut group, topology) = (Group::new(&[("t", 2)]), [subtopology("0", "t")]);
     let all = active(&group.heartbeat(join("a", &topology)).expect("it joins"));
