@@ -1,12 +1,10 @@
 //! A consumer reads a backlog from the disk while a producer writes to the same partitions at a fixed rate.
 
-use std::fs::{self, File};
-use std::path::Path;
 use std::time::Duration;
 
 use loggos_benches::cluster::Cluster;
 use loggos_benches::load::{self, Paced, Shape};
-use rustix::fs::{Advice, fadvise};
+use loggos_benches::raw_disk::evict;
 
 use crate::{Outcome, Run, shape, start};
 
@@ -51,17 +49,6 @@ fn note_latencies(run: &mut Run<'_>, name: &str, paced: &Paced) {
     }
 }
 
-fn evict_topic(cluster: &Cluster, shape: &Shape) -> Outcome {
+fn evict_topic(cluster: &Cluster, shape: &Shape) -> std::io::Result<()> {
     (0..shape.partitions).try_for_each(|id| evict(&cluster.log_dir(0).join(format!("{}-{id}", shape.topic))))
-}
-
-/// Drops a directory's files from the page cache.
-pub fn evict(dir: &Path) -> Outcome {
-    for entry in fs::read_dir(dir)? {
-        let file = File::open(entry?.path())?;
-        // Dirty pages would stay.
-        file.sync_data()?;
-        fadvise(&file, 0, None, Advice::DontNeed)?;
-    }
-    Ok(())
 }

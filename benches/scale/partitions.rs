@@ -1,6 +1,7 @@
 //! Many partitions on three servers: created, written, left idle, and taken through a kill, a restart and a
 //! clean stop.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_benches::cluster::{Cluster, SERVERS, TopicState};
@@ -10,8 +11,8 @@ use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
 use crate::{Outcome, Run, block_on, shape, start};
 
 const RECORD_BYTES: usize = 100;
-/// The overload of the first writes lengthens the brokers' sessions for about this long.
-const SETTLING: Duration = Duration::from_secs(20);
+/// During the failover, so many partitions get a record each second.
+const BUSY_PARTITIONS: i32 = 1000;
 
 pub fn measure(run: &mut Run<'_>) -> Outcome {
     let each = i32::try_from(run.options.partitions / run.options.topics)?;
@@ -19,6 +20,7 @@ pub fn measure(run: &mut Run<'_>) -> Outcome {
     let topics: Vec<Shape> = (0..run.options.topics * run.times).map(topic).collect();
     let mut cluster = start(SERVERS, &[])?;
     let outcome = fill(run, &cluster, &topics).and_then(|()| lose_servers(run, &mut cluster, &topics));
+    run.note("sessions lost", cluster.count_in_logs("the session with the coordinator has expired") as f64);
     if let Some(dir) = &run.options.logs {
         cluster.keep_logs(dir)?;
     }
@@ -49,22 +51,30 @@ fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
 }
 
 fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> Outcome {
-    rustix::fs::sync();
-    std::thread::sleep(SETTLING);
     let victim = cluster.controller(0)? - 1;
     let (stopped, survivor) = ((victim + 1) % SERVERS, (victim + 2) % SERVERS);
-    run.time("the controller killed, to all led by others", || {
-        cluster.kill(victim);
-        wait(cluster, survivor, topics, is_led_without(victim))
+    let (bootstrap, is_over) = (cluster.bootstrap(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            block_on(produce_until(&bootstrap, &topics[0], &is_over)).map_err(|error| error.to_string())
+        });
+        std::thread::sleep(Duration::from_secs(2));
+        let failover = run.time("the controller killed under load, to all led by others", || {
+            cluster.kill(victim);
+            wait(cluster, survivor, topics, is_led_without(victim))
+        });
+        is_over.store(true, Ordering::Relaxed);
+        load.join().expect("the producer doesn't panic")?;
+        failover
     })?;
     run.time("from then until it is in no ISR", || {
         wait(cluster, survivor, topics, |topic_state| topic_state.most_in_sync < SERVERS)
     })?;
     run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
+    run.time("from then to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
     if run.options.only_failover {
         return Ok(());
     }
-    run.time("from then to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
     run.time("a server stopped, to its exit and all led by others", || {
         cluster.stop(stopped)?;
         wait(cluster, survivor, topics, is_led_without(stopped))
@@ -90,6 +100,19 @@ fn wait(
 ) -> Outcome {
     for Shape { topic, .. } in topics {
         cluster.wait(observer, topic, topic, &condition)?;
+    }
+    Ok(())
+}
+
+async fn produce_until(bootstrap: &str, topic: &Shape, is_over: &AtomicBool) -> Outcome {
+    let (producer, name) =
+        (Producer::new(ProducerConfig::new(bootstrap)), TopicName::new(topic.topic.as_str()));
+    let record = Message { value: Some(vec![7; RECORD_BYTES].into()), ..Message::default() };
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / BUSY_PARTITIONS.unsigned_abs());
+    let partitions = (0..topic.partitions.min(BUSY_PARTITIONS)).cycle().map(PartitionId::new);
+    for partition in partitions.take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        ticks.tick().await;
+        drop(producer.queue(&name, Some(partition), &record).await?);
     }
     Ok(())
 }

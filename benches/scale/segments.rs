@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use loggos_benches::load::{self, TIMEOUT};
+use loggos_benches::raw_disk::evict;
 use loggos_client::admin::{ConfigChange, ConfigOwner};
 use loggos_client::{Admin, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName, TopicPartition};
 use loggos_registry::clock;
 
-use crate::backlog::evict;
 use crate::sparse_log::{MARKERS, SparseLog};
 use crate::{Outcome, Run, block_on, shape, start};
 

@@ -28,15 +28,18 @@ pub struct Requests {
 impl Requests {
     /// For each partition, a Produce with `acks=all` and one batch of this many records.
     pub fn produce(shape: &Shape, records: usize) -> io::Result<Self> {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        let timestamp = Timestamp::new((load::unix_nanos() / 1_000_000) as i64);
-        for value in incompressible(records * shape.record_bytes).chunks(shape.record_bytes) {
-            builder.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
-        }
-        let batch = builder.build().to_bytes();
-        let frame = |partition| {
-            let data =
-                PartitionProduceData::default().with_index(partition).with_records(Some(batch.clone()));
+        let batch = batch(shape, records, None);
+        Self::of_batches(shape, (0..shape.partitions).map(|partition| (partition, batch.clone())))
+    }
+
+    /// So many such requests for the first partition, in which all keys differ.
+    pub fn keyed(shape: &Shape, records: usize, count: usize) -> io::Result<Self> {
+        Self::of_batches(shape, (0..count).map(|number| (0, batch(shape, records, Some(number * records)))))
+    }
+
+    fn of_batches(shape: &Shape, batches: impl Iterator<Item = (i32, Bytes)>) -> io::Result<Self> {
+        let frame = |(partition, batch)| {
+            let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
             let topic =
                 TopicProduceData::default().with_name(name(&shape.topic)).with_partition_data(vec![data]);
             let request = ProduceRequest::default()
@@ -45,10 +48,7 @@ impl Requests {
                 .with_topic_data(vec![topic]);
             encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
         };
-        Ok(Self {
-            frames: (0..shape.partitions).map(frame).collect::<io::Result<_>>()?,
-            check: is_acknowledged,
-        })
+        Ok(Self { frames: batches.map(frame).collect::<io::Result<_>>()?, check: is_acknowledged })
     }
 
     /// A request that writes nothing.
@@ -95,6 +95,22 @@ impl Requests {
         }
         Ok(latencies)
     }
+}
+
+fn batch(shape: &Shape, records: usize, first_key: Option<usize>) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let timestamp = Timestamp::new((load::unix_nanos() / 1_000_000) as i64);
+    for (number, value) in incompressible(records * shape.record_bytes).chunks(shape.record_bytes).enumerate()
+    {
+        let key = first_key.map(|first| (first + number).to_be_bytes());
+        builder.push(&RecordView {
+            key: key.as_ref().map(|key| &key[..]),
+            value: Some(value),
+            headers: &[],
+            timestamp,
+        });
+    }
+    builder.build().to_bytes()
 }
 
 fn is_acknowledged(frame: Bytes) -> io::Result<()> {

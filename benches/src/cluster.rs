@@ -132,6 +132,15 @@ impl Cluster {
         })
     }
 
+    /// How often the servers have logged `text`.
+    pub fn count_in_logs(&self, text: &str) -> usize {
+        self.servers
+            .iter()
+            .flat_map(|server| fs::read_to_string(server.log()))
+            .map(|log| log.matches(text).count())
+            .sum()
+    }
+
     /// Copies the servers' logs into `dir`, a file for each.
     pub fn keep_logs(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir)?;

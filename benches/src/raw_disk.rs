@@ -58,3 +58,33 @@ pub fn overwrite_latencies(dir: &Path, count: usize) -> io::Result<Latencies> {
     }
     Ok(latencies)
 }
+
+/// Latencies of `count` appends that arrive one per `interval`. Those that wait share a write and its sync.
+pub fn append_latencies(dir: &Path, bytes: usize, count: u32, interval: Duration) -> io::Result<Latencies> {
+    let file =
+        FsDisk.open(&dir.join("raw"), OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+    let (content, mut latencies, began) = (incompressible(bytes), load::latencies(), Instant::now());
+    let mut next = 0;
+    while next < count {
+        std::thread::sleep((interval * next).saturating_sub(began.elapsed()));
+        let arrived = next..(began.elapsed().div_duration_f64(interval) as u32 + 1).clamp(next + 1, count);
+        file.write_all_at(&vec![IoSlice::new(&content); arrived.len()], u64::from(next) * bytes as u64)?;
+        file.sync_data()?;
+        next = arrived.end;
+        for number in arrived {
+            latencies.saturating_record(began.elapsed().saturating_sub(interval * number).as_micros() as u64);
+        }
+    }
+    Ok(latencies)
+}
+
+/// Drops a directory's files from the page cache.
+pub fn evict(dir: &Path) -> io::Result<()> {
+    for entry in dir.read_dir()? {
+        let file = std::fs::File::open(entry?.path())?;
+        // Dirty pages would stay.
+        file.sync_data()?;
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    }
+    Ok(())
+}
