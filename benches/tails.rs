@@ -85,7 +85,8 @@ const WORK: [(&str, usize, Work); 5] = [
 fn main() {
     let options = Options::parse();
     in_turn(options.runs, &options.kinds, Kind::name, |kind, figures| {
-        [1, 3].into_iter()
+        [1, 3]
+            .into_iter()
             .try_for_each(|servers| measure(kind, servers, &options, figures))
             .map_err(|error| error.to_string())
     });

@@ -46,7 +46,6 @@ fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
             .try_for_each(|topic| load::produce(&bootstrap, topic, topic.partitions as u64).map(drop))?)
     })?;
     run.note("memory of each replica, KiB", (cluster.memory_mib() - empty) * 1024.0 / count / SERVERS as f64);
-    run.note_idle_cpu(cluster);
     Ok(())
 }
 
@@ -72,6 +71,11 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
     })?;
     run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
     run.time("from then to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
+    cluster.stop(victim)?;
+    wait(cluster, survivor, topics, |topic_state| topic_state.most_in_sync < SERVERS)?;
+    run.time("started after a checkpoint, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
+    run.time("from that to all in sync", || wait(cluster, survivor, topics, TopicState::is_healthy))?;
+    run.note_idle_cpu(cluster);
     if run.options.only_failover {
         return Ok(());
     }

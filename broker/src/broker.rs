@@ -29,10 +29,10 @@ use crate::facts::Collector;
 use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
-use crate::lifecycle::controlled_shutdown;
 use crate::lifecycle::identity::{Identity, IdentityFiles};
 use crate::lifecycle::join::{self, Joined, Startup};
 use crate::lifecycle::registration::{LeaseRenewer, Registration};
+use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, View};
@@ -241,6 +241,7 @@ impl Wiring {
     fn start_replicas(&self, tasks: &mut Tasks) {
         let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
         tasks.spawn("leader-changes", follow(metadata.clone(), table.clone()));
+        tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone()));
         tasks.spawn("retention", expire(table.clone(), registry.clone()));
         tasks.spawn("producer-expiry", expire_producers(table.clone()));
         tasks.spawn("scrubber", crate::scrubber::run(table.clone()));
@@ -483,6 +484,7 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOption
         journal_bytes: configs.loggos_journal_bytes,
         checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),
+        defer_from: deferred_logs::DEFER_FROM,
         inline: false,
     }
 }
@@ -498,6 +500,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     let dir = tasks::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
     tracing::info!(
         logs = dir.logs().len(),
+        deferred = dir.deferred().len(),
         elapsed_ms = began.elapsed().as_millis() as u64,
         "logs recovered"
     );
@@ -562,9 +565,10 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
 async fn expire(table: Arc<Table>, registry: Registry) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
-        share_delivery::holds::refresh(&registry, &table, &table.all()).await;
+        let partitions = table.all();
+        share_delivery::holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table.expire()).await;
+        let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
     }
 }
 

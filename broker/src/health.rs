@@ -154,7 +154,7 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
 /// Whether a broker's replicas are in sync, so that a rolling restart may go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaSync {
-    /// The broker has just started, or is not registered.
+    /// The broker is still recovering logs, or is not registered.
     Unknown,
     /// Some replicas are outside the ISR of a partition that has a leader.
     Behind {
@@ -185,8 +185,12 @@ pub async fn run(
         states.update(&counted, &view, me, min_isr);
         let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
         set_gauges(&states, &view, facts.has_quorum());
+        let deferred = table.dir().deferred().len();
+        let recovering =
+            (deferred > 0).then(|| format!("broker {me} has yet to recover {deferred} of its logs"));
         sync.send_replace(match states.out_of_sync.len() {
             _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
+            0 if deferred > 0 => ReplicaSync::Unknown,
             0 => ReplicaSync::InSync,
             count => ReplicaSync::Behind { count, partitions: list(states.out_of_sync.iter()) },
         });
@@ -199,7 +203,7 @@ pub async fn run(
         if let Some(message) = shared.as_ref().filter(|message| !PROBLEMS.lock().contains(message)) {
             tracing::warn!("{message}");
         }
-        *PROBLEMS.lock() = leaderless.iter().cloned().chain(slow).chain(shared).collect();
+        *PROBLEMS.lock() = leaderless.iter().cloned().chain(slow).chain(shared).chain(recovering).collect();
         // Elections take time, so only a problem that lasts for two checks is logged.
         if leaderless == before && leaderless != logged {
             match &leaderless {
@@ -217,7 +221,7 @@ pub async fn run(
                 }
                 tokio::time::sleep(pause).await;
             }
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(if deferred > 0 { DEBOUNCE } else { INTERVAL }) => {}
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds corruption in data that nobody reads: rereads all logs from the disk after each start, and then
 //! every few hours. `repair` handles what it finds.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,8 +65,9 @@ impl Scrubber {
         self.rate().await;
         let table = Arc::clone(&self.table);
         let interrupted = spawn_blocking(move || table.dir().scrub_position()).await.ok().flatten();
-        let logs = self.table.dir().logs().into_iter();
-        let starts = logs.map(|log| (log.id().topic_id, log.id().partition, Offset::ZERO)).collect();
+        let mut logs = BTreeSet::from_iter(self.table.dir().deferred());
+        logs.extend(self.table.dir().logs().iter().map(|log| (log.id().topic_id, log.id().partition)));
+        let starts = logs.into_iter().map(|(topic, partition)| (topic, partition, Offset::ZERO)).collect();
         self.saved_at = Instant::now();
         let mut failed: Vec<ScrubPosition> = Vec::new();
         for start in order(starts, interrupted) {
@@ -87,6 +89,9 @@ impl Scrubber {
         let (mut end, mut surveyed) = (None, None);
         loop {
             let rate = self.rate().await;
+            if self.table.dir().is_deferred(topic_id, partition) {
+                return Some((topic_id, partition, at));
+            }
             let log = self.table.dir().log(topic_id, partition)?;
             // A log can grow faster than it is scrubbed.
             if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {

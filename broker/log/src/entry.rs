@@ -166,6 +166,13 @@ pub(super) struct Replica {
     pub incarnation: u64,
 }
 
+impl Replica {
+    /// All incarnations of a topic partition.
+    pub(super) const fn all_of(topic_id: TopicId, partition: PartitionId) -> std::ops::RangeInclusive<Self> {
+        Self { topic_id, partition, incarnation: 0 }..=Self { topic_id, partition, incarnation: u64::MAX }
+    }
+}
+
 /// Whether an entry is of a kind that a later version has added.
 pub(super) fn is_newer(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|kind| *kind > FRAGMENT)

@@ -132,7 +132,19 @@ fn write(
     let deadline = Instant::now() + wait;
     let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
         // This topic is listed even without a replica, so a retry would never end.
-        if topic.as_str() == offsets_topic::TOPIC { ErrorCode::INVALID_TOPIC_EXCEPTION } else { absent.code }
+        let is_deferred = || {
+            context
+                .metadata
+                .view()
+                .topics
+                .get(topic)
+                .is_some_and(|found| context.table.dir().is_deferred(found.id, partition))
+        };
+        if topic.as_str() == offsets_topic::TOPIC && !is_deferred() {
+            ErrorCode::INVALID_TOPIC_EXCEPTION
+        } else {
+            absent.code
+        }
     })?;
     let mut ticket = partition.appender.append_marker(marker, source, clock::now())?;
     Ok(async move { ticket.acknowledged(deadline).await }.boxed())

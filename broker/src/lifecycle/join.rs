@@ -13,6 +13,7 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::deferred_logs;
 use super::duplicate_id;
 use super::identity::{Found, Identity, IdentityFiles, Rejection};
 use super::incarnations::Incarnations;
@@ -22,12 +23,15 @@ use super::replaced_directory::Distrusted;
 use crate::error::{BrokerError, IdentityError};
 use crate::listeners::ListenerSpec;
 use crate::log::LogDir;
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, View};
 use crate::options::BrokerOptions;
+use crate::tasks;
 
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a view from before the registration may take to show it.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 /// Nodes that Kafka makes, and Loggos doesn't.
 const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
@@ -46,8 +50,7 @@ pub struct Startup<'a> {
     pub listeners: &'a [ListenerSpec],
     pub token_digest: String,
     pub trust: &'a Trust,
-    /// Its logs, recovered.
-    pub dir: &'a LogDir,
+    pub dir: &'a Arc<LogDir>,
 }
 
 /// Connects while the logs are recovered, and keeps the session until then: a broker's lasts for less than a
@@ -63,19 +66,23 @@ pub async fn connect_during<T, E>(
     };
     let connecting = async {
         let registry = connecting.await?;
-        let renewing = async {
-            loop {
-                tokio::time::sleep(RENEW_PAUSE).await;
-                let _ = registry.session().touch().await;
-            }
-        };
-        tokio::select! {
-            _ = recovered => {}
-            () = renewing => {}
-        }
+        let _ = renewing(&registry, recovered).await;
         Ok(registry)
     };
     tokio::join!(recovering, connecting)
+}
+
+async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
+    let renewals = async {
+        loop {
+            tokio::time::sleep(RENEW_PAUSE).await;
+            let _ = registry.session().touch().await;
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = renewals => never,
+    }
 }
 
 /// Joins the cluster. Retries while the ensemble forms, elects a leader or expires the session of a stalled
@@ -108,7 +115,7 @@ async fn try_join(
     reject_kafkas_tree(registry).await?;
     let files = IdentityFiles::new(&options.data_dir);
     // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
-    let may_choose = options.local_coordinator.is_some() && start.dir.logs().is_empty();
+    let may_choose = options.local_coordinator.is_some() && start.dir.is_empty();
     let chosen = options.cluster_id.clone().filter(|_| may_choose);
     let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
     let cluster_id = registry.ensure_roots(&fresh).await?;
@@ -130,7 +137,7 @@ async fn try_join(
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
     let (incarnations, is_newcomer) =
-        incarnations(&found, id, !start.dir.logs().is_empty(), *assigned == Some(id), name);
+        incarnations(&found, id, !start.dir.is_empty(), *assigned == Some(id), name);
     // A directory that never had this id yields to the broker that has it.
     if is_newcomer && found.rejection.is_some_and(|rejection| rejection.broker_id == id) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
@@ -139,13 +146,33 @@ async fn try_join(
     let registration = registration(start, identity.clone());
     registration.end_previous(registry).await?;
     files.prepare(&identity)?;
-    let registered = registration.register(registry, &Distrusted::at_start(start.dir)).await;
+    let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
+    let mut early = None;
+    if !start.dir.deferred().is_empty() {
+        let (dir, view) = (Arc::clone(start.dir), early.insert(read_metadata().await?).view());
+        let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
+        renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)??;
+    }
+    let corrupt = Distrusted::at_start(start.dir);
+    if early.is_some()
+        && !(corrupt.is_empty() && identity.incarnations.contains(&registry.number(id).await?.life))
+    {
+        // The registration changes partition states, which the first view must show.
+        early = None;
+    }
+    let registered = registration.register(registry, &corrupt).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
         files.record_rejection(Rejection { broker_id: id });
     }
     let (epoch, session) = registered?;
     files.commit()?;
-    let metadata = Metadata::start(registry.clone(), cluster_id, &options.configs).await?;
+    let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
+    let metadata = match early {
+        Some(early) if renewing(registry, early.wait_for(VIEW_TIMEOUT, is_registered)).await.is_some() => {
+            early
+        }
+        _ => read_metadata().await?,
+    };
     start.dir.clear_suspicion()?;
     Ok(Joined { registration, epoch, session, metadata })
 }

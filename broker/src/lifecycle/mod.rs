@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `join` | finds the broker's id and registers it at startup |
+//! | [`deferred_logs`] | the logs that are recovered after the log directory is open |
 //! | `identity` | the identity file in the data directory |
 //! | [`incarnations`] | which incarnations of the broker a data directory has the data of |
 //! | `previous_session` | the session that a restart after a crash may close |
@@ -12,6 +13,7 @@
 //! | `controlled_shutdown` | moves leadership to other brokers before a stop |
 
 pub(crate) mod controlled_shutdown;
+pub mod deferred_logs;
 mod duplicate_id;
 pub(crate) mod identity;
 pub mod incarnations;

@@ -120,7 +120,10 @@ impl Shares {
             if entries.len() >= UNKNOWN_PARTITIONS_MAX
                 && !entries.contains_key(&key)
                 && entries.len()
-                    >= *limit.get_or_insert_with(|| self.table.all().len() + UNKNOWN_PARTITIONS_MAX)
+                    >= *limit.get_or_insert_with(|| {
+                        self.table.view().replica_counts.get(&self.table.me()).map_or(0, |counts| counts.all)
+                            + UNKNOWN_PARTITIONS_MAX
+                    })
             {
                 let message = "the session names too many partitions that this broker doesn't have";
                 return Err(Failure::new(ErrorCode::INVALID_REQUEST, message));

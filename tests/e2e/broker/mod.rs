@@ -7,6 +7,7 @@ mod bad_input;
 mod cluster_admin;
 mod configs;
 mod coordinator_outage;
+mod deferred_logs;
 mod describe_requests;
 mod direct_reads;
 #[cfg(feature = "librdkafka-tests")]

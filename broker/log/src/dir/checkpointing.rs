@@ -90,13 +90,15 @@ impl Inner {
             let records: Vec<_> = {
                 // Logs that were created meanwhile are skipped, as are deleted ones. Both lists are sorted.
                 let mut rest = changed.iter().peekable();
-                let logs = self.logs.read();
+                // In this order, because a log joins the others before it stops being deferred.
+                let mut replicas = self.deferred.replicas.read().clone();
+                replicas.extend(self.logs.read().keys());
                 let record = |replica: &Replica| {
                     while rest.next_if(|one| one.log.id().replica() < *replica).is_some() {}
                     let now = rest.next_if(|one| one.log.id().replica() == *replica).map(|one| &one.now);
                     now.or_else(|| recorded.get(replica)).map(|known| &known.record)
                 };
-                logs.keys().filter_map(record).collect()
+                replicas.iter().filter_map(record).collect()
             };
             Checkpoint::write(self.disk.as_ref(), &self.path, lsn, records).map_err(failed)?;
         }

@@ -10,6 +10,7 @@
 //! ```
 
 mod checkpointing;
+mod deferred;
 mod maintenance;
 mod probing;
 mod remover;
@@ -69,6 +70,8 @@ pub struct LogDirOptions {
     pub checkpoint_interval: Duration,
     /// The most segment files that are open at once, except for those in use.
     pub open_files: usize,
+    /// With so many logs, those without journal entries are left to [`LogDir::recover`].
+    pub defer_from: usize,
     /// Everything in the caller's thread: for simulations.
     pub inline: bool,
 }
@@ -81,6 +84,7 @@ impl Default for LogDirOptions {
             bypass_bytes: None,
             checkpoint_interval: Duration::from_secs(60),
             open_files: 1024,
+            defer_from: usize::MAX,
             inline: false,
         }
     }
@@ -103,6 +107,7 @@ struct Inner {
     structure: Mutex<u64>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
+    deferred: deferred::Deferred,
     /// The logs whose directories recovery has left as the last checkpoint synced them.
     untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is written.
@@ -141,8 +146,7 @@ impl LogDir {
         };
         let fence = fence.unwrap_or_default();
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
-        let mut recovery =
-            Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options.inline)?;
+        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         let journal = replay_journal(&disk, path, options, from, &mut recovery)?;
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
@@ -152,17 +156,20 @@ impl LogDir {
             // The last process may have ended before an erasure.
             commit.erasure.request();
         }
-        let Recovered { logs, untouched, changed, needs_checkpoint, tails } = recovery.finish(&commit)?;
+        let Recovered { logs, deferred, untouched, changed, needs_checkpoint, tails } =
+            recovery.finish(&commit)?;
+        let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
         let inner = Arc::new(Inner {
             remover: remover::Remover::new(Arc::clone(&disk)),
-            structure: Mutex::new(logs.keys().map(|replica| replica.incarnation).max().unwrap_or(0)),
+            structure: Mutex::new(incarnations.max().unwrap_or(0)),
             disk,
             files,
             path: path.to_owned(),
             options,
             commit,
             logs: RwLock::new(logs),
-            recorded: Mutex::new(BTreeMap::new()),
+            deferred: deferred::Deferred::new(deferred.keys().copied().collect()),
+            recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
             checkpointing: Mutex::new(()),
             probing: probing::Probing::default(),
@@ -193,10 +200,6 @@ impl LogDir {
         [JOURNAL, checkpoint::FILE]
             .iter()
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
-    }
-
-    pub fn logs(&self) -> Vec<Arc<Log>> {
-        self.inner.logs.read().values().cloned().collect()
     }
 
     pub(crate) fn files(&self) -> &Arc<OpenFiles> {
@@ -289,6 +292,7 @@ impl LogDir {
         if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();
         }
+        let _recovering = self.inner.deferred.recovering.lock();
         for log in self.logs() {
             log.flush();
             log.core.close();

@@ -13,11 +13,28 @@ use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 const DELETED_AT_ONCE: usize = 10_000;
 
 impl LogDir {
-    /// The open log of a topic partition.
+    /// All but the [deferred](Self::deferred) ones.
+    pub fn logs(&self) -> Vec<Arc<Log>> {
+        let mut logs: Vec<_> = self.inner.logs.read().values().cloned().collect();
+        logs.retain(|log| !self.inner.deferred.contains(&log.id().replica()));
+        logs
+    }
+
+    /// Whether it has no log, deferred or not.
+    pub fn is_empty(&self) -> bool {
+        self.inner.deferred.replicas.read().is_empty() && self.inner.logs.read().is_empty()
+    }
+
+    /// The open log of a topic partition, unless it is deferred.
     pub fn log(&self, topic_id: TopicId, partition: PartitionId) -> Option<Arc<Log>> {
-        let replica = |incarnation| Replica { topic_id, partition, incarnation };
+        if self.is_deferred(topic_id, partition) {
+            return None;
+        }
         let logs = self.inner.logs.read();
-        logs.range(replica(0)..=replica(u64::MAX)).map(|(_, log)| log).rfind(|log| !log.is_closed()).cloned()
+        logs.range(Replica::all_of(topic_id, partition))
+            .map(|(_, log)| log)
+            .rfind(|log| !log.is_closed())
+            .cloned()
     }
 
     /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
@@ -120,7 +137,8 @@ impl Inner {
     /// Removes what an older topic of this name left at a new log's path.
     fn clear(&self, id: &LogId) -> Result<(), LogError> {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
+        let in_use =
+            |replica: &Replica| self.deferred.contains(replica) || self.logs.read().contains_key(replica);
         let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
         self.remover.failed.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
         Ok(())

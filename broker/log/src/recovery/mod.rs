@@ -13,14 +13,15 @@ use loggos_protocol::ids::{Offset, Timestamp, TopicName};
 use loggos_storage::disk::OpenMode;
 use loggos_storage::journal::{Lsn, Replayed};
 
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{Checkpoint, LogRecord};
 use crate::commit::Commit;
 use crate::entry::{self, Change, Replica};
 use crate::open_files::OpenFiles;
 use crate::replica_dir::{self, DELETED_SUFFIX, ReplicaFile};
 use crate::restore::{Recovering, open_segments};
-use crate::{Log, LogError, LogId, parallel, replay_fence};
+use crate::{Log, LogDirOptions, LogError, LogId, parallel, replay_fence};
 use one_log::Listed;
+pub(super) use one_log::recover;
 
 /// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before
 /// recovery changes anything that shows this, and stays until the broker has left the ISRs.
@@ -42,6 +43,10 @@ pub(super) struct Recovery {
     /// Whether everything happens in the caller's thread.
     inline: bool,
     logs: BTreeMap<Replica, Box<Recovering>>,
+    /// The checkpoint's logs whose directories are not visited yet.
+    deferred: BTreeMap<Replica, LogRecord>,
+    /// The journal entries that were read for some of them.
+    awaiting_load: BTreeMap<Replica, Vec<Change>>,
     /// The bytes of the journal that were read since the pending entries were last replayed.
     pending_bytes: usize,
     /// Whether the logs were all found as the checkpoint and the journal describe them, or longer.
@@ -72,7 +77,9 @@ pub(super) struct Recovery {
 
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
-    /// Those whose directories need no sync.
+    /// The others, for which the journal has nothing.
+    pub(super) deferred: BTreeMap<Replica, LogRecord>,
+    /// The logs whose directories need no sync.
     pub(super) untouched: BTreeSet<Replica>,
     /// Whether anything is to be made durable.
     pub(super) changed: bool,
@@ -98,7 +105,7 @@ impl Recovery {
         checkpoint: Found,
         fence: Lsn,
         now: Timestamp,
-        inline: bool,
+        LogDirOptions { inline, defer_from, .. }: LogDirOptions,
     ) -> Result<Self, LogError> {
         let failed = |error| LogError::io("list", path, error);
         let mut recovery = Self {
@@ -106,6 +113,8 @@ impl Recovery {
             path: path.to_owned(),
             inline,
             logs: BTreeMap::new(),
+            deferred: BTreeMap::new(),
+            awaiting_load: BTreeMap::new(),
             pending_bytes: 0,
             is_plain: true,
             listed: HashMap::new(),
@@ -125,14 +134,17 @@ impl Recovery {
         let is_corrupt = matches!(checkpoint, Found::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
-            let files = Arc::clone(&recovery.files);
-            for loaded in parallel::map(checkpoint.logs, inline, |record| one_log::load(&files, path, record))
-            {
-                let Some((log, was_there)) = loaded? else { continue };
-                recovery.untouched.extend(was_there.then(|| log.id.replica()));
-                recovery.is_plain &= was_there;
-                recovery.insert(log);
-            }
+            let (is_many, mut due) = (checkpoint.logs.len() >= defer_from, Vec::new());
+            let records = checkpoint.logs.into_iter().filter_map(|record| {
+                let replica = record.id()?.replica();
+                recovery
+                    .owners
+                    .insert(replica_dir::path_of(path, &record.topic, record.partition).into(), replica);
+                due.extend((!is_many || !record.integrity.is_sound()).then_some(replica));
+                Some((replica, record))
+            });
+            recovery.deferred = records.collect();
+            recovery.load(due)?;
         }
         let entries = recovery.files.disk().list_measuring(path, |_| false).map_err(failed)?;
         for entry in entries.into_iter().filter(|entry| entry.is_dir) {
@@ -161,6 +173,27 @@ impl Recovery {
         Ok(Self { listed, ..recovery })
     }
 
+    /// Visits the directories of these logs, unless that is done.
+    fn load(&mut self, replicas: Vec<Replica>) -> Result<(), LogError> {
+        let records: Vec<_> = replicas.iter().filter_map(|replica| self.deferred.remove(replica)).collect();
+        let loaded: Vec<_> =
+            parallel::map(records, self.inline, |record| one_log::load(&self.files, &self.path, record))
+                .collect();
+        for loaded in loaded {
+            let (mut log, was_there) = loaded?;
+            log.pending = self.awaiting_load.remove(&log.id.replica()).unwrap_or_default();
+            self.untouched.extend((was_there && log.pending.is_empty()).then(|| log.id.replica()));
+            self.is_plain &= was_there;
+            self.logs.insert(log.id.replica(), log);
+        }
+        Ok(())
+    }
+
+    /// The same during the replay, whose end reports an error.
+    fn load_for_replay(&mut self, replicas: Vec<Replica>) {
+        self.failure = self.failure.take().or(self.load(replicas).err());
+    }
+
     /// Marks the log directory as suspect, and scans the directories that nothing describes.
     fn suspect(&mut self) -> Result<(), LogError> {
         self.mark_suspect()?;
@@ -187,6 +220,7 @@ impl Recovery {
 
     /// Notes that the journal may lack entries here, of any log.
     pub(super) fn lose_entries(&mut self) -> Result<(), LogError> {
+        self.load(self.deferred.keys().copied().collect())?;
         self.redo_pending();
         self.suspect()?;
         self.has_lost_entries = true;
@@ -290,6 +324,7 @@ impl Recovery {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {
             (Some(log), _) if log.since >= lsn => true,
+            (None, _) if let Some(record) = self.deferred.get(&replica) => record.since >= lsn,
             // A scan of the directories can't show these.
             (_, Change::LogStart(_) | Change::Delete) => false,
             (Some(log), _) => is_fenced && log.is_adopted,
@@ -307,6 +342,16 @@ impl Recovery {
 
     fn redo(&mut self, replica: Replica, change: Change) {
         assert!(!self.is_newer, "nothing is replayed after an entry of a later version");
+        if self.deferred.contains_key(&replica) {
+            if !matches!(change, Change::Create(_) | Change::Delete) {
+                return self
+                    .awaiting_load
+                    .entry(replica)
+                    .or_insert_with(|| Vec::with_capacity(1))
+                    .push(change);
+            }
+            self.load_for_replay(vec![replica]);
+        }
         self.untouched.remove(&replica);
         if let Change::Create(topic) = change {
             self.create(replica, &topic);
@@ -329,13 +374,15 @@ impl Recovery {
 
     fn redo_pending(&mut self) {
         if std::mem::take(&mut self.pending_bytes) > 0 {
+            self.load_for_replay(self.awaiting_load.keys().copied().collect());
             let mut logs: Vec<_> = self.logs.values_mut().filter(|log| !log.pending.is_empty()).collect();
             parallel::for_each(&mut logs, self.inline, |log| one_log::redo(&self.files, log, self.now));
         }
     }
 
     fn create(&mut self, replica: Replica, topic: &str) {
-        if self.logs.contains_key(&replica) {
+        // After a failed load, a known log would pass for a new one.
+        if self.logs.contains_key(&replica) || self.failure.is_some() {
             return;
         }
         let id = LogId {
@@ -348,6 +395,7 @@ impl Recovery {
         // An older incarnation of the same name was deleted, in the journal or before it.
         if let Some(older) = self.owners.get(dir.as_os_str()) {
             self.logs.remove(older);
+            self.deferred.remove(older);
         }
         let disk = self.files.disk().as_ref();
         let listed = match self.listed.remove(dir.as_os_str()).filter(|listed| listed.replica == replica) {
@@ -356,7 +404,9 @@ impl Recovery {
         };
         let made = listed.and_then(|listed| {
             if listed.is_none() {
-                replica_dir::clear(disk, &dir, |other| self.logs.contains_key(other))?;
+                replica_dir::clear(disk, &dir, |other| {
+                    self.logs.contains_key(other) || self.deferred.contains_key(other)
+                })?;
                 replica_dir::create(disk, &self.path, &id)?;
             }
             Ok(listed)
@@ -409,9 +459,7 @@ impl Recovery {
                 Some(error) => return Err(error),
                 None => {}
             }
-            // The name of a later segment, or its removal, is yet to be synced.
-            let last = log.segments.last();
-            if last.is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location) {
+            if one_log::needs_directory_sync(&log) {
                 self.untouched.remove(&replica);
             }
             self.is_plain &= !log.has_scanned;
@@ -431,9 +479,7 @@ impl Recovery {
             }
             self.is_plain &= !has_changed && log.integrity.is_sound();
             self.kept |= has_tail || log.integrity.certain_end.is_some();
-            if let Some(segment) = log.segments.iter().find(|segment| segment.lost_from().is_some()) {
-                return Err(LogError::Full { path: segment.path().to_owned() });
-            }
+            one_log::check_written(&log)?;
             let log = log.into_log(&self.files, commit);
             tails.extend(has_tail.then(|| Tail { log: Arc::clone(&log), from: location }));
             logs.push((replica, log));
@@ -443,9 +489,10 @@ impl Recovery {
             // The next checkpoint must name a position that the journal has.
             commit.changes(Vec::new())?;
         }
-        let Self { untouched, changed, kept, is_plain, is_suspect, .. } = self;
+        let Self { deferred, untouched, changed, kept, is_plain, is_suspect, .. } = self;
         Ok(Recovered {
             logs: logs.into_iter().collect(),
+            deferred,
             untouched,
             changed: changed || kept,
             needs_checkpoint: kept,

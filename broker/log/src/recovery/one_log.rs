@@ -43,8 +43,8 @@ pub(super) fn load(
     files: &Arc<OpenFiles>,
     path: &Path,
     record: LogRecord,
-) -> Result<Option<(Box<Recovering>, bool)>, LogError> {
-    let Some(id) = record.id() else { return Ok(None) };
+) -> Result<(Box<Recovering>, bool), LogError> {
+    let id = record.id().expect("a record without an id is dropped when it is read");
     let dir = replica_dir::path_of(path, id.topic.as_str(), id.partition);
     let (segments, was_there) = match open_segments(files, &dir) {
         Ok(segments) => (segments, true),
@@ -92,7 +92,39 @@ pub(super) fn load(
         integrity: record.integrity,
         ..Recovering::new(id, dir, segments, record.start, record.since)
     };
-    Ok(Some((Box::new(log), was_there)))
+    Ok((Box::new(log), was_there))
+}
+
+/// Recovers a log for which the journal has nothing. Also returns whether it needs a checkpoint before it is
+/// served, because it is not as the last one describes it.
+pub(crate) fn recover(
+    files: &Arc<OpenFiles>,
+    path: &Path,
+    record: LogRecord,
+    now: Timestamp,
+) -> Result<(Box<Recovering>, bool), LogError> {
+    let (mut log, was_there) = load(files, path, record)?;
+    let (end, has_new_names) = (log.end, !was_there || needs_directory_sync(&log));
+    let has_changed = log.finish(files, now)?;
+    check_written(&log)?;
+    if has_new_names || has_changed {
+        for dir in [&log.dir, path] {
+            files.disk().sync_dir(dir).map_err(|error| LogError::io("sync", dir, error))?;
+        }
+    }
+    let needs_checkpoint = has_changed || log.end != end || !log.integrity.is_sound();
+    Ok((log, needs_checkpoint))
+}
+
+/// Whether the name of a later segment, or its removal, may be yet to be synced.
+pub(super) fn needs_directory_sync(log: &Recovering) -> bool {
+    log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
+}
+
+/// Fails if a full disk may have dropped what recovery has written.
+pub(super) fn check_written(log: &Recovering) -> Result<(), LogError> {
+    let lost = log.segments.iter().find(|segment| segment.lost_from().is_some());
+    lost.map_or(Ok(()), |segment| Err(LogError::Full { path: segment.path().to_owned() }))
 }
 
 /// Replays a log's pending journal entries.

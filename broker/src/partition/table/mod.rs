@@ -246,12 +246,12 @@ impl Table {
         }
     }
 
-    /// Applies retention to all partitions. Waits for the disk.
-    pub fn expire(&self) {
+    /// Applies retention to partitions whose holds are known. Waits for the disk.
+    pub fn expire(&self, partitions: Vec<Arc<Partition>>) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
         self.dir.expire_strays(expiry_time());
         let mut blocked = Vec::new();
-        for partition in self.all() {
+        for partition in partitions.into_iter().filter(|partition| !partition.is_closed()) {
             partition.log().segments().learn_times();
             partition.retention.expire();
             blocked.extend(

@@ -69,6 +69,23 @@ impl Table {
         }
     }
 
+    /// Adds replicas whose logs were deferred, or sets them aside if they are unassigned. Waits for the disk.
+    pub fn add_recovered(&self, recovered: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
+        let _applying = self.applying.lock();
+        let (view, mut topics, mut unassigned) = (self.view(), Vec::new(), Vec::new());
+        for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
+            let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
+            unassigned.extend(lost.filter_map(|(topic, id)| self.dir.log(*topic, *id)));
+            topics.extend(view.topic_by_id(of_topic[0].0).map(|topic| {
+                let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
+                ChangedTopic { topic, partitions: partitions.collect() }
+            }));
+        }
+        self.create_missing(topics)?;
+        self.delete(unassigned, &view, &view)?;
+        self.dir.set_aside(&mut self.strays.lock())
+    }
+
     fn count_leaders(&self, is_whole: bool, replaced: &[ChangedTopic<'_>], changed: &[ChangedTopic<'_>]) {
         let mut leaders = self.leaders.lock();
         if is_whole {
@@ -107,7 +124,11 @@ impl Table {
     fn create_missing(&self, mut topics: Vec<ChangedTopic<'_>>) -> Result<(), LogError> {
         let mut missing = Vec::new();
         topics.retain_mut(|ChangedTopic { topic, partitions }| {
-            partitions.retain(|(id, one)| self.is_mine(one) && self.get_by_id(topic.id, **id).is_none());
+            partitions.retain(|(id, one)| {
+                self.is_mine(one)
+                    && self.get_by_id(topic.id, **id).is_none()
+                    && !self.dir.is_deferred(topic.id, **id)
+            });
             missing.extend(partitions.iter().map(|(id, _)| (topic.id, topic.name.clone(), **id)));
             !partitions.is_empty()
         });
@@ -180,14 +201,22 @@ impl Table {
     /// Closes the replicas that are no longer this broker's, among those that `view` has `replaced` or else
     /// among all, and returns their logs.
     fn close_unassigned(&self, replaced: Option<&[ChangedTopic<'_>]>, view: &View) -> Vec<Arc<Log>> {
-        let mut logs = if replaced.is_some() { Vec::new() } else { self.dir.logs() };
-        logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
+        let mut lost = if replaced.is_some() { Vec::new() } else { self.dir.deferred() };
         for ChangedTopic { topic, partitions } in replaced.unwrap_or_default() {
-            let lost = partitions
-                .iter()
-                .filter(|(id, one)| self.is_mine(one) && !self.is_assigned(view, topic.id, **id));
-            logs.extend(lost.filter_map(|(id, _)| self.dir.log(topic.id, **id)));
+            lost.extend(
+                partitions.iter().filter(|(_, one)| self.is_mine(one)).map(|(id, _)| (topic.id, **id)),
+            );
         }
+        lost.retain(|(topic, id)| !self.is_assigned(view, *topic, *id));
+        if lost.iter().any(|(topic, id)| self.dir.is_deferred(*topic, *id)) {
+            // The task that recovers them reports an error, and sets these aside once it succeeds.
+            let _ = self.dir.recover(&lost);
+        }
+        let mut logs = match replaced {
+            Some(_) => lost.iter().filter_map(|(topic, id)| self.dir.log(*topic, *id)).collect(),
+            None => self.dir.logs(),
+        };
+        logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
         let closed: Vec<_> = logs.iter().filter_map(|log| self.take(log.id())).collect();
         closed.iter().for_each(|partition| partition.close());
         self.subscribers.publish(&closed);

@@ -30,6 +30,7 @@ fn history(seed: u64, crash_at: u64) -> Result<(), Violation> {
     let (mut model, mut disk) = (Model::default(), new_disk(seed));
     disk.set_faults(faults(Some(crash_at), &mut model, &mut rng));
     for run in 1..=4u64 {
+        model.defers_recovery = run > 1 && rng.random_bool(0.7);
         run_until_crash(&disk, &mut model, &mut rng)?;
         // What a full disk has dropped stays in the page cache, where the model can't follow it.
         let is_kill = rng.random_bool(0.5) && !model.may_be_full && !disk.has_crashed();
@@ -38,6 +39,7 @@ fn history(seed: u64, crash_at: u64) -> Result<(), Violation> {
         let crash_at = rng.random_bool(0.5).then(|| disk.steps() + rng.random_range(1..150));
         disk.set_faults(faults(crash_at, &mut model, &mut rng));
     }
+    model.defers_recovery = false;
     run_until_crash(&disk.after_crash(seed, Faults::default()), &mut model, &mut rng)
 }
 
@@ -96,6 +98,33 @@ fn a_start_without_a_checkpoint_journals_the_batches_that_it_keeps() {
         assert!(dir.logs().iter().all(|log| log.flushed_end() == Offset::new(2)));
         assert!(!disk.exists(&Path::new(DIR).join("checkpoint")).expect("a disk"));
         assert_eq!(contents_after_crash(&disk, seed), vec![[0, 1]; 8], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_deferred_log_survives_checkpoints_and_is_checked_before_it_is_served() {
+    let disk = new_disk(0);
+    let dir = filled(&disk, 4);
+    dir.checkpoint().expect("a checkpoint");
+    append(&dir.logs()[0], 1);
+    dir.step_journal();
+    append(&dir.logs()[1], 1);
+    let disk = disk.after_kill();
+    disk.remove_file(&Path::new(DIR).join("t-3/00000000000000000000.log")).expect("a segment");
+    let options = LogDirOptions { defer_from: 4, ..options() };
+    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).expect("opens");
+    let deferred = [1, 2, 3].map(|partition| (topic_id(0), PartitionId::new(partition)));
+    assert_eq!((dir.deferred(), dir.logs().len()), (deferred.to_vec(), 1));
+    let namesake = [(topic_id(1), TopicName::new("t"), PartitionId::new(2))];
+    dir.create(&namesake, &TopicConfig::default()).expect_err("its directory is in use");
+
+    dir.recover(&[deferred[0], deferred[2]]).expect("recovered");
+    let is_corrupt = |(topic, partition)| dir.log(topic, partition).map(|log| log.integrity().is_corrupt());
+    assert_eq!(deferred.map(is_corrupt), [Some(false), None, Some(true)]);
+    for seed in 0..10 {
+        let dir = open(&disk.after_crash(seed, Faults::default())).expect("opens");
+        let found: Vec<_> = dir.logs()[..3].iter().map(|log| contents(log)).collect();
+        assert_eq!(found, [vec![0, 1], vec![0, 1], vec![0]], "seed {seed}");
     }
 }
 

@@ -61,6 +61,21 @@ fn open_with(disk: &SimDisk, bypass_bytes: Option<usize>) -> Option<LogDir> {
     LogDir::open(disk, Path::new(DIR), LogDirOptions { bypass_bytes, ..options() }, || NOW).ok()
 }
 
+/// Recovers the deferred logs one at a time, with checkpoints and clean stops in between.
+fn open_deferring(disk: &SimDisk, bypass_bytes: Option<usize>, rng: &mut SmallRng) -> Option<LogDir> {
+    let options = LogDirOptions { bypass_bytes, defer_from: 0, ..options() };
+    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).ok()?;
+    for partition in dir.deferred() {
+        match rng.random_range(0..8) {
+            0 => return None,
+            1..4 => drop(dir.checkpoint()),
+            _ => {}
+        }
+        dir.recover(&[partition]).or_else(|_| dir.recover(&[partition])).ok()?;
+    }
+    Some(dir)
+}
+
 /// The allowed and the required content of one log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Expected {
@@ -88,6 +103,7 @@ struct Model {
     producer: i64,
     /// Whether a sync of this run may find the disk full.
     may_be_full: bool,
+    defers_recovery: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -194,7 +210,12 @@ fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), Violat
 
 fn run_until_crash(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), Violation> {
     let bypass_bytes = [None, Some(0), Some(1000), Some(6000)][rng.random_range(0..4)];
-    let Some(dir) = open_with(disk, bypass_bytes).filter(|_| !disk.has_crashed()) else { return Ok(()) };
+    let dir = if model.defers_recovery {
+        open_deferring(disk, bypass_bytes, rng)
+    } else {
+        open_with(disk, bypass_bytes)
+    };
+    let Some(dir) = dir.filter(|_| !disk.has_crashed()) else { return Ok(()) };
     for log in dir.logs() {
         if !model.logs.iter().any(|expected| topic_id(expected.topic) == log.id().topic_id) {
             let topic = log.id().topic_id.to_bytes()[0] - 1;

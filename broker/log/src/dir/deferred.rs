@@ -1,0 +1,105 @@
+//! Recovers logs after their directory is open, so that a start needn't visit them all (docs/decisions/0045).
+//!
+//! The journal has nothing for a deferred log, and nothing can be appended to it. So its record stays true,
+//! and each checkpoint repeats it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::{PartitionId, TopicId};
+use parking_lot::{Mutex, RwLock};
+
+use super::LogDir;
+use crate::checkpoint::LogRecord;
+use crate::entry::Replica;
+use crate::{LogError, Recorded, parallel, recovery};
+
+pub(super) struct Deferred {
+    /// They are not served. One that only waits for its checkpoint is among the directory's logs too.
+    pub replicas: RwLock<BTreeSet<Replica>>,
+    pub recovering: Mutex<()>,
+}
+
+impl Deferred {
+    pub(super) const fn new(replicas: BTreeSet<Replica>) -> Self {
+        Self { replicas: RwLock::new(replicas), recovering: Mutex::new(()) }
+    }
+
+    pub(super) fn contains(&self, replica: &Replica) -> bool {
+        self.replicas.read().contains(replica)
+    }
+}
+
+/// A recovered log has changed once, so the next checkpoint records it anew.
+pub(super) fn recorded(records: BTreeMap<Replica, LogRecord>) -> BTreeMap<Replica, Recorded> {
+    records.into_iter().map(|(replica, record)| (replica, Recorded { record, changes: 0 })).collect()
+}
+
+impl LogDir {
+    /// The topic partitions whose logs are not recovered yet, in order.
+    pub fn deferred(&self) -> Vec<(TopicId, PartitionId)> {
+        self.inner.deferred.replicas.read().iter().map(|one| (one.topic_id, one.partition)).collect()
+    }
+
+    pub fn is_deferred(&self, topic_id: TopicId, partition: PartitionId) -> bool {
+        self.inner.deferred.replicas.read().range(Replica::all_of(topic_id, partition)).next().is_some()
+    }
+
+    /// Recovers those of these logs that are deferred. Waits for the disk.
+    ///
+    /// # Errors
+    /// The first of the disk's. The logs that it concerns stay deferred, and the others are recovered.
+    pub fn recover(&self, partitions: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
+        let (inner, Deferred { replicas, recovering }) = (&self.inner, &self.inner.deferred);
+        let _recovering = recovering.lock();
+        if *inner.stop.lock() {
+            return Err(LogError::Closed);
+        }
+        let mut due = BTreeSet::new();
+        for &(topic_id, partition) in partitions {
+            due.extend(replicas.read().range(Replica::all_of(topic_id, partition)).copied());
+        }
+        let (mut unrecorded, due): (Vec<_>, Vec<_>) =
+            due.into_iter().partition(|replica| inner.logs.read().contains_key(replica));
+        let recovered = parallel::map(due, inner.options.inline, |replica| {
+            let record = inner.recorded.lock()[&replica].record.clone();
+            recovery::recover(&inner.files, &inner.path, record, (inner.clock)())
+        });
+        let mut failure = None;
+        for (log, needs_checkpoint) in recovered.filter_map(|one| {
+            one.map_err(|error| {
+                failure.get_or_insert(error);
+            })
+            .ok()
+        }) {
+            let (replica, log) = (log.id.replica(), log.into_log(&inner.files, &inner.commit));
+            inner.logs.write().insert(replica, log.clone());
+            // A request from before the log could be found may have been dropped.
+            log.integrity.request_repair();
+            if needs_checkpoint {
+                unrecorded.push(replica);
+            } else {
+                replicas.write().remove(&replica);
+            }
+        }
+        if !unrecorded.is_empty()
+            && let Err(error) = inner.checkpoint()
+        {
+            // On a full disk, a log that the last checkpoint covers can still be read and deleted.
+            let count = unrecorded.len();
+            unrecorded
+                .retain(|replica| matches!(error, LogError::Full { .. }) && self.is_as_recorded(replica));
+            failure = failure.or((unrecorded.len() < count).then_some(error));
+            inner.commit.want_checkpoint();
+        }
+        for replica in &unrecorded {
+            replicas.write().remove(replica);
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn is_as_recorded(&self, replica: &Replica) -> bool {
+        let end = self.inner.recorded.lock()[replica].record.end;
+        let log = self.inner.logs.read()[replica].clone();
+        log.log_end() == end && !log.integrity.is_suspect() && log.segments.dirty().is_empty()
+    }
+}

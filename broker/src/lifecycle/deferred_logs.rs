@@ -1,0 +1,82 @@
+//! Recovers the logs that a large directory has deferred: before the registration those that could be elected
+//! in place of another replica, and the others while the broker serves (docs/decisions/0045).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::BrokerId;
+
+use crate::log::{LogDir, LogError};
+use crate::metadata::{PartitionView, View};
+use crate::partition::Table;
+use crate::tasks;
+
+/// Fewer logs are recovered in about the time that joining the cluster takes.
+pub const DEFER_FROM: usize = 2000;
+/// The logs that are recovered, and then served, together.
+const RECOVERED_AT_ONCE: usize = 2048;
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Whether a corrupt replica would have to leave the partition's state before its broker registers.
+fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
+    let PartitionView { replicas, isr, elr, awaited, .. } = partition;
+    *replicas != [me] && (isr.contains(&me) || elr.replicas.contains(&me) || awaited.contains_key(&me))
+}
+
+/// Waits for the disk.
+pub fn recover_contested(dir: &LogDir, view: &View, me: BrokerId) -> Result<(), LogError> {
+    let mut due = dir.deferred();
+    due.retain(|(topic, id)| {
+        let partition = view.topic_by_id(*topic).and_then(|topic| topic.partitions.get(id));
+        partition.is_some_and(|partition| is_contested(partition, me))
+    });
+    dir.recover(&due)
+}
+
+/// Returns when no log is deferred any more.
+pub async fn run(table: Arc<Table>) {
+    let (began, logs) = (Instant::now(), table.dir().deferred().len());
+    if logs == 0 {
+        return;
+    }
+    let _ = table.applied().wait_for(|version| *version > 0).await;
+    while let Err(error) = recover_all(&table).await {
+        let logs = table.dir().deferred().len();
+        tracing::error!(%error, logs, "can't recover some logs, which are not served; retrying");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    tracing::info!(logs, elapsed_ms = began.elapsed().as_millis() as u64, "the remaining logs are recovered");
+}
+
+/// A log that fails holds back no other.
+async fn recover_all(table: &Arc<Table>) -> Result<(), LogError> {
+    let mut outcome = Ok(());
+    for partitions in table.dir().deferred().chunks(RECOVERED_AT_ONCE) {
+        let (table, partitions) = (Arc::clone(table), partitions.to_vec());
+        let recover = move || match table.dir().recover(&partitions) {
+            Err(LogError::Closed) => Err(LogError::Closed),
+            recovered => recovered.and(table.add_recovered(&partitions)),
+        };
+        outcome = outcome.and(tasks::spawn_blocking(recover).await.unwrap_or(Err(LogError::Closed)));
+    }
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_candidate_beside_other_replicas_is_recovered_before_the_registration() {
+        let [me, other] = [1, 2].map(BrokerId::new);
+        let follower =
+            PartitionView { replicas: vec![me, other], isr: vec![other], ..PartitionView::default() };
+        assert!(!is_contested(&follower, me));
+        assert!(is_contested(&PartitionView { isr: vec![me], ..follower.clone() }, me));
+        assert!(is_contested(
+            &PartitionView { awaited: [(me, String::new())].into(), ..follower.clone() },
+            me
+        ));
+        assert!(!is_contested(&PartitionView { replicas: vec![me], isr: vec![me], ..follower }, me));
+    }
+}
