@@ -1,5 +1,5 @@
-//! The latency of acknowledgements at a steady load: calm, beside each kind of background work, and for a bare
-//! writer that syncs the same bytes. Requests are encoded beforehand, so that the client leaves the
+//! The latency of acknowledgements at a steady load: calm, beside each kind of background work, and for a
+//! bare writer that syncs the same bytes. Requests are encoded beforehand, so that the client leaves the
 //! processors to the servers. Prints a Markdown table.
 //!
 //! `cargo bench -p loggos-benches --bench tails -- --runs 3 loggos`

@@ -5,7 +5,7 @@ use rustix::process::{Resource, getrlimit};
 
 /// A thread's stack; all sizes here are in MiB.
 const STACK: usize = 2;
-/// The threads outside the runtime: journals, syncs, watchdogs, the cleaner, HTTP, a reload.
+/// The threads outside the runtime: coordination, journals, syncs, watchdogs, the cleaner, HTTP, a reload.
 const OTHER_THREADS: usize = 24;
 /// The least heap: the backlogs of the journal and the syncs, buffers for direct writes, and requests.
 const HEAP_MIN: usize = 96;

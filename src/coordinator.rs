@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_scheduler::on_coordination_thread;
 use loggos_trust::Trust;
 
 use crate::config::EnsembleOptions;
@@ -80,7 +81,11 @@ pub async fn start_coordinator(
     if may_move && let Some(before) = saved_peer(data_dir).filter(|before| is_near(default, *before)) {
         options.peer_listen = before;
     }
-    let error = match Coordinator::start_with(options.clone(), trust.clone()).await {
+    let start = async |options| {
+        let starting = Box::pin(Coordinator::start_with(options, trust.clone()));
+        if part == Deployment::Combined { on_coordination_thread(starting).await } else { starting.await }
+    };
+    let error = match start(options.clone()).await {
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
         outcome => return Ok(outcome?),
     };
@@ -88,7 +93,7 @@ pub async fn start_coordinator(
     // join.
     let taken = options.peer_listen;
     options.peer_listen = free_port_near(default);
-    let handle = Coordinator::start_with(options, trust.clone()).await?;
+    let handle = start(options).await?;
     if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
         handle.shutdown().await;
         return Err(error.into());

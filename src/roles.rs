@@ -421,8 +421,13 @@ fn thread_pool(threads: usize, is_multi_thread: bool) -> Result<Builder, StartEr
         if is_multi_thread { Builder::new_multi_thread() } else { Builder::new_current_thread() };
     if let Some(fitted) = address_space::threads(threads)? {
         builder.worker_threads(fitted.workers).max_blocking_threads(fitted.blocking);
-    } else if threads > 0 {
+        return Ok(builder);
+    }
+    if threads > 0 {
         builder.worker_threads(threads);
+    }
+    if is_multi_thread {
+        loggos_scheduler::start_background_threads().map_err(StartError::Runtime)?;
     }
     Ok(builder)
 }

@@ -71,8 +71,13 @@ pub async fn load(broker: &Secured, count: usize, figures: &mut Figures) -> Outc
     figures.note("a producer's p99 when quiet, ms", p99_ms(&bystander).await?);
 
     let (memory, began) = (broker.memory_kib()?, Instant::now());
-    // On a thread of their own, so that the bystander does not queue behind them in this process.
-    let crowd = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    // On a thread of their own, so that the bystander does not queue behind them in this process. Its
+    // priority is low, because real clients have processors of their own.
+    let crowd = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .on_thread_start(loggos_scheduler::lower_priority)
+        .enable_all()
+        .build()?;
     let client = broker.plain(USER);
     let opening: Vec<_> =
         (0..count).map(|_| crowd.spawn(open(broker.p256.clone(), client.clone()))).collect();

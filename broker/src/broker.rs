@@ -209,7 +209,9 @@ impl Wiring {
         let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
         let controlling = tasks.spawn("controller", controller.run());
         tasks.spawn("session-renewal", registry.session().renewal_failed());
-        tasks.spawn("lease", LeaseRenewer::new(registration, registry, metadata.clone(), table).run(session));
+        let renewing = LeaseRenewer::new(registration, registry, metadata.clone(), table).run(session);
+        tasks
+            .spawn("lease", async { loggos_scheduler::on_coordination_thread(tasks::child(renewing)).await });
         tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
         tasks.spawn("topic-growth", admin.grow_topics());
         controlling
@@ -233,6 +235,8 @@ impl Wiring {
     fn start_disk_health(&self, tasks: &mut Tasks, watchdog: &Watchdog) {
         let Self { metadata, admin, table, .. } = self.clone();
         let (peers, shared) = (Arc::new(self.peers()), watchdog.shared.clone());
+        let watching = disk_health::canary::run(table.clone(), Handle::current());
+        tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
         tasks.spawn("log-starts", disk_health::follow_log_starts(table.clone(), peers.clone()));
         tasks.spawn("disk-health", SteppingAside { table, metadata, admin, peers, shared }.run());
     }

@@ -38,10 +38,6 @@ const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
 const REGISTRY_DEADLINE: Duration = Duration::from_secs(1);
 /// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The longest pause after one read, so that a new rate takes effect soon.
-const THROTTLE_MAX: Duration = Duration::from_secs(10);
-/// How much the cleaner's thread yields to the threads that serve clients.
-const NICENESS: i32 = 5;
 
 /// The first segments that have deleted records, each with the time since when.
 #[derive(Default)]
@@ -89,13 +85,10 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
         }
         let paused = pause_reason(&table.configs(), is_supported == Some(true));
         let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
-        // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the
-        // logs.
+        // A shutdown ends the thread by closing the logs.
         let spawned =
             thread::Builder::new().name(CLEANER_THREAD.to_owned()).spawn(tasks::blocking_child(move || {
-                if cfg!(target_os = "linux") {
-                    let _ = rustix::process::nice(NICENESS);
-                }
+                loggos_scheduler::lower_priority();
                 erase(&table, erased);
                 let _ = done.send(round(&table, &partitions, paused));
             }));
@@ -155,20 +148,15 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
     }
 }
 
-/// Counts each read, and sleeps to keep to `log.cleaner.io.max.bytes.per.second`.
+/// Counts each read, and sleeps for the scheduler and for `log.cleaner.io.max.bytes.per.second`.
 fn throttle(table: &Table) -> impl FnMut(usize) {
     let mut last_read = Instant::now();
     move |bytes| {
         COMPACTION_READ_BYTES_TOTAL.increment(bytes as u64);
-        thread::sleep(read_time(&table.configs(), bytes).saturating_sub(last_read.elapsed()));
+        let limit = table.configs().log_cleaner_io_max_bytes_per_second;
+        loggos_scheduler::sleep_after(last_read.elapsed(), bytes, Some(limit));
         last_read = Instant::now();
     }
-}
-
-/// How long a read of `bytes` must take.
-fn read_time(configs: &BrokerConfig, bytes: usize) -> Duration {
-    let rate = configs.log_cleaner_io_max_bytes_per_second;
-    Duration::try_from_secs_f64(bytes as f64 / rate).unwrap_or_default().min(THROTTLE_MAX)
 }
 
 pub fn set_gauges(partitions: &[Arc<Partition>]) {

@@ -34,7 +34,9 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     session.is_broker = true;
     session.request_bytes_max = options.registry_request_bytes_max.unwrap_or(session.request_bytes_max);
     session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
-    let registry = Registry::connect_with(&options.coordinator, session).await?;
+    let ensemble = options.coordinator.clone();
+    let connecting = Box::pin(async move { Registry::connect_with(&ensemble, session).await });
+    let registry = loggos_scheduler::on_coordination_thread(connecting).await?;
     if is_standalone && has_secret {
         secure_new_cluster(&registry, trust).await?;
         apply(&registry, trust).await?;

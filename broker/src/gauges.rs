@@ -31,8 +31,8 @@ pub(crate) async fn run(table: Arc<Table>) {
         if seen.replace(state) != Some(state) || Instant::now() >= due {
             let table = Arc::clone(&table);
             // It visits every partition and segment.
-            due =
-                Instant::now() + tasks::spawn_blocking(move || set_gauges(&table)).await.unwrap_or_default();
+            due = Instant::now()
+                + tasks::spawn_in_background(move || set_gauges(&table)).await.unwrap_or_default();
         }
         tokio::time::sleep(INTERVAL).await;
     }

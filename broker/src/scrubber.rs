@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::log::{LogError, ScrubPosition, Scrubbed};
 use crate::partition::Table;
-use crate::tasks::spawn_blocking;
+use crate::tasks::{spawn_blocking, spawn_in_background};
 
 loggos_metrics::declare! {
     SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
@@ -98,7 +98,8 @@ impl Scrubber {
                 return None;
             }
             let topic = log.id().topic.clone();
-            let scrubbed = spawn_blocking(move || {
+            let began = Instant::now();
+            let scrubbed = spawn_in_background(move || {
                 log.repairer()
                     .scrub(at, CHUNK_BYTES)
                     .and_then(|found| log.repairer().survey().map(|()| found))
@@ -107,7 +108,8 @@ impl Scrubber {
                 Ok(Ok(Scrubbed::Intact { next, bytes })) => {
                     at = next;
                     SCRUBBED_BYTES.increment(bytes as u64);
-                    sleep(Duration::from_secs_f64(bytes.max(READ_COST_BYTES) as f64 / rate)).await;
+                    let cost = bytes.max(READ_COST_BYTES);
+                    sleep(loggos_scheduler::pause_after(began.elapsed(), cost, Some(rate))).await;
                 }
                 // The survey has found the hole, which the next read passes over.
                 Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}

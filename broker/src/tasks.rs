@@ -92,6 +92,13 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     tokio::task::spawn_blocking(blocking_child(work))
 }
 
+/// The same for work that no request waits for.
+pub(crate) fn spawn_in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    loggos_scheduler::spawn_blocking(blocking_child(work))
+}
+
 /// The background tasks of one broker. Dropping this aborts them.
 pub(crate) struct Tasks {
     running: JoinSet<()>,

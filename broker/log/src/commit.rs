@@ -1,10 +1,11 @@
 //! How a log directory commits to disk: the journal, the syncs that bypass it, and the logs that wait for a
 //! timed flush.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
@@ -53,7 +54,7 @@ pub(super) struct Commit {
     /// Logs that wait for a timed flush.
     watched: Mutex<Vec<Weak<Log>>>,
     /// Logs that wait for a writeback. Both lists have a log at most once.
-    dirty: Mutex<Vec<Weak<Log>>>,
+    dirty: Mutex<VecDeque<Weak<Log>>>,
     failed: Mutex<Option<LogError>>,
     /// Whether a write found the disk full, and no probe has found space since.
     pub is_full: AtomicBool,
@@ -254,15 +255,18 @@ impl Commit {
 
     /// Notes that `log` has enough in the page cache for a writeback.
     pub(super) fn want_writeback(&self, log: Weak<Log>) {
-        self.dirty.lock().push(log);
+        self.dirty.lock().push_back(log);
         self.activity.note();
     }
 
-    /// Starts those writebacks, so that a checkpoint finds little to do; returns whether there were any.
-    pub(super) fn write_back(&self) -> bool {
-        let dirty = std::mem::take(&mut *self.dirty.lock());
-        dirty.iter().filter_map(Weak::upgrade).for_each(|log| log.write_back());
-        !dirty.is_empty()
+    /// Performs those writebacks for about `time`, so that a checkpoint finds little to do. `None` if there
+    /// were none, or else whether some are left.
+    pub(super) fn write_back(&self, time: Duration) -> Option<bool> {
+        let (began, count) = (Instant::now(), self.dirty.lock().len());
+        let in_time = (0..count).take_while(|_| began.elapsed() < time);
+        let logs = in_time.filter_map(|_| self.dirty.lock().pop_front()?.upgrade());
+        logs.for_each(|log| log.write_back());
+        (count > 0).then(|| !self.dirty.lock().is_empty())
     }
 
     /// Notes what the error of a write says about the disk. After a failure nothing is written any more.

@@ -65,6 +65,10 @@ pub struct Prefetched {
 }
 
 impl ReadAhead {
+    pub const fn bytes(&self) -> usize {
+        self.0.len
+    }
+
     /// The same as a direct read, if that is better and there is memory for it.
     pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
         let LogSlice { segment, file, position, len, .. } = &self.0;
@@ -82,6 +86,10 @@ impl DirectRead {
     /// A direct read of these bytes, if there is memory for it.
     pub fn of(slice: &LogSlice) -> Option<Self> {
         Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.0.len
     }
 
     /// Waits for the disk. After a failure, as without support for direct I/O, it fills the page cache.

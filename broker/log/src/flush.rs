@@ -24,7 +24,7 @@ use crate::{Log, LogError, Recorded, TopicConfig};
 /// A log that holds back more than this flushes, whatever its policy says.
 const HELD_BYTES_MAX: usize = 4 << 20;
 /// Journalled bytes of a log that are worth an early writeback.
-const WRITEBACK_BYTES: usize = 256 << 10;
+const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
 /// After a fetch, so many appended bytes go through the page cache, where the next fetches find them.
 const CACHED_AFTER_FETCH: usize = 256 << 20;
 /// Before a direct write, space is reserved for this many times its size, up to a bound.
@@ -177,12 +177,16 @@ impl Unflushed {
         {
             log.note_failure(&LogError::io("append to", active.path(), error));
         }
+        self.note_dirty(log, self.bytes);
+        log.commit.journal_batches(&log.core, self.take());
+    }
+
+    fn note_dirty(&mut self, log: &Log, bytes: usize) {
         let was_due = self.dirty_bytes >= WRITEBACK_BYTES;
-        self.dirty_bytes += self.bytes;
+        self.dirty_bytes += bytes;
         if !was_due && self.dirty_bytes >= WRITEBACK_BYTES {
             log.commit.want_writeback(log.me.clone());
         }
-        log.commit.journal_batches(&log.core, self.take());
     }
 
     fn charge(&mut self, log: &Log) {
@@ -313,11 +317,15 @@ impl Log {
         }
     }
 
-    /// Starts the writeback of what was appended.
+    /// Writes back what was appended. Waits for the disk.
     pub(super) fn write_back(&self) {
         self.writer.lock().unflushed.dirty_bytes = 0;
         for segment in self.segments.dirty() {
-            segment.write_back();
+            match segment.write_back() {
+                Ok(false) => {}
+                Ok(true) => return self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES),
+                Err(error) => self.note_failure(&LogError::io("write back", segment.path(), error)),
+            }
         }
     }
 }

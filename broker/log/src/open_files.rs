@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use loggos_storage::contention::STEP_BYTES;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors, read_lossy};
 use loggos_storage::write_behind::WriteBehind;
 use parking_lot::Mutex;
@@ -25,6 +26,9 @@ use crate::file_system_sync::FileSystemSync;
 /// The extension of a shared file's copy, until it replaces that.
 pub(super) const COPY_EXTENSION: &str = "copy";
 const COPY_BYTES: u64 = 1 << 20;
+/// The bounds of one writeback, for which timed flushes may wait.
+const WRITEBACK_STEPS: u64 = 4;
+const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
 
 /// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
 pub type RunBlocking = fn(&mut dyn FnMut());
@@ -55,7 +59,7 @@ pub(super) struct SegmentFile {
     is_shared: AtomicBool,
     len: AtomicU64,
     synced: AtomicU64,
-    /// The writeback of the bytes before this has begun.
+    /// The bytes before this are written back.
     written_back: AtomicU64,
     /// Whether it was truncated or overwritten since the last sync.
     rewritten: AtomicBool,
@@ -482,15 +486,24 @@ impl SegmentFile {
         file.write_out(self.len()).inspect_err(|error| self.invalidate(error))
     }
 
-    /// Starts the writeback of what was appended since the last one.
-    pub(super) fn write_back(&self) {
+    /// Writes back the whole steps that were appended, one after the other, so that the journal waits for
+    /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
+    pub(super) fn write_back(&self) -> io::Result<bool> {
+        let Some(file) = self.if_open() else { return Ok(false) };
         let (len, begun) = (self.len(), self.written_back.load(Ordering::Acquire));
-        if len <= begun {
-            return;
+        let step = (len.saturating_sub(begun) / WRITEBACK_STEPS)
+            .next_power_of_two()
+            .clamp(STEP_BYTES as u64, WRITEBACK_STEP_BYTES_MAX);
+        let mut ends = (begun / step + 1..=len / step).map(|count| count * step);
+        for end in ends.by_ref().take(WRITEBACK_STEPS as usize) {
+            // A sync in progress writes it anyway.
+            let Some(_syncing) = self.syncing.try_lock().filter(|_| self.check().is_ok()) else {
+                return Ok(false);
+            };
+            file.write_out(end).inspect_err(|error| self.invalidate(error))?;
+            self.written_back.fetch_max(end.min(self.len()), Ordering::AcqRel);
         }
-        let Some(file) = self.if_open() else { return };
-        file.start_writeback(begun, len - begun);
-        self.written_back.fetch_max(len, Ordering::AcqRel);
+        Ok(ends.next().is_some())
     }
 }
 

@@ -87,13 +87,14 @@ impl Backlog {
         *self.filled_by.lock() = filled_by;
     }
 
-    /// Reads on a blocking thread while the consumer is busy with its response, unless the disk is behind.
+    /// Reads in the background while the consumer is busy with its response, unless the disk is behind.
     pub(super) fn read_ahead(&self, reads: Vec<ReadAhead>) {
         if !reads.is_empty()
             && let Ok(permit) = Arc::clone(&self.read_aheads).try_acquire_owned()
         {
-            tokio::task::spawn_blocking(move || {
-                reads.into_iter().for_each(ReadAhead::run);
+            loggos_scheduler::spawn_blocking(move || {
+                let bytes = reads.iter().map(ReadAhead::bytes).sum();
+                loggos_scheduler::paced(bytes, || reads.into_iter().for_each(ReadAhead::run));
                 drop(permit);
             });
         }
@@ -101,7 +102,8 @@ impl Backlog {
 
     pub(super) fn begin_direct_read(&self, key: PartitionKey, read: DirectRead) {
         let (fetched, is_fetched) = oneshot::channel();
-        let reading = tokio::task::spawn_blocking(move || read.run());
+        let reading =
+            loggos_scheduler::spawn_blocking(move || loggos_scheduler::paced(read.bytes(), || read.run()));
         let task = tokio::spawn(async move {
             tokio::time::timeout(HOLD, is_fetched).await.ok()?.ok()?;
             reading.await.ok()?

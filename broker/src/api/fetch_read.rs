@@ -469,7 +469,10 @@ async fn verify_slice(
         (*result, *transactions) = read(context, cached, 1, true, limits).result;
     }
     let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
-    let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
+    let is_backlog = slice.has_more();
+    let check = move || partition.check(&mut slice).map(|()| slice);
+    let checked =
+        if is_backlog { loggos_scheduler::spawn_blocking(check) } else { tokio::task::spawn_blocking(check) };
     match checked.await.map_err(interrupted)? {
         Ok(slice) => result.records = Some(slice),
         Err(code) => result.error = code,

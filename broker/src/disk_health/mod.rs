@@ -6,11 +6,13 @@
 //! | `mod` | Which partitions the broker leaves |
 //! | `monitor` | The disk's state, and its duration (pure) |
 //! | `watchdog` | The threads that sample and probe the disk |
+//! | `canary` | stops the heartbeats while all network threads are blocked |
 //! | `stepping_aside` | Queries the other brokers' disk health, and writes to the registry |
 //! | `log_starts` | Frees space on a full disk while the broker is not replicating |
 //!
 //! No decision takes a lock that is held during I/O.
 
+pub(crate) mod canary;
 mod log_starts;
 mod monitor;
 mod stepping_aside;

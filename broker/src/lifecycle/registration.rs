@@ -85,8 +85,8 @@ impl Registration {
     ) -> Result<Option<(BrokerEpoch, i64)>, RegistryError> {
         let (id, incarnations) = (self.identity.broker_id, &self.identity.incarnations);
         let session = registry.session().id();
-        if let Some(file) = &self.session_file {
-            file.lock().store(session);
+        if let Some(file) = self.session_file.clone() {
+            let _ = tasks::spawn_blocking(move || file.lock().store(session)).await;
         }
         if let Some(server) = self.local_coordinator {
             registry.session().set_beside(server).await?;

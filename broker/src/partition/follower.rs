@@ -178,6 +178,8 @@ impl ReplicaFetcher {
         for part in parts.iter().filter(|part| part.partition.follower.is_throttled(self.me)) {
             self.table.copied(records_len(part));
         }
+        let awaited = parts.iter().filter(|part| part.data.high_watermark <= part.next.offset.raw());
+        loggos_scheduler::note_append(awaited.map(records_len).sum());
         let outcomes = if is_small(&parts) {
             take(parts)
         } else {
@@ -186,7 +188,7 @@ impl ReplicaFetcher {
             // Blocking or slow work stays off the network threads.
             tasks::spawn_blocking(move || take(parts)).await?
         };
-        session.applied(outcomes, now());
+        session.applied(outcomes, now(), loggos_scheduler::is_busy);
         Ok(())
     }
 }
@@ -265,7 +267,8 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
     let mut outcome = Outcome::Empty;
     if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
         partition.follower.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
-        outcome = Outcome::Appended { bytes: records_len(part) };
+        outcome =
+            Outcome::Appended { bytes: records_len(part), high_watermark: Offset::new(data.high_watermark) };
     }
     partition.follower.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
     Ok(outcome)

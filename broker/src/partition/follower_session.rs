@@ -20,6 +20,7 @@ use loggos_protocol::kafka::messages::fetch_request::{
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
+use super::catch_up::{CatchUp, Position};
 use super::changes::PartitionSet;
 use super::divergence::FetchOffset;
 use super::follower_window::{News, RESPONSE_BYTES, Window};
@@ -43,16 +44,18 @@ struct Member {
     epoch: LeaderEpoch,
     /// Its state while it is in the leader's session.
     stream: Option<Stream>,
-    /// After a failed fetch.
+    /// After a failed fetch, or a step of a catch-up.
     backoff: Option<Retry>,
     /// Its entry among the held members.
     held_until: Option<Instant>,
+    catch_up: CatchUp,
 }
 
 #[derive(Clone, Copy)]
 struct Stream {
     /// The number of the request that started it. Earlier responses are about an earlier stream.
     request: u64,
+    started_at: Instant,
     start: FetchOffset,
     /// Where the records of the next response belong.
     next: FetchOffset,
@@ -67,6 +70,8 @@ enum Pace {
     /// One response with records for each start: from an older leader, or for a topic with lazy flushes,
     /// whose records would keep their responses in memory.
     Once,
+    /// The same with a small response, for a replica that catches up on a busy broker.
+    Yielding,
     Throttled,
 }
 
@@ -93,6 +98,7 @@ pub enum Outcome {
     Empty,
     Appended {
         bytes: usize,
+        high_watermark: Offset,
     },
     /// The log was truncated, or is not where the leader takes it to be.
     Restart,
@@ -157,7 +163,7 @@ impl FollowerSession {
                 && let Some(stream) = known.stream
             {
                 let is_same = Arc::ptr_eq(&known.partition, &partition) && known.epoch == epoch;
-                if follows && is_same && stream.pace == self.pace_of(&partition) {
+                if follows && is_same && stream.pace == self.pace_of(&known) {
                     // A new config may ask for a flush that nobody waited for so far.
                     self.await_flush(&partition, 0);
                     self.members.insert(key, known);
@@ -168,18 +174,29 @@ impl FollowerSession {
             }
             if follows {
                 // The change may have removed the cause of a backoff.
-                self.members
-                    .insert(key, Member { partition, epoch, stream: None, backoff: None, held_until: None });
+                self.members.insert(
+                    key,
+                    Member {
+                        partition,
+                        epoch,
+                        stream: None,
+                        backoff: None,
+                        held_until: None,
+                        catch_up: CatchUp::default(),
+                    },
+                );
                 self.starting.push_back(key);
             }
         }
     }
 
-    fn pace_of(&self, partition: &Partition) -> Pace {
+    fn pace_of(&self, Member { partition, catch_up, .. }: &Member) -> Pace {
         let flushes_at_once =
             || partition.log().flushes_each_append() || partition.config().exposes_appended();
         if partition.follower.is_throttled(self.me) {
             Pace::Throttled
+        } else if catch_up.is_yielding() {
+            Pace::Yielding
         } else if self.window.is_pipelined() && flushes_at_once() {
             Pace::ReadAhead
         } else {
@@ -249,7 +266,7 @@ impl FollowerSession {
         now: Instant,
         may_fetch_throttled: impl Fn() -> bool,
     ) -> Option<FetchPartition> {
-        let pace = self.pace_of(&self.members.get(&key).filter(|member| member.stream.is_none())?.partition);
+        let pace = self.pace_of(self.members.get(&key).filter(|member| member.stream.is_none())?);
         let member = self.members.get_mut(&key)?;
         if let Some(until) = member.held_until.take() {
             self.held.remove(&(until, key));
@@ -263,7 +280,14 @@ impl FollowerSession {
             return None;
         };
         let reported = (start.offset, member.partition.log().log_start());
-        let stream = Stream { request: self.window.next_request(), start, next: start, pace, reported };
+        let stream = Stream {
+            request: self.window.next_request(),
+            started_at: now,
+            start,
+            next: start,
+            pace,
+            reported,
+        };
         member.stream = Some(stream);
         let mut entry = member.entry(&stream, start.last_epoch);
         if self.window.is_pipelined() {
@@ -316,19 +340,34 @@ impl FollowerSession {
         parts
     }
 
-    /// Notes what became of the parts of a response.
-    pub fn applied(&mut self, outcomes: Vec<(Arc<Partition>, Outcome)>, now: Instant) {
+    /// Notes what became of the parts of a response. `is_busy` is whether background work has to yield.
+    pub fn applied(
+        &mut self,
+        outcomes: Vec<(Arc<Partition>, Outcome)>,
+        now: Instant,
+        is_busy: impl Fn() -> bool,
+    ) {
         for (partition, outcome) in outcomes {
             let key = (partition.topic_id(), partition.id());
-            if let Outcome::Appended { bytes } = outcome {
+            if let Outcome::Appended { bytes, .. } = outcome {
                 let unflushed = self.await_flush(&partition, bytes);
                 self.window.appended(unflushed, now);
             }
             let Some(member) = self.members.get_mut(&key) else { continue };
             let Some(stream) = &mut member.stream else { continue };
             let pause = member.backoff.take().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
+            if let Outcome::Appended { high_watermark, .. } = outcome {
+                // A step takes a round trip, which is too slow on a long link.
+                let should_yield = || !self.window.is_far() && !partition.replica.is_in_sync() && is_busy();
+                let position = Position { log_end: partition.log().log_end(), high_watermark };
+                member.catch_up = member.catch_up.after(position, should_yield);
+            }
             match outcome {
                 Outcome::Empty => {}
+                Outcome::Appended { bytes, .. } if member.catch_up.is_yielding() => {
+                    let until = now + loggos_scheduler::pause_after(now - stream.started_at, bytes, None);
+                    (member.stream, member.backoff) = (None, Some(Retry { until, pause: BACKOFF.first }));
+                }
                 Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
                     stream.next = partition.follower.end_position();
                 }
@@ -393,7 +432,7 @@ impl Member {
                 // A response may make up for what the last one left unused.
                 Pace::ReadAhead => 2 * RESPONSE_BYTES,
                 Pace::Once => PARTITION_BYTES,
-                Pace::Throttled => THROTTLED_BYTES,
+                Pace::Yielding | Pace::Throttled => THROTTLED_BYTES,
             })
     }
 }

@@ -82,6 +82,10 @@ impl Window {
         self.is_pipelined
     }
 
+    pub fn is_far(&self) -> bool {
+        self.round_trip >= Some(LONG_ROUND_TRIP)
+    }
+
     /// The number of the next request, from 0.
     pub fn next_request(&self) -> u64 {
         self.received + self.in_flight.len() as u64
@@ -132,7 +136,7 @@ impl Window {
         }
         // Reports pile up behind a request that waits, and must never find the window closed.
         let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
-        let is_far = round_trip >= LONG_ROUND_TRIP;
+        let is_far = self.is_far();
         let (min_bytes, max_wait) = if news == News::Starts {
             // Its response measures the round trip, and lets the next partitions start.
             (1, Duration::ZERO)

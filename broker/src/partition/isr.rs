@@ -99,8 +99,11 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             sweep_rest = if are_many { began.elapsed() * SWEEP_REST_FACTOR } else { Duration::ZERO };
         }
         if is_check_due {
-            let rest =
-                if pending.len() < STATES_MAX { Duration::ZERO } else { began.elapsed() * REST_FACTOR };
+            let rest = if pending.len() + idle.partitions.len() < STATES_MAX {
+                Duration::ZERO
+            } else {
+                began.elapsed() * REST_FACTOR
+            };
             next_check = began + rest.clamp(CHECK_INTERVAL, REST_MAX);
         }
         let is_settled = pending.is_empty() && idle.partitions.is_empty();

@@ -29,6 +29,7 @@
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
 //! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
+//! | `catch_up` | When a replica that is behind copies in steps (pure) |
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |
@@ -40,6 +41,7 @@ pub mod admission;
 mod admission_tests;
 pub(crate) mod append_policy;
 mod appender;
+mod catch_up;
 pub mod changes;
 mod compaction;
 mod creation;

@@ -33,6 +33,7 @@ use loggos_tier::store::Store;
 use loggos_tier::{Head, History, heads};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use crate::config::Configs;
 use crate::log::LogError;
@@ -231,14 +232,22 @@ impl Tier {
 async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, TaskError> {
-    blocking_within(WORK_DEADLINE, work).await
+    join(WORK_DEADLINE, tasks::spawn_blocking(work)).await
 }
 
-async fn blocking_within<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
+/// The same for bulk work, which yields to requests.
+async fn in_background<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, TaskError> {
-    match tokio::time::timeout(timeout, tasks::spawn_blocking(work)).await {
+    join(timeout, tasks::spawn_in_background(work)).await
+}
+
+async fn join<T, E: Into<TieringError>>(
+    timeout: Duration,
+    work: JoinHandle<Result<T, E>>,
+) -> Result<T, TaskError> {
+    match tokio::time::timeout(timeout, work).await {
         Ok(Ok(done)) => done.map_err(|error| TaskError::Tiering(error.into())),
         _ => Err(TaskError::Timeout),
     }

@@ -2,7 +2,6 @@
 //! share a budget of memory.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,14 +9,14 @@ use std::time::{Duration, Instant};
 use loggos_limits::Backoff;
 use loggos_limits::TokenBucket;
 use loggos_registry::clock;
-use loggos_tier::part::{Built, PART_BYTES};
+use loggos_tier::part::Built;
 use loggos_tier::{Head, TierError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::memory::{LARGE_BYTES, Memory, Reservation};
-use super::{TaskError, Tier, WORK_DEADLINE, blocking, blocking_within, report};
+use super::{TaskError, Tier, WORK_DEADLINE, blocking, in_background, report};
 use crate::partition::Partition;
 use crate::partition::remote_log::{Backlog, TieringError, Upload, UploadKind};
 use crate::tasks;
@@ -39,11 +38,6 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 /// A large part that takes longer shows a saturated link, on which parallel ones only delay each other.
 const SLOW_PUT: Duration = Duration::from_secs(10);
-
-/// With such a backlog, a partition's uploads yield the CPU to requests. A smaller one isn't worth a thread,
-/// and a larger one would soon make snapshots inexact.
-const YIELDING_BYTES: Range<u64> = PART_BYTES as u64..48 << 20;
-const NICENESS: i32 = 10;
 
 struct Uploader {
     /// Until the link has proved fast, each large part needs the one permit.
@@ -110,21 +104,6 @@ fn due(mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
     partitions
 }
 
-/// Runs `work`, at a low priority if it `yields`. A pooled thread couldn't raise its priority again.
-fn run_yielding<T: Send>(yields: bool, mut work: impl FnMut() -> T + Send) -> T {
-    if !yields || !cfg!(target_os = "linux") {
-        return work();
-    }
-    let joined = std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("tier-upload".to_owned()).spawn_scoped(scope, || {
-            let _ = rustix::process::nice(NICENESS);
-            work()
-        });
-        thread.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    });
-    joined.unwrap_or_else(|_| work())
-}
-
 impl Uploader {
     /// Returns whether the partition uploaded anything, or whether a failure was the store's.
     async fn turn(
@@ -164,7 +143,6 @@ impl Uploader {
         });
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
         let (mut in_flight, mut has_uploaded) = (VecDeque::new(), false);
-        let yields = YIELDING_BYTES.contains(&bytes);
         for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
             let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
                 Ok(memory) => memory,
@@ -172,16 +150,16 @@ impl Uploader {
                 // On a slow link, the parts in flight still arrive.
                 Err(_) => continue,
             };
-            let next = blocking(move || {
-                let built =
-                    run_yielding(yields, || upload.next(&mut memory.buffer, rand::random(), clock::now()));
+            let began = Instant::now();
+            let next = in_background(WORK_DEADLINE, move || {
+                let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
             });
             let built;
             (upload, built, memory) = next.await?;
             let Some(built) = built.filter(|_| self.tier.generation() == Some(generation)) else { break };
-            let pause = self.pause_for(built.content.len());
-            in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory, yields))));
+            let pause = self.pause_after(began.elapsed(), built.content.len());
+            in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory))));
             tokio::time::sleep(pause).await;
             while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
                 has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;
@@ -193,26 +171,25 @@ impl Uploader {
         Ok(has_uploaded)
     }
 
-    /// How long `bytes` take at `remote.log.manager.copy.max.bytes.per.second`.
-    fn pause_for(&self, bytes: usize) -> Duration {
+    /// All partitions share `remote.log.manager.copy.max.bytes.per.second`.
+    fn pause_after(&self, took: Duration, bytes: usize) -> Duration {
         let (mut quota, now) = (self.quota.lock(), Instant::now());
         quota.set_rate(self.tier.table.configs().remote_log_manager_copy_max_bytes_per_second as f64, now);
-        quota.take(bytes as f64, now)
+        quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(took, bytes, None))
     }
 
     fn put(
         &self,
         built: Built,
         memory: Reservation,
-        yields: bool,
     ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
         let (history, is_large) = (Arc::clone(&self.tier.history), built.content.len() as u64 >= LARGE_BYTES);
         let (is_fast, slow_link) = (Arc::clone(&self.is_link_fast), Arc::clone(&self.slow_link));
         let timeout = if history.store().has_timeouts() { Duration::MAX } else { WORK_DEADLINE };
-        let put = blocking_within(timeout, move || {
+        let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
             let bytes = content.len() as u64;
-            let put = run_yielding(yields, || history.store().put(&name.to_string(), content.clone()));
+            let put = history.store().put(&name.to_string(), content.clone());
             memory.release(content);
             put?;
             TIER_UPLOADED_BYTES_TOTAL.increment(bytes);

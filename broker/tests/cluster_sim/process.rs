@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
+use loggos_broker::lifecycle::deferred_logs::recover_contested;
 use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
 use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
@@ -80,18 +81,21 @@ impl World {
             journal_bytes: 512 << 10,
             bypass_bytes: self.rng.random_bool(0.3).then_some(200),
             open_files: self.rng.random_range(2..40),
+            defer_from: 0,
             inline: true,
             ..LogDirOptions::default()
         };
         let address = Address { broker, incarnation: self.next_serial() };
         let directory = self.directories.get_mut(&broker).unwrap();
-        let dir = match LogDir::open(Arc::new(directory.disk.clone()), Path::new(DATA), options, clock::now) {
-            Ok(dir) => dir,
-            Err(error) => {
-                self.trace(format_args!("broker {broker} does not start: {error}"));
-                return self.start_failed(broker, &error);
-            }
-        };
+        let opened = LogDir::open(Arc::new(directory.disk.clone()), Path::new(DATA), options, clock::now);
+        let dir =
+            match opened.and_then(|dir| recover_contested(&dir, &self.registry.view, broker).map(|()| dir)) {
+                Ok(dir) => dir,
+                Err(error) => {
+                    self.trace(format_args!("broker {broker} does not start: {error}"));
+                    return self.start_failed(broker, &error);
+                }
+            };
         directory.begin_incarnation(address.incarnation, self.bug == Some(Bug::TrustsCopies));
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
@@ -187,6 +191,11 @@ impl World {
             self.register(broker);
         }
         let Some(view) = self.process(broker).view.clone() else { return };
+        let table = &self.process(broker).table;
+        if let Some(&next) = table.dir().deferred().first() {
+            // After an error, the next tick tries again.
+            let _ = table.dir().recover(&[next]).and_then(|()| table.add_recovered(&[next]));
+        }
         self.request(broker, None);
         self.watch_disk(broker, &view);
         self.survey_clocks(broker, &view);

@@ -8,14 +8,16 @@
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
 //! | [`buffer`] | reused memory for large requests and journal writes |
+//! | [`contention`] | the journals' share of the disk, and background reads in small steps |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
 //! | [`space`] | the size and the free space of a file system |
-//! | `writeback` | starts the page cache's writeback early; the one `unsafe` call of this crate |
+//! | `writeback` | writes the page cache back early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
 //!
 //! Synchronous, without sockets or wire formats.
 
 pub mod buffer;
+pub mod contention;
 pub mod disk;
 pub mod disk_sim;
 pub mod journal;

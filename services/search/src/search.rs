@@ -11,7 +11,7 @@ use loggos_client::{ClientError, Marks, SimpleConsumer, Uncommitted};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicPartition};
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::cursor::Cursor;
 pub use crate::cursor::{Order, size};
@@ -84,7 +84,8 @@ pub struct Search {
     turns: BinaryHeap<Turn>,
     progress: Progress,
     began: Instant,
-    bytes: usize,
+    /// Before the next fetch.
+    pause: Duration,
 }
 
 impl Search {
@@ -113,7 +114,7 @@ impl Search {
             cursors,
             progress,
             began: Instant::now(),
-            bytes: 0,
+            pause: Duration::ZERO,
         }
     }
 
@@ -152,10 +153,11 @@ impl Search {
 
     #[boxed]
     async fn fetch(&mut self, index: usize) -> Result<Step, ClientError> {
-        let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
-        if allowed_at > Instant::now() {
-            sleep_until(allowed_at).await;
+        // The timer would round a shorter pause up.
+        if self.pause >= Duration::from_millis(1) {
+            sleep(std::mem::take(&mut self.pause)).await;
         }
+        let requested = Instant::now();
         let (id, cursor) = &mut self.cursors[index];
         let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
         self.decoder.fetched();
@@ -181,7 +183,8 @@ impl Search {
         let (before, searched) = (cursor.remaining(), records.partition_point(|one| one.offset < next));
         cursor.feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
-        self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
+        let bytes = records.iter().map(|record| size(record) - size_of::<Record>()).sum();
+        self.pause += loggos_scheduler::pause_after(requested.elapsed(), bytes, Some(BYTES_PER_SECOND_MAX));
         Ok(step)
     }
 }

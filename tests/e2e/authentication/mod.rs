@@ -1,7 +1,7 @@
 //! Listeners, TLS and logins, on Kafka's ports and the HTTP port.
 
 mod certificates;
-mod fixture;
+pub mod fixture;
 mod http;
 mod limits;
 mod listeners;

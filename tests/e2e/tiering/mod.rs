@@ -16,4 +16,5 @@ mod snapshots;
 #[cfg(feature = "cloud")]
 mod stores;
 mod transfers;
+mod under_load;
 mod uploads;

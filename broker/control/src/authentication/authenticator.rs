@@ -72,17 +72,19 @@ impl Authenticator {
         let credentials = self.shared.trust.credentials();
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
         let internal = credentials.map(|credentials| credentials.server_config());
-        let fallback = public.as_ref().or(internal.as_ref()).ok_or_else(|| self.no_tls())?;
-        let is_internal = AtomicBool::new(false);
-        let choose = |hello: &ClientHello<'_>| {
-            let chosen = internal
-                .as_ref()
-                .filter(|_| hello.alpn().into_iter().flatten().any(|name| name == SERVER_ALPN));
-            is_internal.store(chosen.is_some(), Ordering::Relaxed);
-            Arc::clone(chosen.unwrap_or(fallback))
-        };
-        let accepted = Stream::accept_with(tcp, &choose).await;
-        match (accepted, is_internal.into_inner()) {
+        let fallback = public.clone().or_else(|| internal.clone()).ok_or_else(|| self.no_tls())?;
+        let accepting = loggos_scheduler::in_background(Box::pin(async move {
+            let is_internal = AtomicBool::new(false);
+            let choose = |hello: &ClientHello<'_>| {
+                let chosen = internal
+                    .as_ref()
+                    .filter(|_| hello.alpn().into_iter().flatten().any(|name| name == SERVER_ALPN));
+                is_internal.store(chosen.is_some(), Ordering::Relaxed);
+                Arc::clone(chosen.unwrap_or(&fallback))
+            };
+            (Stream::accept_with(tcp, &choose).await, is_internal.load(Ordering::Relaxed))
+        }));
+        match accepting.await {
             (_, false) if public.is_none() => Err(self.no_tls()),
             (Ok(stream), is_internal) => Ok((stream, is_internal)),
             (Err(error), _) => Err(handshake_failure(&error)),

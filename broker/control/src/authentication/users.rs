@@ -111,7 +111,7 @@ impl Users {
             _ => Failure::from(SaslError::WrongProof).of(user),
         };
         let candidates = known.map(|(hash, known)| (hash, known.unwrap_or_else(|| self.decoy(user, hash))));
-        let matching = tokio::task::spawn_blocking(move || {
+        let matching = loggos_scheduler::spawn_blocking(move || {
             let _turn = turn;
             candidates.into_iter().find(|(hash, credential)| credential.matches(*hash, password.expose()))
         });

@@ -38,10 +38,13 @@ impl Inner {
     fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
-        let (mut pause, mut erased_at) = (TICK_ACTIVE, Instant::now());
+        let (mut pause, mut erased_at, mut busy_until) = (TICK_ACTIVE, Instant::now(), Instant::now());
         while self.sleep(pause) {
             let is_waiting = self.commit.tick();
-            let is_busy = self.commit.write_back();
+            let has_more = self.commit.write_back(TICK);
+            if has_more.is_some() {
+                busy_until = Instant::now() + TICK_ACTIVE;
+            }
             if self.commit.failure().is_none() {
                 let (erasure, journal) = (&self.commit.erasure, self.commit.journal());
                 if erased_at.elapsed() >= self.options.checkpoint_interval && erasure.begin(journal) {
@@ -51,7 +54,9 @@ impl Inner {
                 self.checkpoint_if_due(&mut schedule);
                 self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::THREADS);
             }
-            pause = if is_waiting || is_busy {
+            pause = if has_more == Some(true) {
+                Duration::ZERO
+            } else if is_waiting || Instant::now() < busy_until {
                 TICK
             } else if self.commit.activity.take()
                 || schedule.is_requested

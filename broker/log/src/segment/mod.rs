@@ -402,9 +402,8 @@ impl Segment {
         !self.is_named() || self.file.is_unsynced()
     }
 
-    /// Starts the writeback of what was appended since the last one.
-    pub(super) fn write_back(&self) {
-        self.file.write_back();
+    pub(super) fn write_back(&self) -> io::Result<bool> {
+        self.file.write_back()
     }
 
     /// Notes that the names in its directory changed.

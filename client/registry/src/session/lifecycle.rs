@@ -15,6 +15,8 @@ use crate::RegistryError;
 
 /// How long the preferred server may take before the others are tried.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
+/// The same at a start, when that server may still be catching up.
+const FIRST_NEAR_DEADLINE: Duration = Duration::from_secs(4);
 /// How long the first connection may take.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(20);
 /// Without a first session by then, check whether the server requires TLS.
@@ -77,7 +79,7 @@ impl Dialer {
         let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
         let mut failed = 0;
         loop {
-            match self.begin(timeout, failed).await {
+            match self.begin(timeout, failed, FIRST_NEAR_DEADLINE).await {
                 Err(error) if tokio::time::Instant::now() < deadline => {
                     tracing::debug!(%error, "no session with the coordinator yet");
                     failed += 1;
@@ -97,14 +99,19 @@ impl Dialer {
     /// Opens a session after `failed` attempts. The library waits only a fraction of the requested timeout,
     /// and ZooKeeper first syncs the session on a majority, so a short one may never open. Each attempt
     /// therefore requests more than the last.
-    async fn begin(&self, configured: Duration, failed: u32) -> Result<Established, RegistryError> {
+    async fn begin(
+        &self,
+        configured: Duration,
+        failed: u32,
+        near_deadline: Duration,
+    ) -> Result<Established, RegistryError> {
         let requested =
             configured.saturating_mul(2_u32.saturating_pow(failed)).min(RAISED_TIMEOUT_MAX).max(configured);
-        let session = self.connect(requested).await?;
+        let session = self.connect(requested, near_deadline).await?;
         if requested > configured && session.shortest_timeout() <= deliberate(requested) {
             // The ensemble responds now and allows a shorter timeout. The longer session closes when it is
             // dropped.
-            match self.connect(configured).await {
+            match self.connect(configured, near_deadline).await {
                 Ok(shorter) => return Ok(shorter),
                 Err(error) => {
                     tracing::debug!(%error, "keeping a session with a longer timeout than configured")
@@ -114,11 +121,15 @@ impl Dialer {
         Ok(session)
     }
 
-    async fn connect(&self, timeout: Duration) -> Result<Established, RegistryError> {
+    async fn connect(
+        &self,
+        timeout: Duration,
+        near_deadline: Duration,
+    ) -> Result<Established, RegistryError> {
         if let Some(near) = &self.near {
             // The library shuffles a list of servers.
             let established =
-                tokio::time::timeout(NEAR_DEADLINE.max(timeout), self.establish(near, timeout, true));
+                tokio::time::timeout(near_deadline.max(timeout), self.establish(near, timeout, true));
             match established.await.unwrap_or(Err(RegistryError::Timeout)) {
                 Ok(session) => return Ok(session),
                 Err(error) => tracing::debug!(near, %error, "trying another server of the coordinator"),
@@ -317,7 +328,7 @@ async fn next_session(shared: &Weak<Shared>, at_least: Duration) -> Option<Estab
     loop {
         let held = shared.upgrade()?;
         let timeout = at_least.max(*held.timeout.read());
-        match held.dialer.begin(timeout, failed).await {
+        match held.dialer.begin(timeout, failed, NEAR_DEADLINE).await {
             Ok(session) => return Some(session),
             Err(error) => {
                 tracing::warn!(%error, "failed to open a new session with the coordinator; retrying")

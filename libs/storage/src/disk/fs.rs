@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -10,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags};
+use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags};
 use rustix::io::ReadWriteFlags;
 
 use super::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
-use crate::writeback;
+use crate::{contention, writeback};
 
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
 const PARTS_LIMIT: usize = 1024;
@@ -213,13 +214,37 @@ fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
 #[derive(Debug)]
 struct FsFile(File);
 
+impl FsFile {
+    fn read_in_steps(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        let (is_direct, mut read) = (rustix::fs::fcntl_getfl(&self.0)?.contains(OFlags::DIRECT), 0);
+        for step in buffer.chunks_mut(contention::STEP_BYTES) {
+            let at = position + read as u64;
+            if !is_direct {
+                // A read of pages that are requested already starts no read-ahead.
+                let _ =
+                    rustix::fs::fadvise(&self.0, at, NonZeroU64::new(step.len() as u64), Advice::WillNeed);
+            }
+            let count = self.0.read_at(step, at)?;
+            read += count;
+            if count < step.len() {
+                break;
+            }
+        }
+        Ok(read)
+    }
+}
+
 impl DiskFile for FsFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        self.0.read_at(buffer, position)
+        if contention::splits_reads() {
+            self.read_in_steps(buffer, position)
+        } else {
+            self.0.read_at(buffer, position)
+        }
     }
 
     fn write_all_at(&self, parts: &[IoSlice<'_>], mut position: u64) -> io::Result<()> {

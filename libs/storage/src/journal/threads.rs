@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
 use super::{JournalError, Lsn};
+use crate::contention;
 
 pub(super) const NAME: &str = "journal";
 /// Callbacks only wake other threads, and a limited address space has to hold all stacks.
@@ -50,6 +51,7 @@ impl Threads<'_> {
             if let Ok((_, Some(took))) = result {
                 queue.pacing.record(took);
             }
+            contention::note_journal_write(began.elapsed(), depth);
             if let Some(observer) = self.shared.observer.get() {
                 observer(group.appends.iter().map(|append| append.entries.len()).sum(), began.elapsed());
             }

@@ -27,7 +27,7 @@ const BUFFERED_BYTES: f64 = (8 << 20) as f64;
 const UPLOAD_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Drives the connections away from the broker's threads, which renew its lease.
+/// Drives the connections away from the broker's threads, which serve its clients.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
     Builder::new_multi_thread().worker_threads(threads).thread_name("tier-store").enable_all().build()

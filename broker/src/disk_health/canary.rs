@@ -1,0 +1,37 @@
+//! Stops the server's heartbeats while all network threads are blocked. They can't step aside then, so the
+//! session has to expire instead (docs/decisions/0029).
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, TryRecvError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use crate::partition::Table;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// They count as blocked after so many checks if one wait for the disk has lasted as long, and in any case
+/// after so many. Checks are counted, because a pause of the whole process proves nothing.
+const CHECKS_WITH_STALL: u32 = 3;
+const CHECKS_MAX: u32 = 40;
+
+/// Runs on the coordination thread, and blocks it on purpose. It logs nothing, as that may block too.
+pub(crate) async fn run(table: Arc<Table>, network: Handle) {
+    loop {
+        let (run, has_run) = mpsc::channel::<()>();
+        network.spawn(async { drop(run) });
+        let (mut before, mut stalled) = (None, 0);
+        for check in 1.. {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if has_run.try_recv() == Err(TryRecvError::Disconnected) {
+                break;
+            }
+            let waits = table.dir().disk_status().waits;
+            let mut pairs = before.replace(waits).into_iter().flatten().zip(waits);
+            stalled = if pairs.any(|(before, now)| now.is_some() && now == before) { stalled + 1 } else { 0 };
+            if stalled >= CHECKS_WITH_STALL || check >= CHECKS_MAX {
+                let _ = has_run.recv();
+            }
+        }
+    }
+}

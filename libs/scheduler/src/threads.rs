@@ -1,0 +1,119 @@
+//! The threads beside the network threads.
+
+use std::io;
+use std::sync::{LazyLock, OnceLock};
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, RemoteHandle};
+use loggos_storage::contention;
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
+
+/// A background thread still gets a quarter of a processor that a request wants too.
+const NICENESS: i32 = 5;
+/// Since Linux 6.12, a thread that wakes preempts one with a longer time slice.
+const TIME_SLICE_NS: u64 = 10_000_000;
+/// For the coordinator's snapshots and its other files.
+const COORDINATION_BLOCKING_THREADS: usize = 8;
+
+static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
+    let runtime = Builder::new_current_thread()
+        .max_blocking_threads(COORDINATION_BLOCKING_THREADS)
+        .enable_all()
+        .build()
+        .expect("a runtime for coordination");
+    let (handle, thread) =
+        (runtime.handle().clone(), std::thread::Builder::new().name("coordination".to_owned()));
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>())).expect("a thread for coordination");
+    handle
+});
+
+static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
+
+/// Without them, as in a limited address space, background work shares the caller's threads and only pauses.
+pub fn start_background_threads() -> io::Result<()> {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(processors.div_ceil(2))
+        .thread_name("background")
+        .on_thread_start(lower_priority)
+        .enable_time()
+        .build()?;
+    BACKGROUND.get_or_init(|| runtime);
+    Ok(())
+}
+
+fn background() -> Handle {
+    BACKGROUND.get().map_or_else(Handle::current, |runtime| runtime.handle().clone())
+}
+
+fn run_on<T: Send + 'static>(runtime: &Handle, work: BoxFuture<'static, T>) -> RemoteHandle<T> {
+    let (task, outcome) = work.remote_handle();
+    runtime.spawn(task.boxed());
+    outcome
+}
+
+/// Runs `work` on the coordination thread, with the tasks and sockets that it creates. It ends when the
+/// result is dropped, and its panic is the caller's.
+pub fn on_coordination_thread<T: Send + 'static>(work: BoxFuture<'static, T>) -> RemoteHandle<T> {
+    run_on(&COORDINATION, work)
+}
+
+/// As [`on_coordination_thread`], for background work on sockets that exist already.
+pub fn in_background<T: Send + 'static>(work: BoxFuture<'static, T>) -> RemoteHandle<T> {
+    run_on(&background(), work)
+}
+
+/// Runs background work that may block.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    // Boxed, so that tokio's task is compiled for each result type and not for each closure.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
+        contention::split_reads(crate::is_busy());
+        let done = work();
+        contention::split_reads(false);
+        done
+    });
+    background().spawn_blocking(work)
+}
+
+/// Makes this thread a background thread for good. If the kernel refuses, requests only wait longer.
+#[expect(unsafe_code, reason = "rustix has no sched_setattr")]
+pub fn lower_priority() {
+    let Ok(niceness) = getpriority_process(Some(getpid())).map(|main| main + NICENESS) else { return };
+    let _ = setpriority_process(None, niceness);
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: niceness,
+        sched_priority: 0,
+        sched_runtime: TIME_SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: the kernel reads `size` bytes of a struct that outlives the call. It writes to it only to
+    // correct a size, and every kernel knows this one.
+    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::executor::block_on;
+
+    use super::*;
+
+    #[test]
+    fn only_background_threads_have_a_lower_priority() {
+        start_background_threads().unwrap();
+        let niceness = || getpriority_process(None).unwrap();
+        let (own, lower) = (niceness(), (niceness() + NICENESS).min(19));
+        let nested =
+            in_background(async move { (niceness(), spawn_blocking(niceness).await.unwrap()) }.boxed());
+        assert_eq!(block_on(nested), (lower, lower));
+        assert_eq!(
+            (block_on(on_coordination_thread(async move { niceness() }.boxed())), niceness()),
+            (own, own)
+        );
+    }
+}
