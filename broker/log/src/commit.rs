@@ -210,7 +210,7 @@ impl Commit {
                 Ok(_) => {}
                 Err(error) => theirs.fail(&error.into()),
             });
-            if let Err(error) = self.journal.append(std::mem::replace(&mut entries, rest), done) {
+            if let Err(error) = self.journal.append_cumulative(std::mem::replace(&mut entries, rest), done) {
                 return core.fail(&error.into());
             }
         }

@@ -32,6 +32,8 @@ pub enum Progress {
 
 #[derive(Debug)]
 pub enum Outcome {
+    Frame(Bytes),
+    /// A frame with records from files.
     Reply(Vec<Part<LogSlice>>),
     /// Send nothing, as with `acks=0`.
     NoResponse,
@@ -42,7 +44,7 @@ pub enum Outcome {
 impl Outcome {
     fn of(frame: Result<Bytes, WireError>) -> Self {
         match frame {
-            Ok(bytes) => Self::Reply(vec![Part::Bytes(bytes)]),
+            Ok(bytes) => Self::Frame(bytes),
             Err(error) => Self::Close(error.to_string()),
         }
     }
@@ -77,7 +79,9 @@ pub async fn begin(
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
         throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
-        throttling::admit(&throttle, header, request.body.len(), permit).await;
+        if security.store.has_quotas() {
+            Box::pin(throttling::admit(&throttle, header, request.body.len(), permit)).await;
+        }
     }
     let context = RequestContext {
         broker: Arc::clone(broker),
@@ -96,7 +100,7 @@ pub async fn begin(
             }
             Err(EarlyExit::Complete(outcome)) => return Progress::Complete(outcome),
             Err(EarlyExit::Paused(rest)) => return throttling::timed_progress(context.throttle, rest.await),
-            Err(EarlyExit::RefreshAcls) => security.store.refresh().await,
+            Err(EarlyExit::RefreshAcls) => Box::pin(security.store.refresh()).await,
             Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
         }
         is_final = true;
@@ -147,6 +151,21 @@ impl<'a> Call<'a> {
             responder.change = self.pending_change(body.actions(), reasons);
         }
         Ok((body, responder))
+    }
+
+    /// The same for a handler that reads the body itself. It gets a check unless all is allowed, and must
+    /// have no effect, because it runs again after a denial.
+    pub(super) fn admit_in_place<T>(
+        &self,
+        read: impl FnOnce(&Request, Option<&mut Check<'_>>) -> Result<T, WireError>,
+    ) -> Result<T, EarlyExit> {
+        let mut check = self.check(false);
+        let body = read(self.request, check.as_mut())
+            .map_err(|error| EarlyExit::Complete(Outcome::of(Err(error))))?;
+        if let Some(check) = check {
+            self.report(check)?;
+        }
+        Ok(body)
     }
 
     pub(super) fn handler_context(&self, transitions: Option<Transitions>) -> RequestContext {
@@ -221,11 +240,6 @@ pub(super) struct Responder<T: Handled> {
 }
 
 impl<T: Handled> Responder<T> {
-    /// Whether the guard has something to add to the response.
-    pub(super) const fn is_amended(&self) -> bool {
-        self.amendment.is_some()
-    }
-
     pub(super) fn transitions(&self) -> Option<Transitions> {
         self.change.as_ref().map(|change| change.transitions.clone())
     }

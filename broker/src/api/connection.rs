@@ -1,8 +1,10 @@
 //! The state that the requests of one connection share.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -75,17 +77,27 @@ impl Connection {
         *self.identity.lock() = Arc::new(identity);
     }
 
-    /// Awaits `work` until `deadline`. Postponing the last timer avoids a lock that all threads share.
-    pub(super) async fn until<T>(&self, deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
-        let mut timer = self.timer.lock().take().unwrap_or_else(|| Box::pin(sleep_until(deadline)));
-        timer.as_mut().reset(deadline);
-        let done = tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = &mut timer => None,
-        };
-        *self.timer.lock() = Some(timer);
-        done
+    /// Awaits `work` until `deadline`. The timer of an earlier request stays set if it is due sooner, because
+    /// setting one takes a lock that all threads share.
+    pub(super) fn until<T>(
+        &self,
+        deadline: Instant,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> impl Future<Output = Option<T>> {
+        poll_fn(move |task| {
+            if let Poll::Ready(done) = Pin::new(&mut work).poll(task) {
+                return Poll::Ready(Some(done));
+            }
+            let mut timer = self.timer.lock();
+            let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+            if timer.deadline() < deadline && timer.as_mut().poll(task).is_pending() {
+                return Poll::Pending;
+            }
+            if timer.deadline() != deadline {
+                timer.as_mut().reset(deadline);
+            }
+            timer.as_mut().poll(task).map(|()| None)
+        })
     }
 
     /// Makes a share session end with this connection.

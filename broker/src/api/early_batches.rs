@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Sequence;
-use loggos_protocol::kafka::messages::produce_request::TopicProduceData;
+use loggos_protocol::kafka::produce_in_place::Target;
 use loggos_registry::lease::Moment;
 
 use crate::log::precedes;
@@ -24,39 +24,35 @@ const LIMIT: usize = 1_000;
 pub(super) struct EarlyBatches(BTreeMap<u64, (Sequence, Moment)>);
 
 /// A hash bounds the memory that a topic name can take.
-fn key(topic: &TopicProduceData, partition: i32, batch: &BatchHeader) -> u64 {
+fn key(target: &Target, batch: &BatchHeader) -> u64 {
     let mut hasher = DefaultHasher::new();
     let producer = (batch.producer_id.raw(), batch.producer_epoch.raw());
-    (topic.name.as_str(), topic.topic_id, partition, producer).hash(&mut hasher);
+    (target, producer).hash(&mut hasher);
     hasher.finish()
 }
 
 impl EarlyBatches {
     /// Records a batch that was rejected before it reached its partition.
-    pub fn record(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
+    pub fn record(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
         if self.0.len() == LIMIT {
             self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
         }
-        if batch.has_producer()
-            && self.0.len() < LIMIT
-            && self.predecessor(topic, partition, batch, || now).is_none()
-        {
-            self.0.insert(key(topic, partition, batch), (batch.base_sequence, now));
+        if batch.has_producer() && self.0.len() < LIMIT && self.predecessor(target, batch, || now).is_none() {
+            self.0.insert(key(target, batch), (batch.base_sequence, now));
         }
     }
 
     /// The first sequence of an earlier rejected batch whose retry is still expected.
     pub fn predecessor(
         &self,
-        topic: &TopicProduceData,
-        partition: i32,
+        target: &Target,
         batch: &BatchHeader,
         now: impl FnOnce() -> Moment,
     ) -> Option<Sequence> {
         if self.0.is_empty() {
             return None;
         }
-        let &(first, at) = self.0.get(&key(topic, partition, batch))?;
+        let &(first, at) = self.0.get(&key(target, batch))?;
         (precedes(first, batch.base_sequence) && now().since(at) <= RETRY_WAIT_MS).then_some(first)
     }
 }

@@ -8,7 +8,6 @@ use loggos_protocol::kafka::fetch_response::{
     FetchAnswer, FetchedTopic, Transactions, encode_fetch_with_transactions,
 };
 use loggos_protocol::kafka::messages::FetchRequest;
-use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -93,13 +92,7 @@ impl Fetch {
         mut results: BTreeMap<PartitionKey, FetchResult>,
     ) -> Outcome {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
-        let endpoints = leader_hints::endpoints(&self.context, leaders, |endpoint| {
-            NodeEndpoint::default()
-                .with_node_id(endpoint.id)
-                .with_host(endpoint.host)
-                .with_port(endpoint.port)
-                .with_rack(endpoint.rack)
-        });
+        let endpoints = leader_hints::endpoints(&self.context, leaders, leader_hints::node_endpoint);
         let (error, session_id) = (ErrorCode::NONE, session.id);
         let count = results.len();
         let (topics, transactions) = if count > 1 && self.body.session_epoch <= 0 && !session.is_follower {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
+use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 
 use super::RequestContext;
 use super::addresses::Advertised;
@@ -31,4 +32,13 @@ pub(super) fn endpoints<E>(
             Some(endpoint(context.advertised(context.connection.local, id, view.brokers.get(&id)?)?))
         })
         .collect()
+}
+
+/// An endpoint in the layout that Fetch and Produce share.
+pub(super) fn node_endpoint(endpoint: Advertised) -> NodeEndpoint {
+    NodeEndpoint::default()
+        .with_node_id(endpoint.id)
+        .with_host(endpoint.host)
+        .with_port(endpoint.port)
+        .with_rack(endpoint.rack)
 }

@@ -133,7 +133,7 @@ pub use throttling::throttle_time;
 table::api_keys! {
     login: SaslHandshakeRequest, SaslAuthenticateRequest;
 
-    ProduceRequest: produce(guard, begin begin) throttled;
+    ProduceRequest: produce(in_place, begin begin);
     FetchRequest: fetch(guard, begin begin);
     ListOffsetsRequest: list_offsets(guard, async handle) throttled;
     MetadataRequest: metadata(guard, async handle) throttled;

@@ -1,5 +1,5 @@
 //! Checks all batches of a Produce request before any is appended. Slow checks run on a bounded pool, because
-//! the network threads also renew the broker's session.
+//! the network threads serve other connections too.
 //!
 //! The connection begins no other request meanwhile, so no check reorders batches.
 
@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::Target;
 use tokio::sync::Semaphore;
 
-use super::replicas::Absent;
 use super::schema_validation::{self, SchemaValidator};
 use super::{RequestContext, throttling};
 use crate::partition::Partition;
@@ -39,6 +40,19 @@ impl Default for Validation {
     }
 }
 
+/// One partition of a request.
+pub(super) struct Requested {
+    pub target: Target,
+    pub records: Bytes,
+    pub candidate: Result<Candidate, Unserved>,
+}
+
+pub(super) enum Unserved {
+    Denied(ErrorCode),
+    /// This broker has no such replica.
+    Absent(ErrorCode),
+}
+
 /// A batch for a replica on this broker.
 pub(super) struct Candidate {
     pub partition: Arc<Partition>,
@@ -47,7 +61,7 @@ pub(super) struct Candidate {
 }
 
 pub(super) enum CheckStage {
-    Unchecked(Bytes),
+    Unchecked,
     /// It is valid, except that its schemas aren't checked.
     AwaitsSchemas(Batch),
     ViolatesSchemas(Batch, Box<Rejection>),
@@ -70,7 +84,7 @@ impl CheckStage {
             Self::ViolatesSchemas(batch, rejection) => {
                 schema_validation::reject(partition, batch, Some(*rejection))
             }
-            Self::Unchecked(_) => unreachable!("a pass checks every batch against its policy"),
+            Self::Unchecked => unreachable!("a pass checks every batch against its policy"),
         }
     }
 
@@ -86,7 +100,7 @@ impl CheckStage {
 /// The checks of one request.
 pub(super) struct Checks {
     /// In the order of the request, which may name a partition twice.
-    pub batches: Vec<Result<Candidate, Absent>>,
+    pub batches: Vec<Requested>,
     pub now: Timestamp,
     /// How many more invalid records the response may name.
     nameable: usize,
@@ -94,15 +108,19 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn new(batches: Vec<Result<Candidate, Absent>>, now: Timestamp) -> Self {
+    pub(super) fn new(batches: Vec<Requested>, now: Timestamp) -> Self {
         Self { batches, now, nameable: NAMED_MAX, schemas: schema_validation::Pass::default() }
+    }
+
+    pub(super) fn candidates(&self) -> impl Iterator<Item = &Candidate> {
+        self.batches.iter().flat_map(|batch| &batch.candidate)
     }
 
     /// Checks the batches that need neither decompression nor schemas.
     pub(super) fn begin(&mut self) {
-        for candidate in &mut self.batches {
+        for Requested { records: bytes, candidate, .. } in &mut self.batches {
             if let Ok(Candidate { policy, state, .. }) = candidate
-                && let CheckStage::Unchecked(bytes) = &*state
+                && matches!(state, CheckStage::Unchecked)
                 && !policy.decompresses(bytes, self.now)
             {
                 *state = CheckStage::after(policy, policy.check(bytes, self.now));
@@ -113,17 +131,16 @@ impl Checks {
 
     pub(super) fn is_complete(&self) -> bool {
         !self
-            .batches
-            .iter()
-            .flatten()
-            .any(|one| matches!(one.state, CheckStage::Unchecked(_) | CheckStage::AwaitsSchemas(_)))
+            .candidates()
+            .any(|one| matches!(one.state, CheckStage::Unchecked | CheckStage::AwaitsSchemas(_)))
     }
 
     /// Checks the others, and those with unknown schemas once more after a catch-up. `None` if a thread of
     /// the pool was lost.
     pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
-        if let [Ok(Candidate { policy, state, .. })] = &mut self.batches[..]
-            && let CheckStage::Unchecked(bytes) = state
+        if let [Requested { records: bytes, candidate: Ok(Candidate { policy, state, .. }), .. }] =
+            &mut self.batches[..]
+            && matches!(state, CheckStage::Unchecked)
         {
             if let Some(checked) =
                 throttling::timed(&context.throttle, || policy.check_quickly(bytes, self.now))
@@ -145,8 +162,8 @@ impl Checks {
     }
 
     async fn pass(mut self, context: &RequestContext) -> Option<Self> {
-        let is_slow = self.batches.iter().flatten().any(|one| match &one.state {
-            CheckStage::Unchecked(_) => true,
+        let is_slow = self.candidates().any(|one| match &one.state {
+            CheckStage::Unchecked => true,
             CheckStage::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
             CheckStage::ViolatesSchemas(..) | CheckStage::Checked(_) => false,
         });
@@ -171,9 +188,11 @@ impl Checks {
     /// Checks batches for a time slice, and returns the index of the next.
     fn check_from(&mut self, first: usize, validation: &Validation) -> usize {
         let began = Instant::now();
-        for (index, candidate) in self.batches.iter_mut().enumerate().skip(first) {
+        for (index, Requested { records: bytes, candidate, .. }) in
+            self.batches.iter_mut().enumerate().skip(first)
+        {
             let Ok(Candidate { partition, policy, state }) = candidate else { continue };
-            if let CheckStage::Unchecked(bytes) = state {
+            if matches!(state, CheckStage::Unchecked) {
                 *state = CheckStage::after(policy, policy.check(bytes, self.now));
                 state.limit_records(&mut self.nameable);
             }

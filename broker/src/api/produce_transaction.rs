@@ -7,9 +7,9 @@ use loggos_budget::{Budget, Lane, SMALL_BYTES};
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::ProduceRequest;
 
 use super::Context;
+use super::produce_checks::Requested;
 use crate::partition::append_policy::Rejection;
 use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
 use crate::transaction::{Enlist, Participant, Producer};
@@ -27,16 +27,14 @@ pub(super) struct Transaction {
 
 impl Transaction {
     /// The request's transaction, or the error for all of its partitions.
-    pub(super) fn of(request: &ProduceRequest, version: i16) -> Result<Option<Self>, ErrorCode> {
-        let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) else { return Ok(None) };
-        let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
-        let headers = partitions.filter_map(|data| BatchHeader::decode(data.records.as_ref()?).ok());
+    pub(super) fn of(id: &str, batches: &[Requested], version: i16) -> Result<Self, ErrorCode> {
+        let headers = batches.iter().filter_map(|batch| BatchHeader::decode(&batch.records).ok());
         let mut producers = headers.filter(BatchHeader::is_transactional).map(|header| header.producer_id);
         let first = producers.next().unwrap_or(ProducerId::NONE);
         if producers.any(|other| other != first) {
             return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
         }
-        Ok(Some(Self { id: TransactionalId::new(id.as_str()), version }))
+        Ok(Self { id: TransactionalId::new(id), version })
     }
 
     /// Prepares a transactional batch for [`crate::partition::Appender::append_transactional`].

@@ -29,7 +29,8 @@ pub(super) trait Handled: KafkaRequest {
 /// Defines `is_served` and `dispatch` from rows of the form `Request: module(guard, kind handler) options;`.
 ///
 /// The guard is a function of the module, or the one permission that the whole request needs:
-/// `[Alter CLUSTER]`, `[Read group(field)]`, or `[]` for none.
+/// `[Alter CLUSTER]`, `[Read group(field)]`, or `[]` for none. With `in_place`, the handler authorizes
+/// through `Call::admit_in_place`.
 ///
 /// | kind | handler |
 /// |---|---|
@@ -81,6 +82,11 @@ macro_rules! api_keys {
     (@guard $module:ident [$operation:ident $resource:ident $(($field:ident))?]) => {
         fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response> {
             Verdict::of(check.deny(Operation::$operation, Resource::$resource $((&self.$field))?))
+        }
+    };
+    (@guard $module:ident in_place) => {
+        fn guard(&mut self, _: &mut Check<'_>) -> Verdict<Self::Response> {
+            unreachable!("it is authorized while it is read")
         }
     };
     (@guard $module:ident $guard:ident) => {

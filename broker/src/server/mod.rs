@@ -12,6 +12,7 @@
 //! | `window` | the requests in flight on a connection, and their bounds |
 //! | `round_trip` | how far away a client is |
 //! | `open_connections` | closing all of them from another thread |
+//! | `output` | finished responses, until they are sent together |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
 
 mod connection;
@@ -22,6 +23,7 @@ mod limits;
 mod listener;
 mod login;
 mod open_connections;
+mod output;
 mod pipeline;
 mod request_metrics;
 mod round_trip;

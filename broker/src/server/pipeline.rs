@@ -5,7 +5,6 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,7 +12,6 @@ use futures::FutureExt;
 use loggos_budget::{Budget, FrameReader, Lane, Permit, SMALL_BYTES};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
-use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
@@ -22,15 +20,13 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::gate::{Gate, Verdict};
+use super::output::{JOINED_BYTES, Output};
 use super::send::Sender;
 use super::window::{Slot, Window};
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Connection, Context, Outcome, Progress};
-use crate::log::LogSlice;
 use crate::rejection_log::{Kind, Reason};
 
-/// Small responses that are ready together share a send, up to about this size.
-const JOINED_BYTES: usize = 16 << 10;
 /// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
@@ -208,9 +204,7 @@ impl Reader<'_, '_> {
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);
         }
         if key == ApiKey::Produce && !self.context.backpressure.has_capacity() {
-            // One at a time, so that each sees the appends of those before it.
-            let _turn = self.context.disk_queue.lock().await;
-            self.context.backpressure.wait().await;
+            Box::pin(wait_for_disk(self.context)).await;
         }
         let stats = Some((key, bytes, Instant::now()));
         let mut progress = api::begin(self.context, self.connection, request, &mut permit).await;
@@ -238,10 +232,16 @@ impl Reader<'_, '_> {
             self.window.release(slot);
             return stays_open;
         };
-        let progress = Progress::Complete(Outcome::Reply(vec![Part::Bytes(bytes)]));
+        let progress = Progress::Complete(Outcome::Frame(bytes));
         self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
     }
+}
+
+/// One request at a time, so that each sees the appends of those before it.
+async fn wait_for_disk(context: &Context) {
+    let _turn = context.disk_queue.lock().await;
+    context.backpressure.wait().await;
 }
 
 fn unfinished(error: io::Error) -> End {
@@ -281,14 +281,15 @@ fn served(request: Request) -> Result<Request, WireError> {
 }
 
 async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End> {
-    let mut output = Output { sender, parts: Vec::new(), bytes: 0 };
+    let mut output = Output::new(sender);
     while let Some((InFlight { progress, stats }, slot)) = output.wait_for(window.next()).await? {
         let outcome = match progress {
             Progress::Complete(outcome) => outcome,
             Progress::Pending(pending) => output.wait_for(pending).await?,
         };
         let sent = match outcome {
-            Outcome::Reply(parts) => output.push(parts).await?,
+            Outcome::Frame(frame) => output.push_frame(frame),
+            Outcome::Reply(parts) => output.push_parts(parts),
             Outcome::NoResponse => 0,
             Outcome::Close(reason) => {
                 output.flush().await?;
@@ -301,65 +302,13 @@ async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End>
                 )));
             }
         };
+        if output.is_full() {
+            output.flush().await?;
+        }
         if let Some((key, bytes, at)) = stats {
             request_metrics::record(key, bytes, sent, at.elapsed());
         }
         window.release(slot);
     }
     Ok(output.flush().await?)
-}
-
-/// Buffered responses, which are sent as soon as no further one is ready.
-struct Output<'a> {
-    sender: Sender<'a>,
-    parts: Vec<Part<LogSlice>>,
-    bytes: usize,
-}
-
-impl Output<'_> {
-    /// Adds a response, and returns its size.
-    async fn push(&mut self, parts: Vec<Part<LogSlice>>) -> io::Result<usize> {
-        let bytes = parts.iter().map(length).sum();
-        if self.parts.is_empty() {
-            self.parts = parts
-        } else {
-            self.parts.extend(parts)
-        }
-        self.bytes += bytes;
-        if self.bytes >= JOINED_BYTES {
-            self.flush().await?;
-        }
-        Ok(bytes)
-    }
-
-    /// Awaits `next`, and sends first unless it is ready at once.
-    async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
-        let mut next = std::pin::pin!(next);
-        if self.bytes == 0 {
-            return Ok(next.await);
-        }
-        if let Poll::Ready(ready) = futures::poll!(&mut next) {
-            return Ok(ready);
-        }
-        let mut flush = std::pin::pin!(self.flush());
-        if futures::poll!(&mut flush)?.is_ready() {
-            return Ok(next.await);
-        }
-        // A started request may hold what others wait for, so a client that doesn't read must not stall it.
-        tokio::try_join!(biased; flush, async { Ok(next.await) }).map(|((), ready)| ready)
-    }
-
-    async fn flush(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.bytes) == 0 {
-            return Ok(());
-        }
-        self.sender.send(std::mem::take(&mut self.parts)).await
-    }
-}
-
-fn length(part: &Part<LogSlice>) -> usize {
-    match part {
-        Part::Bytes(bytes) => bytes.len(),
-        Part::Records(slice) => slice.len(),
-    }
 }

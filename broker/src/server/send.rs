@@ -68,8 +68,16 @@ impl Sender<'_> {
         self.send_bytes(&gathered, false).await
     }
 
+    /// Sends what a plain socket takes at once, and returns how much that is.
+    pub(super) fn try_send(self, bytes: &[u8]) -> io::Result<usize> {
+        match if self.stream.is_tls() { Ok(0) } else { self.stream.tcp().try_write(bytes) } {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+            sent => sent,
+        }
+    }
+
     /// Sends bytes. With `more`, the kernel waits for what follows.
-    async fn send_bytes(self, bytes: &[u8], more: bool) -> io::Result<()> {
+    pub(super) async fn send_bytes(self, bytes: &[u8], more: bool) -> io::Result<()> {
         if self.stream.is_tls() {
             for step in bytes.chunks(GATHER_BYTES) {
                 self.in_time(self.stream.send(step)).await?;

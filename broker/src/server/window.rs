@@ -61,7 +61,7 @@ impl<T> Window<T> {
     }
 
     /// The oldest request; `None` once the window is closed and has no more.
-    pub(super) fn next(&self) -> impl Future<Output = Option<(T, Slot)>> {
+    pub(super) fn next(&self) -> impl Future<Output = Option<(T, Slot)>> + Unpin {
         poll_fn(|_| {
             let mut state = self.0.lock();
             match state.queue.pop_front() {

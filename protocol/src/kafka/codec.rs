@@ -3,11 +3,12 @@
 //! The catch-all errors of the message structs are wrapped here, and nowhere else. Encoders return a whole
 //! frame with its length prefix, while decoders take a frame without it.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 
 use super::api::{self, Api, ApiKey};
+use super::cursor::Cursor;
 use super::error_code::ErrorCode;
 use super::guard::{GuardedBytes, REQUEST_FIELDS, RESPONSE_FIELDS, Verdict};
 use crate::error::WireError;
@@ -68,7 +69,7 @@ impl Request {
 /// # Errors
 /// `UnknownKey`, `UnsupportedVersion` and `Malformed`. Some get a response: see [`refuse`](super::refuse);
 /// all others close the connection.
-pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
+pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
     const WHAT: &str = "a request header";
     let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than eight bytes".to_owned() };
     let fixed = frame.first_chunk::<8>().ok_or_else(truncated)?;
@@ -79,11 +80,15 @@ pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
     if !api.versions.contains(version) {
         return Err(WireError::UnsupportedVersion { key, version, correlation_id });
     }
-    let mut guarded = GuardedBytes::new(frame, false, REQUEST_FIELDS);
-    let decoded = messages::RequestHeader::decode(&mut guarded, api.request_header_version(version));
-    let header = decoded.map_err(|error| malformed(WHAT, &error))?;
-    let body = guarded.into_rest();
-    Ok(Request { header: RequestHeader { api, version, correlation_id, client_id: header.client_id }, body })
+    // The client id has a plain length in flexible versions too.
+    let mut cursor = Cursor { rest: &frame[fixed.len()..], is_flexible: false };
+    let client_id = cursor.string_bytes().map_err(|error| malformed(WHAT, &error))?;
+    let client_id = client_id.map(|id| StrBytes::from_utf8(frame.slice_ref(id))).transpose();
+    let client_id = client_id.map_err(|error| malformed(WHAT, &error))?;
+    cursor.is_flexible = api.is_flexible(version);
+    cursor.skip_tagged_fields().map_err(|error| malformed(WHAT, &error))?;
+    frame.advance(frame.len() - cursor.rest.len());
+    Ok(Request { header: RequestHeader { api, version, correlation_id, client_id }, body: frame })
 }
 
 /// Encodes `body` as the response to the request of `header`: a whole frame, length prefix included.
@@ -267,6 +272,6 @@ fn decode_guarded<T: Decodable>(
     }
 }
 
-fn malformed(what: &'static str, error: &impl std::fmt::Display) -> WireError {
+pub(super) fn malformed(what: &'static str, error: &impl std::fmt::Display) -> WireError {
     WireError::Malformed { what, reason: error.to_string().trim_end().to_owned() }
 }

@@ -11,8 +11,6 @@ use crate::coding::put_varint;
 use crate::frame::PREFIX_LEN;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, TopicId, TopicName};
 
-/// The first version with compact lengths.
-const FLEXIBLE: i16 = 12;
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
 /// The first version with the endpoints of new leaders.
@@ -98,14 +96,23 @@ pub enum Part<R> {
 }
 
 /// A builder that also counts the bytes outside its buffer.
-struct Parts<R> {
+pub(super) struct Parts<R> {
     done: Vec<Part<R>>,
-    buffer: BytesMut,
+    pub buffer: BytesMut,
     len: usize,
     flexible: bool,
 }
 
 impl<R: Records> Parts<R> {
+    pub fn new(header: &RequestHeader) -> Self {
+        Self {
+            done: Vec::new(),
+            buffer: begin_response(header),
+            len: 0,
+            flexible: header.api.is_flexible(header.version),
+        }
+    }
+
     fn records(&mut self, records: R) {
         self.len += self.buffer.len() + records.len();
         self.done.push(Part::Bytes(self.buffer.split().freeze()));
@@ -116,21 +123,27 @@ impl<R: Records> Parts<R> {
         put_varint(value.into(), |byte| self.buffer.put_u8(byte));
     }
 
-    fn count(&mut self, count: usize) {
+    pub fn count(&mut self, count: usize) {
         let count = u32::try_from(count).expect("fewer than 4 billion partitions");
         if self.flexible { self.uvarint(count + 1) } else { self.buffer.put_u32(count) }
     }
 
-    /// Writes a compact string.
-    fn text(&mut self, text: &str) {
-        self.count(text.len());
+    /// Truncates what an older version's length can't express.
+    pub fn text(&mut self, mut text: &str) {
+        if self.flexible {
+            self.count(text.len());
+        } else {
+            text = &text[..text.floor_char_boundary(i16::MAX as usize)];
+            self.buffer.put_u16(text.len() as u16);
+        }
         self.buffer.put_slice(text.as_bytes());
     }
 
-    fn nullable_text(&mut self, text: Option<&str>) {
+    pub fn nullable_text(&mut self, text: Option<&str>) {
         match text {
             Some(text) => self.text(text),
-            None => self.buffer.put_u8(0),
+            None if self.flexible => self.buffer.put_u8(0),
+            None => self.buffer.put_i16(-1),
         }
     }
 
@@ -150,7 +163,7 @@ impl<R: Records> Parts<R> {
         self.done
     }
 
-    fn no_tags(&mut self) {
+    pub fn no_tags(&mut self) {
         if self.flexible {
             self.buffer.put_u8(0);
         }
@@ -173,8 +186,7 @@ pub fn encode_fetch_with_transactions<R: Records>(
 ) -> Vec<Part<R>> {
     let mut transactions = transactions.into_iter();
     let version = header.version;
-    let flexible = version >= FLEXIBLE;
-    let mut out = Parts { done: Vec::new(), buffer: begin_response(header), len: 0, flexible };
+    let mut out = Parts::new(header);
     out.buffer.put_i32(0);
     if version >= 7 {
         out.buffer.put_i16(response.error.raw());
@@ -185,13 +197,7 @@ pub fn encode_fetch_with_transactions<R: Records>(
         if version >= TOPIC_IDS {
             out.buffer.put_slice(&topic.id.to_bytes());
         } else {
-            let name = topic.name.as_str().as_bytes();
-            if flexible {
-                out.count(name.len())
-            } else {
-                out.buffer.put_i16(name.len() as i16)
-            }
-            out.buffer.put_slice(name);
+            out.text(topic.name.as_str());
         }
         out.count(topic.partitions.len());
         for partition in topic.partitions {
@@ -218,7 +224,7 @@ pub fn encode_share_fetch<R: Records>(
     records: Vec<Vec<Part<R>>>,
 ) -> Vec<Part<R>> {
     let mut records = records.into_iter();
-    let mut out = Parts { done: Vec::new(), buffer: begin_response(header), len: 0, flexible: true };
+    let mut out = Parts::new(header);
     out.buffer.put_i32(response.throttle_time_ms);
     out.buffer.put_i16(response.error_code);
     out.nullable_text(response.error_message.as_deref());
@@ -337,7 +343,7 @@ fn put_partition<R: Records>(
 }
 
 /// The response's only top-level tagged field, prefixed by its length.
-fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEndpoint]) {
+pub(super) fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEndpoint]) {
     let before = out.buffer.split();
     out.count(endpoints.len());
     for endpoint in endpoints {
@@ -365,8 +371,8 @@ mod tests {
             error: if number == 2 { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::NONE },
             high_watermark: Offset::new(77),
             log_start: Offset::new(5),
-            diverging: (version >= FLEXIBLE && number == 1).then_some((LeaderEpoch::new(3), Offset::new(70))),
-            leader: (version >= FLEXIBLE && number == 2).then_some((BrokerId::new(4), LeaderEpoch::new(8))),
+            diverging: (version >= 12 && number == 1).then_some((LeaderEpoch::new(3), Offset::new(70))),
+            leader: (version >= 12 && number == 2).then_some((BrokerId::new(4), LeaderEpoch::new(8))),
             preferred: (version >= 11 && number == 1).then_some(BrokerId::new(6)),
             records: (!records.is_empty()).then(|| Bytes::from_static(records)),
         };

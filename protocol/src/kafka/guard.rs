@@ -20,7 +20,7 @@ use kafka_protocol::protocol::buf::{ByteBuf, NotEnoughBytesError};
 use crate::coding::BufExt;
 
 /// No array has more elements than this: the limit that Kafka 4.4 set.
-const ELEMENTS_LIMIT: usize = 1_000_000;
+pub(super) const ELEMENTS_LIMIT: usize = 1_000_000;
 /// Below this many elements, a false array length is harmless.
 const HARMLESS: usize = 16 * 1024;
 /// No request has more fields than this: some twenty thousand topics with fifty partitions each.

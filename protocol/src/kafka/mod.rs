@@ -11,6 +11,7 @@
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
 //! | [`produce`] | a Produce request from batches |
+//! | `produce_in_place`, `cursor` | the broker's side of Produce, without message structs |
 //! | [`redrive`] | reopening a share group's records inside ShareAcknowledge |
 //! | `unsupported_version` | responses to requests in unsupported versions |
 //! | `guard` | rejects false lengths before memory is reserved for them |
@@ -27,6 +28,7 @@ pub mod commit_topic_id;
 pub mod compaction;
 pub mod consumer_protocol;
 pub mod corruption;
+mod cursor;
 pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
@@ -35,6 +37,8 @@ mod guard;
 pub mod messages;
 mod private_tag;
 pub mod produce;
+#[doc(hidden)]
+pub mod produce_in_place;
 pub mod redrive;
 mod schema;
 mod unsupported_version;

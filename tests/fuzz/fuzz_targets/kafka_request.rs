@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use loggos_protocol::kafka::messages::*;
+use loggos_protocol::kafka::produce_in_place::ProduceReader;
 use loggos_protocol::kafka::{decode_request, refuse};
 
 fuzz_target!(|data: &[u8]| {
@@ -16,7 +17,7 @@ fuzz_target!(|data: &[u8]| {
         }
     };
     match request.header.key() as i16 {
-        0 => drop(request.decode::<ProduceRequest>()),
+        0 => drop(ProduceReader::new(&request).and_then(|reader| reader.read(|_| (), |(), _, _| ()))),
         1 => drop(request.decode::<FetchRequest>()),
         2 => drop(request.decode::<ListOffsetsRequest>()),
         3 => drop(request.decode::<MetadataRequest>()),

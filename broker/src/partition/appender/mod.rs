@@ -3,7 +3,10 @@
 
 mod transactions;
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
@@ -69,9 +72,14 @@ impl Ticket {
     }
 
     /// The same for a caller with a timer of its own.
-    pub(crate) async fn outcome(&mut self) -> Acknowledgement {
-        let Some(response) = self.response.take() else { return Ok(()) };
-        response.await.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+    pub(crate) fn outcome(&mut self) -> impl Future<Output = Acknowledgement> + Unpin + use<> {
+        let mut response = self.response.take();
+        poll_fn(move |task| match &mut response {
+            Some(response) => Pin::new(response)
+                .poll(task)
+                .map(|sent| sent.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))),
+            None => Poll::Ready(Ok(())),
+        })
     }
 }
 

@@ -188,7 +188,7 @@ impl JournalError {
 }
 
 /// Called when an append is durable or has failed. It runs on one of the journal's threads, in the order
-/// of appends, and must not block.
+/// of appends unless they are cumulative, and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
 /// Receives the number of entries and the duration of each write.
@@ -211,6 +211,7 @@ struct Append {
     entries: Vec<Entry>,
     bytes: usize,
     done: Done,
+    is_cumulative: bool,
     /// Set by the writer if this erasure could begin a new file.
     has_moved: Option<Arc<AtomicBool>>,
 }
@@ -270,11 +271,21 @@ impl Journal {
     /// # Errors
     /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
+        self.submit(entries, done, false)
+    }
+
+    /// The same for a `done` that also stands for earlier ones, as an end offset does. Among such neighbours
+    /// in one write the newest is called first, so that it completes all their requests together.
+    pub fn append_cumulative(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
+        self.submit(entries, done, true)
+    }
+
+    fn submit(&self, entries: Vec<Entry>, done: Done, is_cumulative: bool) -> Result<(), JournalError> {
         let bytes = entries.iter().map(block::entry_len).sum::<usize>();
         if bytes > self.limit {
             return Err(JournalError::TooLarge { length: bytes, limit: self.limit });
         }
-        self.enqueue(Append { entries, bytes, done, has_moved: None });
+        self.enqueue(Append { entries, bytes, done, is_cumulative, has_moved: None });
         Ok(())
     }
 
@@ -284,7 +295,13 @@ impl Journal {
         let has_moved = Arc::new(AtomicBool::new(false));
         let theirs = Arc::clone(&has_moved);
         let done: Done = Box::new(move |end| done(end.ok().filter(|_| theirs.load(Ordering::Relaxed))));
-        self.enqueue(Append { entries: Vec::new(), bytes: 0, done, has_moved: Some(has_moved) });
+        self.enqueue(Append {
+            entries: Vec::new(),
+            bytes: 0,
+            done,
+            is_cumulative: false,
+            has_moved: Some(has_moved),
+        });
     }
 
     fn enqueue(&self, append: Append) {

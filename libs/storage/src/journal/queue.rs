@@ -154,12 +154,13 @@ impl Shared {
         if std::mem::replace(&mut queue.is_acknowledging, true) {
             return;
         }
-        while let Some((appends, result)) = queue.take_finished() {
+        while let Some((mut appends, result)) = queue.take_finished() {
             let over_capacity = queue.bytes > self.pending_bytes_max && queue.failed.is_none();
             self.over_capacity.store(over_capacity, Ordering::Relaxed);
             let waiters =
                 if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
             MutexGuard::unlocked(queue, || {
+                appends.split_mut(|append| !append.is_cumulative).for_each(<[Append]>::reverse);
                 appends.into_iter().for_each(|append| (append.done)(result.clone()));
                 waiters.into_iter().for_each(|wake| wake());
             });

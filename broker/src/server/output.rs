@@ -1,0 +1,110 @@
+//! A connection's finished responses, which are sent as soon as no further one is ready. Small ones share a
+//! reused buffer, and a send that needs no future.
+
+use std::io;
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use loggos_protocol::kafka::fetch_response::Part;
+
+use super::send::Sender;
+use crate::log::LogSlice;
+
+/// Responses that are ready together share a send, up to about this size.
+pub(super) const JOINED_BYTES: usize = 16 << 10;
+/// The buffer that an idle connection keeps.
+const KEPT_BYTES: usize = 512;
+
+pub(super) struct Output<'a> {
+    sender: Sender<'a>,
+    /// They precede the parts.
+    frames: Vec<u8>,
+    parts: Vec<Part<LogSlice>>,
+    /// Added since all was sent.
+    bytes: usize,
+}
+
+impl<'a> Output<'a> {
+    pub(super) const fn new(sender: Sender<'a>) -> Self {
+        Self { sender, frames: Vec::new(), parts: Vec::new(), bytes: 0 }
+    }
+
+    /// Adds a response, and returns its size.
+    pub(super) fn push_frame(&mut self, frame: Bytes) -> usize {
+        if !self.parts.is_empty() || frame.len() > KEPT_BYTES {
+            return self.push_parts(vec![Part::Bytes(frame)]);
+        }
+        self.frames.extend_from_slice(&frame);
+        self.bytes += frame.len();
+        frame.len()
+    }
+
+    /// The same for one in parts.
+    pub(super) fn push_parts(&mut self, parts: Vec<Part<LogSlice>>) -> usize {
+        let bytes = parts.iter().map(length).sum();
+        if self.parts.is_empty() {
+            self.parts = parts
+        } else {
+            self.parts.extend(parts)
+        }
+        self.bytes += bytes;
+        bytes
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.bytes >= JOINED_BYTES
+    }
+
+    /// Awaits `next`, and sends first unless it is ready at once.
+    pub(super) async fn wait_for<T>(&mut self, mut next: impl Future<Output = T> + Unpin) -> io::Result<T> {
+        if self.bytes > 0 {
+            if let Poll::Ready(ready) = futures::poll!(&mut next) {
+                return Ok(ready);
+            }
+            if !self.try_flush()? {
+                // A started request may hold what others wait for, so a client that doesn't read must not
+                // stall it.
+                return tokio::try_join!(biased; self.flush(), async { Ok(next.await) })
+                    .map(|((), ready)| ready);
+            }
+        }
+        Ok(next.await)
+    }
+
+    /// Returns whether all is sent.
+    fn try_flush(&mut self) -> io::Result<bool> {
+        if !self.parts.is_empty() {
+            return Ok(false);
+        }
+        let sent = self.sender.try_send(&self.frames)?;
+        if sent < self.frames.len() {
+            self.frames.drain(..sent);
+            return Ok(false);
+        }
+        self.clear();
+        Ok(true)
+    }
+
+    /// Boxed, so that the other futures don't carry its state.
+    pub(super) fn flush(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            self.sender.send_bytes(&self.frames, !self.parts.is_empty()).await?;
+            self.clear();
+            self.sender.send(std::mem::take(&mut self.parts)).await
+        })
+    }
+
+    fn clear(&mut self) {
+        self.bytes = 0;
+        self.frames.clear();
+        self.frames.shrink_to(KEPT_BYTES);
+    }
+}
+
+fn length(part: &Part<LogSlice>) -> usize {
+    match part {
+        Part::Bytes(bytes) => bytes.len(),
+        Part::Records(slice) => slice.len(),
+    }
+}
