@@ -167,9 +167,11 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
     let [mut urgent, mut inputs] = [TURN_INPUTS; 2].map(Vec::with_capacity);
     let mut backlog = VecDeque::with_capacity(TURN_INPUTS);
     let mut events = Vec::with_capacity(TURN_PEER_EVENTS);
+    let mut deadline = std::pin::pin!(tokio::time::sleep(SLEEP_MAX));
     let mut stopping: Option<Instant> = None;
     loop {
-        let deadline = driver.until_deadline();
+        // Postponing a timer is much cheaper than setting a new one.
+        deadline.as_mut().reset(tokio::time::Instant::now() + driver.until_deadline());
         let has_capacity = driver.clients.has_capacity();
         let has_backlog = driver.clients.has_deferred() || (has_capacity && !backlog.is_empty());
         tokio::select! {
@@ -196,7 +198,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             _ = inbox.peers.recv_many(&mut events, TURN_PEER_EVENTS) => {
                 events.drain(..).for_each(|event| driver.on_peer_event(event));
             }
-            _ = tokio::time::sleep(deadline) => driver.feed(Event::Tick),
+            () = &mut deadline => driver.feed(Event::Tick),
             _ = ticks.tick() => driver.tick(),
             Some(request) = inbox.requests.recv() => driver.on_input(Input::Admin(request)),
             count = inbox.urgent.recv_many(&mut urgent, TURN_INPUTS) => match count {
@@ -415,7 +417,7 @@ impl Driver {
 
     /// Proposes the entries collected in this turn, and sends the queued messages and replies.
     fn end_turn(&mut self) {
-        let touches = self.sessions.take_touches(&self.replica);
+        let touches = self.sessions.take_touches();
         self.feed(touches);
         let entries = self.clients.take_proposals();
         self.propose(entries);
@@ -440,7 +442,7 @@ impl Driver {
             return SLEEP_MAX;
         }
         let engine = self.replica.engine.next_deadline().since(clocks().at);
-        engine.min(self.sessions.touches_due(&self.replica)).min(SLEEP_MAX)
+        engine.min(self.sessions.touches_due()).min(SLEEP_MAX)
     }
 
     fn fail(&mut self, error: DriverError) {

@@ -24,7 +24,7 @@ use crate::session_expiry::SessionExpiry;
 use crate::tree::{Applied, Command};
 use crate::watches::ConnectionId;
 
-/// The shortest time between two batches of a follower. It bounds the cost of many idle sessions.
+/// The shortest time between two batches. It bounds the cost of many idle sessions.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// An expiry that isn't applied within this time is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
@@ -78,17 +78,17 @@ impl Sessions {
     }
 
     /// The time until the next batch is due.
-    pub fn touches_due(&self, replica: &Replica) -> Duration {
+    pub fn touches_due(&self) -> Duration {
         match self.batch_sent {
             _ if !self.batches.is_due() => Duration::MAX,
-            Some(sent) if !replica.view.leading => BATCH_INTERVAL.saturating_sub(sent.elapsed()),
-            _ => Duration::ZERO,
+            Some(sent) => BATCH_INTERVAL.saturating_sub(sent.elapsed()),
+            None => Duration::ZERO,
         }
     }
 
     /// The next batch, if it is due.
-    pub fn take_touches(&mut self, replica: &Replica) -> Option<Event> {
-        if !self.touches_due(replica).is_zero() {
+    pub fn take_touches(&mut self) -> Option<Event> {
+        if !self.touches_due().is_zero() {
             return None;
         }
         self.batch_sent = Some(Instant::now());

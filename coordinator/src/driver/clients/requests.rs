@@ -20,6 +20,9 @@ use crate::tree::Applied;
 use crate::watches::ConnectionId;
 use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
 
+/// From this many on, TCP's acknowledgement of a ping waits for the response, which saves a packet.
+const MANY_CLIENTS: usize = 1000;
+
 impl Clients {
     /// Keeps the session of a client from which this server isn't reading.
     pub fn on_queued(&mut self, replica: &Replica, connection: ConnectionId) {
@@ -31,8 +34,10 @@ impl Clients {
     }
 
     pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
+        if self.connections.len() < MANY_CLIENTS || !matches!(arrival.request, Ok(Request::Ping)) {
+            self.heard.insert(connection);
+        }
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        self.heard.insert(connection);
         if let Some(delayed) = self.delayed.get_mut(&connection) {
             return delayed.later.push(arrival);
         }
