@@ -166,6 +166,7 @@ impl Committer {
     }
 
     async fn on_written(&self, parts: Vec<InFlight>) {
+        let mut written = Vec::with_capacity(parts.len());
         for Part { group, partition, value, committed, tickets } in parts {
             if committed.written(&partition, value) {
                 match self.store.drop_offsets_topic(&group, &partition.0).await {
@@ -177,10 +178,10 @@ impl Committer {
                     }
                 }
             }
-            // The client's next request must not find its group busy.
-            drop(committed);
-            self.respond(&tickets, Ok(()));
+            written.extend(tickets);
         }
+        // Only now, so that a client's next request doesn't find its group busy.
+        self.respond(&written, Ok(()));
     }
 
     fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
