@@ -20,6 +20,7 @@ loggos_metrics::declare! {
         "Bytes of share groups' states that were written to the registry";
 }
 
+const ROUND_NODES_MIN: usize = 48;
 const ROUND_NODES: usize = 512;
 /// A round ends with the write that passes this size.
 const ROUND_BYTES: usize = 64 << 10;
@@ -41,6 +42,7 @@ pub(super) async fn run(
     mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
 ) {
     let (mut budget, mut lines) = (TokenBucket::paced(CLUSTER_BUDGET, Instant::now()), LineBudget::default());
+    let mut round_nodes = ROUND_NODES;
     while let Some(first) = queue.recv().await {
         let (mut round, mut bytes, mut next) = (Vec::new(), 0, Some(first));
         while let Some(claim) = next.take() {
@@ -48,7 +50,7 @@ pub(super) async fn run(
                 bytes += write.bytes() + path.len();
                 round.push(Pending { claim, write, path });
             }
-            if round.len() < ROUND_NODES && bytes < ROUND_BYTES {
+            if round.len() < round_nodes && bytes < ROUND_BYTES {
                 next = queue.try_recv().ok();
             }
         }
@@ -65,6 +67,9 @@ pub(super) async fn run(
                 }
             }
         }
+        // Offset commits wait behind a round, so it is little larger than the budget needs at this latency.
+        round_nodes = ((1.5 * CLUSTER_BUDGET * began.elapsed().as_secs_f64()) as usize)
+            .clamp(ROUND_NODES_MIN, ROUND_NODES);
         WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
         WRITTEN_BYTES.increment(bytes as u64);
         budget.set_rate(CLUSTER_BUDGET / shares.table.view().brokers.len().max(1) as f64, Instant::now());
