@@ -18,6 +18,7 @@ mod fetch_fairness;
 mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
+mod heartbeats;
 mod newer_formats;
 #[cfg(feature = "librdkafka-tests")]
 mod on_zookeeper;

@@ -22,7 +22,7 @@
 
 enum { HELD_MAX = 1024, TEXT_MAX = 4096 };
 
-// The errno of each kind of call, or 0; how long a sync takes; and a part of the paths that are affected.
+// The errno of each kind of call, 0 for none or -1 to hold it; how long a sync takes; and a part of the affected paths.
 struct fault {
     int write, reserve, sync;
     long delay_ms;
@@ -73,6 +73,7 @@ static bool respond(int listener, const char *control, const struct seccomp_noti
         bool reserves = call->data.nr == SYS_fallocate, syncs = !reserves && is_sync(call);
         if (syncs && now_ms() - since < fault.delay_ms) return false;
         error = reserves ? fault.reserve : syncs ? fault.sync : fault.write;
+        if (error < 0) return false;
     }
     struct seccomp_notif_resp response = {
         .id = call->id, .error = -error, .flags = error ? 0 : SECCOMP_USER_NOTIF_FLAG_CONTINUE};

@@ -24,6 +24,8 @@ pub enum Fault {
     Slow(Duration),
     /// No sync returns until the disk is healed.
     Hung,
+    /// No write to the page cache does.
+    Frozen,
 }
 
 /// The switch for the faults of the servers that run under [`FaultyDisk::wrapper`].
@@ -56,6 +58,7 @@ impl FaultyDisk {
             Fault::FailedSyncs => (0, 0, eio, Duration::ZERO),
             Fault::Full => (0, enospc, 0, Duration::ZERO),
             Fault::Slow(delay) => (0, 0, 0, delay),
+            Fault::Frozen => (-1, 0, 0, Duration::ZERO),
             Fault::Hung => (0, 0, 0, Duration::from_secs(86_400)),
         };
         self.set(&format!("{write} {reserve} {sync} {} {part}\n", delay.as_millis()));
