@@ -54,6 +54,9 @@ pub struct EnsembleStatus {
     pub sessions: usize,
     /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
+    /// Whether a change of members is in progress, so that the previous voters' majority is still needed. A
+    /// witness can't tell.
+    pub reconfiguring: bool,
 }
 
 impl Driver {
@@ -101,6 +104,7 @@ impl Driver {
             connections: self.clients.count(),
             sessions: replica.tree.session_count(),
             members: replica.config().members.iter().map(member).collect(),
+            reconfiguring: !self.storage.is_stateless() && replica.engine.is_changing(),
         }
     }
 }

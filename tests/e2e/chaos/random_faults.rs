@@ -359,7 +359,9 @@ impl World {
         eventually("it votes again", || {
             let status = server.is_up().then(|| http_get(server.addresses().http, "/commands/status").1);
             let status: serde_json::Value = status.and_then(|text| text.parse().ok()).unwrap_or_default();
-            status["uncertain"] == false && (status["mode"] == "follower" || status["mode"] == "leader")
+            status["uncertain"] == false
+                && status["reconfiguring"] != true
+                && (status["mode"] == "follower" || status["mode"] == "leader")
         });
     }
 

@@ -116,6 +116,7 @@ async fn a_server_whose_disk_is_lost_comes_back_as_a_new_one() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     writer.wait_for(50).await;
+    ensemble.wait_for_membership();
     // The new voter counts: with it, one of the old ones may go.
     let other =
         (0..3).find(|at| *at != lost && ensemble.nodes[*at].mode() != "leader").expect("another follower");
@@ -148,6 +149,7 @@ async fn a_standalone_server_grows_to_three() {
         modes.iter().filter(|mode| *mode == "follower").count() == 2
             && modes.iter().any(|mode| mode == "leader")
     });
+    ensemble.wait_for_membership();
     writer.wait_for(50).await;
     let (_client, written) = writer.end().await;
     ensemble.wait_for_agreement();
@@ -173,6 +175,7 @@ async fn operators_see_the_ensemble_and_change_it() {
     ensemble.join(&[]);
     let peer = ensemble.nodes[3].peer.clone();
     eventually("it stands by", || ensemble.nodes[3].mode() == "observer");
+    ensemble.wait_for_membership();
     let line = |http: &str| {
         let members = loggos_ok(&["coordinator", "members", "--http", http]);
         members.lines().find(|line| line.contains(&peer)).map(str::to_owned)

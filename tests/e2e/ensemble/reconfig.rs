@@ -37,6 +37,7 @@ fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
     kazoo(&ensemble, "refusals");
     let joined = ensemble.join(&CHANGEABLE);
     eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+    ensemble.wait_for_membership();
     kazoo(&ensemble, "changes");
     eventually("the one that was taken out says so", || ensemble.nodes[joined].mode() == "removed");
 }
@@ -63,6 +64,7 @@ fn zkcli_removes_a_server_and_adds_it_again() {
     let mut ensemble = Ensemble::form(&CHANGEABLE);
     let joined = ensemble.join(&CHANGEABLE);
     eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+    ensemble.wait_for_membership();
     let conf = ensemble.nodes[0].four_letter("conf");
     assert!(conf.contains("reconfigEnabled=true"), "{conf}");
     let line = |printed: &str| {

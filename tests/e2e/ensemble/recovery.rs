@@ -15,8 +15,10 @@ fn recover(server: &Server, extra: &[&str]) -> (Option<i32>, String) {
     (status.code(), String::from_utf8([stdout, stderr].concat()).expect("text"))
 }
 
+/// None during a change of members.
 fn voters(server: &Server) -> usize {
-    http_get(server.addresses().http, "/commands/status").1.matches(r#""role":"voter""#).count()
+    let status = http_get(server.addresses().http, "/commands/status").1;
+    if status.contains(r#""reconfiguring":true"#) { 0 } else { status.matches(r#""role":"voter""#).count() }
 }
 
 fn records(server: &Server) -> Vec<String> {
@@ -82,7 +84,7 @@ fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
     let own = servers[2].arguments();
     servers[2]
         .restart_with(&own.iter().map(String::as_str).chain(["--broker-id", &lost_id]).collect::<Vec<_>>());
-    eventually("three vote again", || voters(&servers[1]) == 3);
+    eventually("three vote again", || servers.iter().all(|server| voters(server) == 3));
     eventually("all replicas are in sync again", || in_sync(&servers[1].bootstrap(), 3));
     Scratch::new().produce(&format!("storm -b {}", servers[0].bootstrap()), "d\n");
     assert_eq!(servers[1].stop(), Some(0));

@@ -49,6 +49,7 @@ async fn a_spare_of_the_same_zone_replaces_a_dead_server() {
     assert_eq!(role(&ensemble.nodes[leader], 4), "learner", "the other one stands by");
     assert_eq!(role(&ensemble.nodes[leader], lost as u64 + 1), "gone");
     writer.wait_for(50).await;
+    ensemble.wait_for_membership();
     // It must vote now, since the leader is the only old voter left.
     let other = 3 - leader - lost;
     ensemble.nodes[other].kill();
@@ -81,6 +82,7 @@ async fn replace_swaps_a_voter_for_a_spare_that_works() {
     ensemble.nodes[spare].start();
     eventually("the spare votes", || replace("2", "4") == "done\n" || role(&ensemble.nodes[0], 4) == "voter");
     eventually("the old voter says that it is out", || ensemble.nodes[1].mode() == "removed");
+    ensemble.wait_for_membership();
     ensemble.nodes[1].kill();
     ensemble.nodes[2].kill();
     Writer::start(connect(&ensemble.nodes[0].client).await, "/replaced").wait_for(5).await;

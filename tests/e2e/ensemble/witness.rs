@@ -129,6 +129,7 @@ async fn one_grows_to_two_and_a_witness_which_may_lose_its_disk() {
         roles.len() == 3 && roles.iter().filter(|role| role.ends_with("voter")).count() == 2
     });
     writer.wait_for(50).await;
+    ensemble.wait_for_membership();
     let old =
         roles(&ensemble.nodes[0]).into_iter().find(|role| role.ends_with("witness")).expect("a witness");
     ensemble.nodes[2].kill();
@@ -138,6 +139,7 @@ async fn one_grows_to_two_and_a_witness_which_may_lose_its_disk() {
     wait_for_modes(&ensemble, &[&full[0], &full[1], "4 witness"]);
     // The new one counts: with it, the other full server may go.
     eventually("it has heard so", || roles(&ensemble.nodes[2]).contains(&"4 witness".to_owned()));
+    ensemble.wait_for_membership();
     ensemble.nodes[0].kill();
     let follower = connect(&ensemble.nodes[1].client).await;
     let second = Writer::start(follower, "/after");

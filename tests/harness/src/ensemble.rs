@@ -174,6 +174,15 @@ impl Ensemble {
         serving.map(|node| node.client.as_str()).collect::<Vec<_>>().join(",")
     }
 
+    /// Waits until the last change of members has taken effect on all of them. They list it earlier.
+    pub fn wait_for_membership(&self) {
+        eventually("the change of members is complete", || {
+            let statuses = self.running().map(|(_, node)| node.status());
+            let members: Vec<_> = statuses.filter(|status| status["mode"] != "removed").collect();
+            members.iter().all(|one| one["reconfiguring"] == false && one["members"] == members[0]["members"])
+        });
+    }
+
     /// Waits until all running servers have the same tree.
     pub fn wait_for_agreement(&self) {
         eventually("all servers have the same tree", || {

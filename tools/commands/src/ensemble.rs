@@ -167,6 +167,12 @@ fn show_status(status: &Value) -> String {
     if let Some(millis @ 1..) = status["round_trip_ms"].as_u64() {
         let _ = writeln!(shown, "{:<18}{millis}", "round trip, ms");
     }
+    if status["reconfiguring"] == true {
+        let _ = writeln!(
+            shown,
+            "a change of members is in progress, and needs a majority of the previous voters"
+        );
+    }
     if status["uncertain"] == true {
         let _ = writeln!(shown, "this disk has lost votes; the others make up for them");
     }

@@ -214,8 +214,8 @@ impl Membership {
         if !std::mem::replace(&mut self.removed, true) {
             tracing::error!(
                 server = %self.info.server,
-                "this server was removed from its ensemble and serves no more clients. Stop it; to join again, start it on \
-                 an empty directory"
+                "this server was removed from its ensemble and serves no more clients. Stop it once the removal is \
+                 complete; to join again, start it on an empty directory"
             );
         }
     }
