@@ -345,6 +345,10 @@ fn broker_behind(broker: &BrokerHandle) -> Option<NotReady> {
             let replicas = if count == 1 { "replica is" } else { "replicas are" };
             Some(NotReady { reason: format!("{count} {replicas} not in sync"), details: partitions })
         }
+        ReplicaSync::Recovering(count) => Some(NotReady {
+            reason: format!("{count} of the logs are not recovered yet"),
+            details: String::new(),
+        }),
         _ => Some(NotReady::because("the broker's registration is not confirmed")),
     }
 }

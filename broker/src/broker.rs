@@ -504,7 +504,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     let dir = tasks::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
     tracing::info!(
         logs = dir.logs().len(),
-        deferred = dir.deferred().len(),
+        deferred = dir.deferred_count(),
         elapsed_ms = began.elapsed().as_millis() as u64,
         "logs recovered"
     );

@@ -154,8 +154,10 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
 /// Whether a broker's replicas are in sync, so that a rolling restart may go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaSync {
-    /// The broker is still recovering logs, or is not registered.
+    /// The broker is starting, or is not registered.
     Unknown,
+    /// So many deferred logs are not served yet.
+    Recovering(usize),
     /// Some replicas are outside the ISR of a partition that has a leader.
     Behind {
         count: usize,
@@ -185,12 +187,13 @@ pub async fn run(
         states.update(&counted, &view, me, min_isr);
         let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
         set_gauges(&states, &view, facts.has_quorum());
-        let deferred = table.dir().deferred().len();
+        let deferred = table.dir().deferred_count();
+        PARTITIONS.with([("state", "recovering")]).set(deferred as f64);
         let recovering =
             (deferred > 0).then(|| format!("broker {me} has yet to recover {deferred} of its logs"));
         sync.send_replace(match states.out_of_sync.len() {
             _ if !view.brokers.contains_key(&me) => ReplicaSync::Unknown,
-            0 if deferred > 0 => ReplicaSync::Unknown,
+            _ if deferred > 0 => ReplicaSync::Recovering(deferred),
             0 => ReplicaSync::InSync,
             count => ReplicaSync::Behind { count, partitions: list(states.out_of_sync.iter()) },
         });

@@ -35,13 +35,13 @@ pub fn recover_contested(dir: &LogDir, view: &View, me: BrokerId) -> Result<(), 
 
 /// Returns when no log is deferred any more.
 pub async fn run(table: Arc<Table>) {
-    let (began, logs) = (Instant::now(), table.dir().deferred().len());
+    let (began, logs) = (Instant::now(), table.dir().deferred_count());
     if logs == 0 {
         return;
     }
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table).await {
-        let logs = table.dir().deferred().len();
+        let logs = table.dir().deferred_count();
         tracing::error!(%error, logs, "can't recover some logs, which are not served; retrying");
         tokio::time::sleep(RETRY_PAUSE).await;
     }

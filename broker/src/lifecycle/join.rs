@@ -148,7 +148,7 @@ async fn try_join(
     files.prepare(&identity)?;
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
     let mut early = None;
-    if !start.dir.deferred().is_empty() {
+    if start.dir.deferred_count() > 0 {
         let (dir, view) = (Arc::clone(start.dir), early.insert(read_metadata().await?).view());
         let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
         renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)??;

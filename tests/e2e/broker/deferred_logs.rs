@@ -40,6 +40,35 @@ fn a_log_that_cannot_be_recovered_holds_back_no_other_and_is_served_once_it_can(
 }
 
 #[test]
+fn a_new_topic_waits_for_the_path_of_a_log_that_cannot_be_recovered() {
+    let mut server = Server::start(&STEADY);
+    let brokers = Brokers::new(&server.bootstrap());
+    brokers.create("wide", PARTITIONS, 1, &[]);
+    brokers.create("again", 1, 1, &[]);
+    brokers.produce("again", 0, &batch_of(["old"]));
+    server.stop();
+    let log = server.data_dir().join("broker/again-0");
+    fs::remove_dir_all(&log).and_then(|()| fs::write(&log, "not a directory")).expect("a file");
+
+    server.restart();
+    server.logs(&["can't recover some logs", "again-0"]);
+    loggos_ok(&["topic", "delete", "again", "--bootstrap", &server.bootstrap()]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| brokers.create("again", 1, 1, &[]));
+        server.logs(&["an earlier topic of this name", "again-0"]);
+        eventually("the probe names the cause", || {
+            http_get(server.addresses().http, "/readyz/in-sync").1.contains("1 of the logs")
+        });
+        fs::remove_file(&log).expect("a file");
+    });
+    assert_eq!(brokers.produce("again", 0, &batch_of(["new"])), 0);
+    server.stop();
+    server.restart();
+    eventually("all logs are recovered", || is_in_sync(&server));
+    assert_eq!(brokers.read("again", 0).len(), 1);
+}
+
+#[test]
 fn a_deferred_follower_that_lost_a_segment_is_repaired_and_a_deleted_topic_is_set_aside() {
     let (first, mut second) = Server::pair(&STEADY);
     let brokers = Brokers::new(&first.bootstrap());

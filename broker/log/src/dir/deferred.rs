@@ -8,20 +8,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{PartitionId, TopicId};
 use parking_lot::{Mutex, RwLock};
 
-use super::LogDir;
+use super::{Inner, LogDir};
 use crate::checkpoint::LogRecord;
 use crate::entry::Replica;
-use crate::{LogError, Recorded, parallel, recovery};
+use crate::{LogError, LogId, Recorded, parallel, recovery};
 
 pub(super) struct Deferred {
     /// They are not served. One that only waits for its checkpoint is among the directory's logs too.
     pub replicas: RwLock<BTreeSet<Replica>>,
     pub recovering: Mutex<()>,
+    /// The topics that had a deferred log at the start, by name.
+    topics: BTreeMap<String, BTreeSet<TopicId>>,
 }
 
 impl Deferred {
-    pub(super) const fn new(replicas: BTreeSet<Replica>) -> Self {
-        Self { replicas: RwLock::new(replicas), recovering: Mutex::new(()) }
+    pub(super) fn new(records: &BTreeMap<Replica, LogRecord>) -> Self {
+        let mut topics = BTreeMap::<_, BTreeSet<_>>::new();
+        for (replica, record) in records {
+            topics.entry(record.topic.clone()).or_default().insert(replica.topic_id);
+        }
+        Self { replicas: RwLock::new(records.keys().copied().collect()), recovering: Mutex::new(()), topics }
     }
 
     pub(super) fn contains(&self, replica: &Replica) -> bool {
@@ -34,7 +40,24 @@ pub(super) fn recorded(records: BTreeMap<Replica, LogRecord>) -> BTreeMap<Replic
     records.into_iter().map(|(replica, record)| (replica, Recorded { record, changes: 0 })).collect()
 }
 
+impl Inner {
+    /// Whether a log that was deferred still owns the path of `id`. It does so whatever lies there, or its
+    /// recovery would adopt the directory of a new topic of its name, and its deletion would remove that.
+    pub(super) fn is_reserved(&self, id: &LogId) -> bool {
+        self.deferred.topics.get(id.topic.as_str()).into_iter().flatten().any(|topic_id| {
+            let replicas = || Replica::all_of(*topic_id, id.partition);
+            // In this order, because a log joins the others before it stops being deferred.
+            let is_deferred = self.deferred.replicas.read().range(replicas()).next().is_some();
+            is_deferred || self.logs.read().range(replicas()).next().is_some()
+        })
+    }
+}
+
 impl LogDir {
+    pub fn deferred_count(&self) -> usize {
+        self.inner.deferred.replicas.read().len()
+    }
+
     /// The topic partitions whose logs are not recovered yet, in order.
     pub fn deferred(&self) -> Vec<(TopicId, PartitionId)> {
         self.inner.deferred.replicas.read().iter().map(|one| (one.topic_id, one.partition)).collect()
@@ -49,7 +72,7 @@ impl LogDir {
     /// # Errors
     /// The first of the disk's. The logs that it concerns stay deferred, and the others are recovered.
     pub fn recover(&self, partitions: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
-        let (inner, Deferred { replicas, recovering }) = (&self.inner, &self.inner.deferred);
+        let (inner, Deferred { replicas, recovering, .. }) = (&self.inner, &self.inner.deferred);
         let _recovering = recovering.lock();
         if *inner.stop.lock() {
             return Err(LogError::Closed);

@@ -168,7 +168,7 @@ impl LogDir {
             options,
             commit,
             logs: RwLock::new(logs),
-            deferred: deferred::Deferred::new(deferred.keys().copied().collect()),
+            deferred: deferred::Deferred::new(&deferred),
             recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
             checkpointing: Mutex::new(()),

@@ -136,6 +136,10 @@ impl LogDir {
 impl Inner {
     /// Removes what an older topic of this name left at a new log's path.
     fn clear(&self, id: &LogId) -> Result<(), LogError> {
+        if self.is_reserved(id) {
+            let why = "the log of an earlier topic of this name must be recovered and removed first";
+            return Err(self.creation_failed(id, io::Error::new(io::ErrorKind::AlreadyExists, why)));
+        }
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let in_use =
             |replica: &Replica| self.deferred.contains(replica) || self.logs.read().contains_key(replica);
