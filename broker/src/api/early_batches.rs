@@ -19,9 +19,13 @@ use crate::partition::RETRY_WAIT_MS;
 /// The most entries per connection.
 const LIMIT: usize = 1_000;
 
-/// The earliest rejected batch of each producer and partition, and when it arrived.
 #[derive(Default)]
-pub(super) struct EarlyBatches(BTreeMap<u64, (Sequence, Moment)>);
+pub(super) struct EarlyBatches {
+    /// The earliest rejected batch of each producer and partition, and when it arrived.
+    rejected: BTreeMap<u64, (Sequence, Moment)>,
+    /// The latest arrival among the entries that were dropped at the limit.
+    forgotten: Option<Moment>,
+}
 
 /// A hash bounds the memory that a topic name can take.
 fn key(target: &Target, batch: &BatchHeader) -> u64 {
@@ -34,25 +38,67 @@ fn key(target: &Target, batch: &BatchHeader) -> u64 {
 impl EarlyBatches {
     /// Records a batch that was rejected before it reached its partition.
     pub fn record(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
-        if self.0.len() == LIMIT {
-            self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
+        if !batch.has_producer() || self.known_predecessor(target, batch, now).is_some() {
+            return;
         }
-        if batch.has_producer() && self.0.len() < LIMIT && self.predecessor(target, batch, || now).is_none() {
-            self.0.insert(key(target, batch), (batch.base_sequence, now));
+        if self.rejected.len() == LIMIT {
+            self.forgotten = std::mem::take(&mut self.rejected).into_values().map(|(_, at)| at).max();
         }
+        self.rejected.insert(key(target, batch), (batch.base_sequence, now));
     }
 
-    /// The first sequence of an earlier rejected batch whose retry is still expected.
+    /// A sequence that the log must have before it takes this batch, because a retry is still expected.
     pub fn predecessor(
         &self,
         target: &Target,
         batch: &BatchHeader,
         now: impl FnOnce() -> Moment,
     ) -> Option<Sequence> {
-        if self.0.is_empty() {
+        if self.rejected.is_empty() {
             return None;
         }
-        let &(first, at) = self.0.get(&key(target, batch))?;
-        (precedes(first, batch.base_sequence) && now().since(at) <= RETRY_WAIT_MS).then_some(first)
+        let now = now();
+        if self.forgotten.is_some_and(|at| now.since(at) <= RETRY_WAIT_MS) {
+            // Any batch may follow a forgotten one.
+            return (batch.has_producer() && batch.base_sequence.raw() > 0)
+                .then(|| batch.base_sequence.plus(-1));
+        }
+        self.known_predecessor(target, batch, now)
+    }
+
+    fn known_predecessor(&self, target: &Target, batch: &BatchHeader, now: Moment) -> Option<Sequence> {
+        let &(first, at) = self.rejected.get(&key(target, batch))?;
+        (precedes(first, batch.base_sequence) && now.since(at) <= RETRY_WAIT_MS).then_some(first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions};
+    use loggos_protocol::ids::{PartitionId, ProducerId, TopicId};
+    use loggos_protocol::kafka::produce_in_place::Topic;
+
+    use super::*;
+
+    #[test]
+    fn no_batch_overtakes_a_rejected_one_beyond_the_limit() {
+        let plain = BatchBuilder::new(BatchOptions::default()).build().header;
+        let [first, second] = [0, 1].map(Sequence::new).map(|base_sequence| BatchHeader {
+            producer_id: ProducerId::new(7),
+            base_sequence,
+            ..plain
+        });
+        let target = |id| Target { topic: Topic::Id(TopicId::NONE), partition: PartitionId::new(id) };
+        let mut early = EarlyBatches::default();
+        (0..2500).for_each(|id| early.record(&target(id), &first, Moment::new(0)));
+        assert!(early.rejected.len() <= LIMIT);
+        for id in 0..2500 {
+            let awaited = |batch, ms| early.predecessor(&target(id), batch, || Moment::new(ms));
+            assert_eq!(awaited(&second, RETRY_WAIT_MS), Some(first.base_sequence));
+            assert_eq!(
+                [awaited(&first, 1), awaited(&plain, 1), awaited(&second, RETRY_WAIT_MS + 1)],
+                [None; 3]
+            );
+        }
     }
 }

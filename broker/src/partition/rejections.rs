@@ -28,7 +28,7 @@ pub(crate) const RETRY_WAIT_MS: i64 = 10_000;
 const TAKEOVER_MS: i64 = 60_000;
 /// How long a new leader waits for a batch that it has not seen. A real gap is reported this much later.
 const TAKEOVER_GAP_MS: i64 = 2_000;
-/// The most producers per partition whose retries are awaited; the others get the gap reported.
+/// The most producers per partition whose rejected batches are kept. Beyond it, every gap awaits a retry.
 const PRODUCERS_LIMIT: usize = 1_000;
 
 /// The rejected batches kept per producer, more than it may have in flight.
@@ -57,6 +57,8 @@ pub(super) struct Rejections {
     leadership: Option<(LeaderEpoch, Moment)>,
     /// When each producer's first gap in that epoch came.
     gaps: BTreeMap<ProducerId, Moment>,
+    /// The latest rejected batch that found no room.
+    forgotten: Option<Rejected>,
 }
 
 impl Rejections {
@@ -87,6 +89,12 @@ impl Rejections {
 
     /// The nearest rejected batch before this one, which another leader may have appended since.
     pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Rejected> {
+        if let Some(forgotten) = self.forgotten.filter(|forgotten| forgotten.is_expected(now))
+            && batch.has_producer()
+            && batch.base_sequence.raw() > 0
+        {
+            return Some(Rejected { first: batch.base_sequence.plus(-1), ..forgotten });
+        }
         let expected = self.batches.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
         let before = expected.filter(|known| {
             known.epoch == batch.producer_epoch && precedes(known.first, batch.base_sequence)
@@ -102,14 +110,16 @@ impl Rejections {
         if self.batches.len() >= PRODUCERS_LIMIT {
             self.batches.retain(|_, known| known.iter().any(|known| known.is_expected(now)));
         }
+        let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
         if self.batches.len() < PRODUCERS_LIMIT || self.batches.contains_key(&batch.producer_id) {
-            let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
             let known = self.batches.entry(batch.producer_id).or_default();
             known.retain(|known| known.epoch == epoch && known.first != first);
             if known.len() == BATCHES_LIMIT {
                 known.remove(0);
             }
             known.push(Rejected { epoch, first, code, at: now });
+        } else {
+            self.forgotten = Some(Rejected { epoch, first, code, at: now });
         }
     }
 
@@ -231,6 +241,13 @@ mod tests {
             rejections.rejected(&one, REASON, at(0));
         }
         assert_eq!(rejections.batches.len(), PRODUCERS_LIMIT);
+        let successor = BatchHeader { producer_id: ProducerId::new(1500), ..batch(0, 2) };
+        assert_eq!(
+            before(&mut rejections, successor, at(1)),
+            Some(REASON),
+            "it overtakes no forgotten batch"
+        );
+        assert_eq!(before(&mut rejections, successor, at(RETRY_WAIT_MS + 1)), None);
         rejections.rejected(&BatchHeader { producer_id: ProducerId::new(-5), ..batch(0, 1) }, REASON, at(0));
         rejections.rejected(
             &BatchHeader { producer_id: ProducerId::new(5000), ..batch(0, 1) },
