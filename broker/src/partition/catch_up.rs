@@ -17,17 +17,15 @@ pub(super) struct Position {
 pub(super) enum CatchUp {
     #[default]
     Streaming,
-    Yielding {
-        since: Position,
-        steps: u32,
-    },
-    /// In steps it was not twice as fast as the partition's producers, so it streams until it has caught up.
+    /// The verdict spans calm moments too, or a load that comes and goes would postpone it for good.
+    Behind { since: Position, steps: u32, is_yielding: bool },
+    /// It was not twice as fast as the partition's producers, so it streams until it has caught up.
     Outpaced,
 }
 
 impl CatchUp {
     pub const fn is_yielding(self) -> bool {
-        matches!(self, Self::Yielding { .. })
+        matches!(self, Self::Behind { is_yielding: true, .. })
     }
 
     /// The state after an append.
@@ -36,16 +34,14 @@ impl CatchUp {
             (now.log_end.raw() - since.log_end.raw()) / 2
                 >= now.high_watermark.raw().saturating_sub(since.high_watermark.raw())
         };
-        match self {
-            _ if now.log_end >= now.high_watermark => Self::Streaming,
-            Self::Outpaced => self,
-            _ if !should_yield() => Self::Streaming,
-            Self::Yielding { since, steps } if steps < STEPS_PER_VERDICT => {
-                Self::Yielding { since, steps: steps + 1 }
-            }
-            Self::Yielding { since, .. } if !gains(since) => Self::Outpaced,
-            _ => Self::Yielding { since: now, steps: 0 },
-        }
+        let (since, steps) = match self {
+            _ if now.log_end >= now.high_watermark => return Self::Streaming,
+            Self::Outpaced => return self,
+            Self::Behind { since, steps, .. } if steps < STEPS_PER_VERDICT => (since, steps + 1),
+            Self::Behind { since, .. } if !gains(since) => return Self::Outpaced,
+            _ => (now, 0),
+        };
+        Self::Behind { since, steps, is_yielding: should_yield() }
     }
 }
 
@@ -53,23 +49,30 @@ impl CatchUp {
 mod tests {
     use super::*;
 
+    /// Catches up on a partition that grows by `produced` in each step. Returns whether it was outpaced.
+    fn catch_up(produced: i64, is_busy: fn(u32) -> bool) -> bool {
+        let mut now = Position { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
+        let (mut state, mut was_outpaced) = (CatchUp::default(), false);
+        let has_caught_up = (0..20_000).any(|step| {
+            now.log_end = now.log_end.plus(if state.is_yielding() { 10 } else { 100 });
+            now.high_watermark = now.high_watermark.plus(produced);
+            state = state.after(now, || is_busy(step));
+            was_outpaced |= state == CatchUp::Outpaced;
+            now.log_end >= now.high_watermark
+        });
+        assert_eq!((has_caught_up, state), (true, CatchUp::Streaming), "{produced}");
+        was_outpaced
+    }
+
     #[test]
     fn it_yields_only_while_it_gains_and_so_always_catches_up() {
         for produced in 0..100 {
-            let mut now = Position { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
-            let (mut state, mut was_outpaced) = (CatchUp::default(), false);
-            let has_caught_up = (0..20_000).any(|_| {
-                now.log_end = now.log_end.plus(if state.is_yielding() { 10 } else { 100 });
-                now.high_watermark = now.high_watermark.plus(produced);
-                state = state.after(now, || true);
-                was_outpaced |= state == CatchUp::Outpaced;
-                now.log_end >= now.high_watermark
-            });
-            assert_eq!(
-                (has_caught_up, state, was_outpaced),
-                (true, CatchUp::Streaming, produced > 5),
-                "{produced}"
-            );
+            assert_eq!(catch_up(produced, |_| true), produced > 5, "{produced}");
         }
+    }
+
+    #[test]
+    fn calm_moments_do_not_postpone_the_verdict() {
+        assert!(catch_up(50, |step| step % 10 != 0));
     }
 }

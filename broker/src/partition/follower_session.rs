@@ -159,7 +159,9 @@ impl FollowerSession {
             let is_blocked =
                 || partition.log().failure().is_some() || !partition.follower.may_fetch_in(epoch);
             let follows = leader == self.leader && table.follows(&partition) && !is_blocked();
-            if let Some(known) = self.members.remove(&key)
+            let known = self.members.remove(&key);
+            let catch_up = known.as_ref().map(|known| known.catch_up).unwrap_or_default();
+            if let Some(known) = known
                 && let Some(stream) = known.stream
             {
                 let is_same = Arc::ptr_eq(&known.partition, &partition) && known.epoch == epoch;
@@ -176,14 +178,7 @@ impl FollowerSession {
                 // The change may have removed the cause of a backoff.
                 self.members.insert(
                     key,
-                    Member {
-                        partition,
-                        epoch,
-                        stream: None,
-                        backoff: None,
-                        held_until: None,
-                        catch_up: CatchUp::default(),
-                    },
+                    Member { partition, epoch, stream: None, backoff: None, held_until: None, catch_up },
                 );
                 self.starting.push_back(key);
             }

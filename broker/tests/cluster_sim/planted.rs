@@ -54,7 +54,7 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::KeepsEpochAfterRestart, Invariant::OneLeaderPerEpoch, 0),
     (Bug::ElectsUncleanly, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::TrustsAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::TrustsCopies, Invariant::CandidatesHaveAllAcknowledged, 4),
+    (Bug::TrustsCopies, Invariant::CandidatesHaveAllAcknowledged, 36),
     (Bug::ElectsOnAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::LeaseNeverEnds, Invariant::NoAcknowledgementAfterExpiry, 132),
     (Bug::IgnoresMinInSync, Invariant::AcknowledgedByMinInSync, 12),
