@@ -131,16 +131,8 @@ fn write(
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
     let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
-        // This topic is listed even without a replica, so a retry would never end.
-        let is_deferred = || {
-            context
-                .metadata
-                .view()
-                .topics
-                .get(topic)
-                .is_some_and(|found| context.table.dir().is_deferred(found.id, partition))
-        };
-        if topic.as_str() == offsets_topic::TOPIC && !is_deferred() {
+        // This topic is listed even if it is not stored, so a retry would never end.
+        if topic.as_str() == offsets_topic::TOPIC && !context.metadata.view().topics.contains_key(topic) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
         } else {
             absent.code
