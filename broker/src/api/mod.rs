@@ -137,7 +137,7 @@ table::api_keys! {
     FetchRequest: fetch(guard, begin begin);
     ListOffsetsRequest: list_offsets(guard, async handle) throttled;
     MetadataRequest: metadata(guard, async handle) throttled;
-    OffsetCommitRequest: offset_commit(guard, async handle) throttled;
+    OffsetCommitRequest: offset_commit(in_place, begin begin);
     OffsetFetchRequest: offset_fetch(guard, async handle) throttled;
     FindCoordinatorRequest: find_coordinator(guard, sync handle) throttled;
     JoinGroupRequest: join_group([Read group(group_id)], async handle) throttled;

@@ -1,119 +1,120 @@
 //! OffsetCommit: stores a group's offsets. It responds once they are durable in the registry.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId};
-use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
-use loggos_protocol::kafka::messages::offset_commit_response::OffsetCommitResponseTopic;
-use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
+use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::kafka::commit_in_place::{
+    Commit, CommitOffset, CommitTopic, encode_commit, read_commit,
+};
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::clock;
 
-use super::guard::{Check, Verdict, take_denied};
-use super::results::WithPartitions;
-use super::{Context, RequestContext, names};
+use super::guard::Check;
+use super::{Call, Context, EarlyExit, Outcome, Progress, RequestContext, throttling};
 use crate::group::Offsets;
+use crate::group::event::Caller;
 use crate::metadata::TopicView;
 
 /// The first version for members of KIP-848 groups.
 const MEMBER_EPOCHS: i16 = 9;
 
-pub(super) fn guard(
-    request: &mut OffsetCommitRequest,
-    check: &mut Check<'_>,
-) -> Verdict<OffsetCommitResponse> {
-    let whole = check.deny(Read, Resource::group(&request.group_id));
-    let denied = take_denied(&mut request.topics, |topic| {
-        let denial = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?;
-        let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
-        Some(OffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
-    });
-    if request.topics.is_empty() {
-        return Verdict::Deny(OffsetCommitResponse::default().with_topics(denied));
+pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+    let (commit, is_any_allowed) = call.admit_in_place(|request, check| {
+        let mut commit = read_commit(request)?;
+        let is_any_allowed = check.is_none_or(|check| authorize(&mut commit, check));
+        Ok((commit, is_any_allowed))
+    })?;
+    if !is_any_allowed {
+        return Err(EarlyExit::Complete(respond(call.context, &commit.topics)));
     }
-    Verdict::append(denied, |response| &mut response.topics)
+    Ok(Progress::pending(store(call.context.clone(), commit)))
 }
 
-pub(super) async fn handle(context: &RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse {
+/// Gives the denied partitions their errors. Returns whether any topic is allowed.
+fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
+    let (whole, mut is_any_allowed) = (check.deny(Read, Resource::group(commit.group.as_str())), false);
+    for topic in &mut commit.topics {
+        match whole.clone().or_else(|| check.deny_topic(Read, topic.name.as_str())) {
+            Some(denial) => {
+                topic.partitions.iter_mut().for_each(|(_, code)| *code = ErrorCode::new(denial.code))
+            }
+            None => is_any_allowed = true,
+        }
+    }
+    is_any_allowed
+}
+
+async fn store(context: RequestContext, commit: Commit) -> Outcome {
     // The first poll happens in the order of the requests: see `RequestOrder::schedule`.
     let turn = context.connection.order.take_turn();
-    let presence = context.connection.presence.clone();
-    let group = GroupId::new(request.group_id.0.as_str());
-    let caller =
-        names::caller(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
-    let mut errors = PartitionErrors::new();
+    let Commit { group, generation, member, instance, mut topics } = commit;
+    let caller = Caller { member, instance, generation };
     let accepting = || {
-        let offsets = valid_offsets(context, &request, &mut errors);
+        let (offsets, presence) = (valid_offsets(&context, &mut topics), context.connection.presence.clone());
         context.groups.accept_commit(&group, &caller, context.version() >= MEMBER_EPOCHS, presence, offsets)
     };
     let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
         Ok(accepted) => accepted.durable().await,
         Err(code) => Err(code),
     };
-    let topics = request.topics.iter().enumerate().map(|(at, topic)| {
-        let partitions = topic.partitions.iter().map(|partition| {
-            let own = errors.get(&(at, partition.partition_index)).copied();
-            let topic_partition = || (names::topic(&topic.name), PartitionId::new(partition.partition_index));
-            let code = own.unwrap_or_else(|| match &done {
-                Ok(rejected) if rejected.is_empty() => ErrorCode::NONE,
-                Ok(rejected) => rejected.get(&topic_partition()).copied().unwrap_or(ErrorCode::NONE),
+    for CommitTopic { name, partitions, .. } in &mut topics {
+        for (requested, code) in partitions {
+            *code = match &done {
+                _ if *code != ErrorCode::NONE => *code,
+                Ok(rejected) => *rejected.get(&(name.clone(), requested.partition)).unwrap_or(code),
                 Err(code) => *code,
-            });
-            context.log_error(code, format_args!("a commit of group {:?}", group.as_str()));
-            OffsetCommitResponseTopic::partition(partition.partition_index, code)
-        });
-        OffsetCommitResponseTopic::new(&topic.name, partitions)
-    });
-    OffsetCommitResponse::default().with_topics(topics.collect())
+            };
+            context.log_error(*code, format_args!("a commit of group {:?}", group.as_str()));
+        }
+    }
+    respond(&context, &topics)
 }
 
-/// Errors by the topic's position in the request, and the partition.
-type PartitionErrors = BTreeMap<(usize, i32), ErrorCode>;
+fn respond(context: &RequestContext, topics: &[CommitTopic]) -> Outcome {
+    Outcome::Frame(encode_commit(
+        &context.header,
+        topics,
+        throttling::time_ms(&context.throttle, &context.header),
+    ))
+}
 
-fn valid_offsets(context: &Context, request: &OffsetCommitRequest, errors: &mut PartitionErrors) -> Offsets {
+/// The offsets that are allowed and valid. The invalid ones get their errors.
+fn valid_offsets(context: &Context, topics: &mut [CommitTopic]) -> Offsets {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;
     let mut offsets = Offsets::new();
-    for (at, topic) in request.topics.iter().enumerate() {
-        let found = view.topics.get(&names::topic(&topic.name));
-        for partition in &topic.partitions {
-            match checked(found.map(AsRef::as_ref), &topic.unknown_tagged_fields, partition, metadata_max) {
-                Ok((topic_partition, record)) => {
-                    offsets.insert(topic_partition, record);
-                }
-                Err(code) => {
-                    errors.insert((at, partition.partition_index), code);
-                }
+    for CommitTopic { name, id, partitions } in topics {
+        let found = view.topics.get(&*name).map(AsRef::as_ref);
+        for (requested, code) in partitions.iter_mut().filter(|(_, code)| *code == ErrorCode::NONE) {
+            match checked(found, id.as_ref(), requested, metadata_max) {
+                Ok(offset) => offsets.extend([offset]),
+                Err(error) => *code = error,
             }
         }
     }
     offsets
 }
 
-pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);
+pub(super) type Checked = ((TopicName, PartitionId), OffsetRecord);
 
 /// Checks that the partition exists, in the topic that was read, and that the metadata isn't too long.
 pub(super) fn checked(
     topic: Option<&TopicView>,
-    topic_fields: &BTreeMap<i32, Bytes>,
-    requested: &OffsetCommitRequestPartition,
+    topic_id: Option<&Bytes>,
+    CommitOffset { partition, offset, leader_epoch, metadata }: &CommitOffset,
     metadata_max: usize,
 ) -> Result<Checked, ErrorCode> {
-    if topic.is_some_and(|topic| !commit_topic_id::allows(topic_fields, topic.id)) {
+    if topic.is_some_and(|topic| !commit_topic_id::allows(topic_id, topic.id)) {
         return Err(ErrorCode::UNKNOWN_TOPIC_ID);
     }
-    let id = PartitionId::new(requested.partition_index);
     let topic = topic
-        .filter(|topic| topic.partitions.contains_key(&id))
+        .filter(|topic| topic.partitions.contains_key(partition))
         .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let metadata = requested.committed_metadata.as_ref().map(ToString::to_string).unwrap_or_default();
     if metadata.len() > metadata_max {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
-    let at = (Offset::new(requested.committed_offset), LeaderEpoch::new(requested.committed_leader_epoch));
-    Ok(((topic.name.clone(), id), OffsetRecord::new(topic.id, at, metadata, clock::now())))
+    let record = OffsetRecord::new(topic.id, (*offset, *leader_epoch), metadata.clone(), clock::now());
+    Ok(((topic.name.clone(), *partition), record))
 }

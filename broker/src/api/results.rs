@@ -165,8 +165,6 @@ with_partitions! {
         of PartitionResult { partition_id, error_code }
     list_offsets_response::ListOffsetsTopicResponse { name, partitions }
         of ListOffsetsPartitionResponse { partition_index, error_code }
-    offset_commit_response::OffsetCommitResponseTopic { name, partitions }
-        of OffsetCommitResponsePartition { partition_index, error_code }
     offset_delete_response::OffsetDeleteResponseTopic { name, partitions }
         of OffsetDeleteResponsePartition { partition_index, error_code }
     offset_fetch_response::OffsetFetchResponseTopic { name, partitions }

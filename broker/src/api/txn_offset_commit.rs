@@ -1,11 +1,11 @@
 //! TxnOffsetCommit: offsets that count as committed if and when their transaction commits.
 
 use loggos_protocol::acl::Operation::Read;
-use loggos_protocol::ids::{GroupId, TransactionalId};
-use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId, TransactionalId};
+use loggos_protocol::kafka::commit_in_place::CommitOffset;
 use loggos_protocol::kafka::messages::txn_offset_commit_response::TxnOffsetCommitResponseTopic;
 use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 
 use super::add_offsets_to_txn::deny_offsets;
 use super::guard::{Check, Verdict, take_denied};
@@ -80,12 +80,13 @@ fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Res
     let offsets = request.topics.iter().flat_map(|topic| {
         let found = view.topics.get(&names::topic(&topic.name)).map(AsRef::as_ref);
         topic.partitions.iter().map(move |requested| {
-            let plain = OffsetCommitRequestPartition::default()
-                .with_partition_index(requested.partition_index)
-                .with_committed_offset(requested.committed_offset)
-                .with_committed_leader_epoch(requested.committed_leader_epoch)
-                .with_committed_metadata(requested.committed_metadata.clone());
-            checked(found, &topic.unknown_tagged_fields, &plain, metadata_max)
+            let plain = CommitOffset {
+                partition: PartitionId::new(requested.partition_index),
+                offset: Offset::new(requested.committed_offset),
+                leader_epoch: LeaderEpoch::new(requested.committed_leader_epoch),
+                metadata: requested.committed_metadata.as_deref().unwrap_or_default().to_owned(),
+            };
+            checked(found, commit_topic_id::of(&topic.unknown_tagged_fields), &plain, metadata_max)
         })
     });
     offsets.collect()

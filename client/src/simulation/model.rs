@@ -222,8 +222,10 @@ impl Model {
 
     fn commit(&mut self, broker: i32, client: &str, request: &OffsetCommitRequest) -> OffsetCommitResponse {
         let mut topic = offset_commit_response::OffsetCommitResponseTopic::default().with_name(topic_name());
-        let is_same_topic =
-            commit_topic_id::allows(&request.topics[0].unknown_tagged_fields, TopicId::new(self.topic_id));
+        let is_same_topic = commit_topic_id::allows(
+            commit_topic_id::of(&request.topics[0].unknown_tagged_fields),
+            TopicId::new(self.topic_id),
+        );
         for entry in &request.topics[0].partitions {
             let (index, offset, epoch) =
                 (entry.partition_index, entry.committed_offset, entry.committed_leader_epoch);

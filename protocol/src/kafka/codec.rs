@@ -8,7 +8,7 @@ use kafka_protocol::messages;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 
 use super::api::{self, Api, ApiKey};
-use super::cursor::Cursor;
+use super::cursor::{Cursor, Malformed};
 use super::error_code::ErrorCode;
 use super::guard::{GuardedBytes, REQUEST_FIELDS, RESPONSE_FIELDS, Verdict};
 use crate::error::WireError;
@@ -81,7 +81,7 @@ pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
         return Err(WireError::UnsupportedVersion { key, version, correlation_id });
     }
     // The client id has a plain length in flexible versions too.
-    let mut cursor = Cursor { rest: &frame[fixed.len()..], is_flexible: false };
+    let mut cursor = Cursor::new(&frame[fixed.len()..], false);
     let client_id = cursor.string_bytes().map_err(|error| malformed(WHAT, &error))?;
     let client_id = client_id.map(|id| StrBytes::from_utf8(frame.slice_ref(id))).transpose();
     let client_id = client_id.map_err(|error| malformed(WHAT, &error))?;
@@ -269,6 +269,15 @@ fn decode_guarded<T: Decodable>(
         (Verdict::Altered, Ok(_)) => T::decode(&mut GuardedBytes::trusted(bytes.clone(), fields), version)
             .map_err(|error| malformed(what, &error)),
         (_, decoded) => decoded,
+    }
+}
+
+impl Malformed {
+    pub(super) fn within(self, what: &'static str) -> WireError {
+        match self {
+            Self::TooManyElements => WireError::TooManyElements { what },
+            _ => malformed(what, &self),
+        }
     }
 }
 

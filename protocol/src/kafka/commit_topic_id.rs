@@ -17,7 +17,12 @@ pub fn fields(topic: TopicId) -> BTreeMap<i32, Bytes> {
     )
 }
 
-/// Whether offsets with these tagged fields may be stored for `topic`.
-pub fn allows(fields: &BTreeMap<i32, Bytes>, topic: TopicId) -> bool {
-    fields.get(&TAG).is_none_or(|id| id[..] == topic.raw().as_bytes()[..])
+/// The id among a topic's tagged fields.
+pub fn of(fields: &BTreeMap<i32, Bytes>) -> Option<&Bytes> {
+    fields.get(&TAG)
+}
+
+/// Whether offsets with this id may be stored for `topic`.
+pub fn allows(id: Option<&Bytes>, topic: TopicId) -> bool {
+    id.is_none_or(|id| id[..] == topic.raw().as_bytes()[..])
 }

@@ -1,39 +1,56 @@
 //! Reads the fields of a request in place. Nothing is reserved for a length, so none has to be trusted.
 
+use super::guard::ELEMENTS_LIMIT;
 use crate::coding::BufExt;
 
 /// Why a field can't be read.
-pub(super) type Malformed = &'static str;
-
-const TRUNCATED: Malformed = "it ends within a field";
-pub(super) const NULL: Malformed = "a required field is null";
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Malformed {
+    #[error("it ends within a field")]
+    Truncated,
+    #[error("a required field is null")]
+    Null,
+    #[error("a length is negative")]
+    NegativeLength,
+    #[error("a string is longer than 32,767 bytes")]
+    LongString,
+    #[error("a string is not UTF-8")]
+    NotUtf8,
+    #[error("it has too many elements")]
+    TooManyElements,
+}
 
 pub(super) struct Cursor<'a> {
     pub rest: &'a [u8],
     /// Whether lengths are compact, and structs end with tagged fields.
     pub is_flexible: bool,
+    elements_left: usize,
 }
 
 impl<'a> Cursor<'a> {
+    pub const fn new(rest: &'a [u8], is_flexible: bool) -> Self {
+        Self { rest, is_flexible, elements_left: ELEMENTS_LIMIT }
+    }
+
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (array, rest) = self.rest.split_first_chunk().ok_or(TRUNCATED)?;
+        let (array, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.rest = rest;
         Ok(*array)
     }
 
     #[inline]
     fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        self.rest.split_off(..len).ok_or(TRUNCATED)
+        self.rest.split_off(..len).ok_or(Malformed::Truncated)
     }
 
     fn varint(&mut self) -> Result<usize, Malformed> {
-        self.rest.try_get_message_varint().map(|value| value as usize).map_err(|_| TRUNCATED)
+        self.rest.try_get_message_varint().map(|value| value as usize).map_err(|_| Malformed::Truncated)
     }
 
     /// The length of an array or of bytes; `None` for null.
     #[inline]
-    pub fn length(&mut self) -> Result<Option<usize>, Malformed> {
+    fn length(&mut self) -> Result<Option<usize>, Malformed> {
         if self.is_flexible {
             Ok(self.varint()?.checked_sub(1))
         } else {
@@ -55,23 +72,43 @@ impl<'a> Cursor<'a> {
             nullable(i16::from_be_bytes(self.array()?).into())?
         };
         if len > Some(i16::MAX as usize) {
-            return Err("a string is longer than 32,767 bytes");
+            return Err(Malformed::LongString);
         }
         len.map(|len| self.take(len)).transpose()
     }
 
     #[inline]
     pub fn string(&mut self) -> Result<Option<&'a str>, Malformed> {
-        self.string_bytes()?.map(str::from_utf8).transpose().map_err(|_| "a string is not UTF-8")
+        self.string_bytes()?.map(str::from_utf8).transpose().map_err(|_| Malformed::NotUtf8)
+    }
+
+    #[inline]
+    pub fn required_string(&mut self) -> Result<&'a str, Malformed> {
+        self.string()?.ok_or(Malformed::Null)
+    }
+
+    /// The length of a required array. All arrays of a request share one limit.
+    #[inline]
+    pub fn count(&mut self) -> Result<usize, Malformed> {
+        let count = self.length()?.ok_or(Malformed::Null)?;
+        self.elements_left = self.elements_left.checked_sub(count).ok_or(Malformed::TooManyElements)?;
+        Ok(count)
+    }
+
+    /// Reads a struct's tagged fields, and returns the last one with this tag.
+    #[inline]
+    pub fn tagged_field(&mut self, wanted: usize) -> Result<Option<&'a [u8]>, Malformed> {
+        let mut found = None;
+        for _ in 0..if self.is_flexible { self.varint()? } else { 0 } {
+            let (tag, len) = (self.varint()?, self.varint()?);
+            found = (tag == wanted).then_some(self.take(len)?).or(found);
+        }
+        Ok(found)
     }
 
     #[inline]
     pub fn skip_tagged_fields(&mut self) -> Result<(), Malformed> {
-        for _ in 0..if self.is_flexible { self.varint()? } else { 0 } {
-            let (_tag, len) = (self.varint()?, self.varint()?);
-            self.take(len)?;
-        }
-        Ok(())
+        self.tagged_field(0).map(drop)
     }
 }
 
@@ -80,6 +117,6 @@ fn nullable(length: i32) -> Result<Option<usize>, Malformed> {
     if length == -1 {
         Ok(None)
     } else {
-        usize::try_from(length).map(Some).map_err(|_| "a length is negative")
+        usize::try_from(length).map(Some).map_err(|_| Malformed::NegativeLength)
     }
 }

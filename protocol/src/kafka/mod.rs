@@ -11,7 +11,7 @@
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
 //! | [`produce`] | a Produce request from batches |
-//! | `produce_in_place`, `cursor` | the broker's side of Produce, without message structs |
+//! | `produce_in_place`, `commit_in_place`, `cursor` | the broker's side of Produce and OffsetCommit, without message structs |
 //! | [`redrive`] | reopening a share group's records inside ShareAcknowledge |
 //! | `unsupported_version` | responses to requests in unsupported versions |
 //! | `guard` | rejects false lengths before memory is reserved for them |
@@ -24,6 +24,8 @@
 
 pub mod api;
 mod codec;
+#[doc(hidden)]
+pub mod commit_in_place;
 pub mod commit_topic_id;
 pub mod compaction;
 pub mod consumer_protocol;

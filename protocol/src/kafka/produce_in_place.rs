@@ -3,17 +3,15 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{end_frame, malformed};
-use super::cursor::{Cursor, Malformed, NULL};
+use super::codec::end_frame;
+use super::cursor::{Cursor, Malformed};
 use super::fetch_response::{Parts, put_endpoints};
-use super::guard::ELEMENTS_LIMIT;
 use super::messages::fetch_response::NodeEndpoint;
 use super::messages::produce_response::BatchIndexAndErrorMessage;
 use super::{ErrorCode, Request, RequestHeader};
 use crate::error::WireError;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 
-const WHAT: &str = "Produce";
 /// The first version with each of these.
 const LOG_START: i16 = 5;
 const RECORD_ERRORS: i16 = 8;
@@ -47,14 +45,14 @@ pub struct ProduceReader<'a> {
 }
 
 fn unreadable(reason: Malformed) -> WireError {
-    malformed(WHAT, &reason)
+    reason.within("Produce")
 }
 
 impl<'a> ProduceReader<'a> {
     #[inline]
     pub fn new(request: &'a Request) -> Result<Self, WireError> {
         let RequestHeader { api, version, .. } = request.header;
-        let mut cursor = Cursor { rest: &request.body, is_flexible: api.is_flexible(version) };
+        let mut cursor = Cursor::new(&request.body, api.is_flexible(version));
         let transactional_id = cursor.string().map_err(unreadable)?;
         let acks = i16::from_be_bytes(cursor.array().map_err(unreadable)?);
         let timeout_ms = i32::from_be_bytes(cursor.array().map_err(unreadable)?);
@@ -67,24 +65,15 @@ impl<'a> ProduceReader<'a> {
         mut of_topic: impl FnMut(Topic<&'a str>) -> T,
         mut of_partition: impl FnMut(&T, PartitionId, Bytes) -> P,
     ) -> Result<Vec<P>, WireError> {
-        let (Self { request, mut cursor, .. }, mut listed, mut left) =
-            (self, Vec::with_capacity(1), ELEMENTS_LIMIT);
-        let mut count = |cursor: &mut Cursor<'_>| {
-            let count = cursor.length().and_then(|count| count.ok_or(NULL)).map_err(unreadable)?;
-            let Some(fewer) = left.checked_sub(count) else {
-                return Err(WireError::TooManyElements { what: WHAT });
-            };
-            left = fewer;
-            Ok(count)
-        };
-        for _ in 0..count(&mut cursor)? {
+        let (Self { request, mut cursor, .. }, mut listed) = (self, Vec::with_capacity(1));
+        for _ in 0..cursor.count().map_err(unreadable)? {
             let topic = if request.header.version >= TOPIC_IDS {
                 cursor.array().map(|id| Topic::Id(TopicId::from_bytes(id)))
             } else {
-                cursor.string().and_then(|name| name.map(Topic::Name).ok_or(NULL))
+                cursor.required_string().map(Topic::Name)
             };
             let topic = of_topic(topic.map_err(unreadable)?);
-            for _ in 0..count(&mut cursor)? {
+            for _ in 0..cursor.count().map_err(unreadable)? {
                 let partition = PartitionId::new(i32::from_be_bytes(cursor.array().map_err(unreadable)?));
                 let records = cursor.bytes().map_err(unreadable)?.unwrap_or_default();
                 cursor.skip_tagged_fields().map_err(unreadable)?;

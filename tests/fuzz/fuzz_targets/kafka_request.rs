@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
+use loggos_protocol::kafka::commit_in_place::read_commit;
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::kafka::produce_in_place::ProduceReader;
 use loggos_protocol::kafka::{decode_request, refuse};
@@ -21,6 +22,7 @@ fuzz_target!(|data: &[u8]| {
         1 => drop(request.decode::<FetchRequest>()),
         2 => drop(request.decode::<ListOffsetsRequest>()),
         3 => drop(request.decode::<MetadataRequest>()),
+        8 => drop(read_commit(&request)),
         10 => drop(request.decode::<FindCoordinatorRequest>()),
         17 => drop(request.decode::<SaslHandshakeRequest>()),
         18 => drop(request.decode::<ApiVersionsRequest>()),
