@@ -8,6 +8,7 @@ use std::io::Write;
 
 use loggos_broker::{CLEANER_THREAD, TaskFailure};
 use loggos_protocol::printable;
+use loggos_runtime::essential;
 use tracing::Level;
 
 use crate::reload;
@@ -27,7 +28,9 @@ pub fn install_hook() {
         if backtrace.status() == BacktraceStatus::Captured {
             backtrace.to_string().lines().for_each(|line| log(&line));
         }
-        if is_unsupervised() {
+        if let Some(task) = essential::current() {
+            exit(&format_args!("the task '{task}' has panicked"));
+        } else if is_unsupervised() {
             exit(&format_args!("the thread '{name}' has panicked"));
         }
     }));

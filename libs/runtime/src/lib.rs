@@ -5,6 +5,7 @@ pub mod config_file;
 pub mod credentials;
 pub mod data_dir;
 pub mod described_configs;
+pub mod essential;
 pub mod exit;
 pub mod exposition;
 pub mod host_address;

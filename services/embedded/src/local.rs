@@ -12,6 +12,7 @@ use loggos_client::{Cluster, ClusterConfig};
 use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, cluster_config, routes};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_runtime::essential;
 use loggos_runtime::host_address::dialable;
 use loggos_runtime::http::Port;
 use loggos_schema_registry::Store;
@@ -74,7 +75,8 @@ impl Embedded {
         port.add_metrics(Box::new(move || {
             weak.upgrade().map(|local| local.sampler.metrics()).unwrap_or_default()
         }));
-        Self(tokio::spawn(async move { local.sampler.run(|| local.connect(local.dialer.client_id())).await }))
+        let sample = async move { local.sampler.run(|| local.connect(local.dialer.client_id())).await };
+        Self(essential::spawn("sampler", sample))
     }
 
     /// Stops sampling, and releases the broker.

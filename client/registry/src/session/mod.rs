@@ -193,8 +193,8 @@ impl Session {
             capabilities,
         });
         let renewal = lifecycle::replace_expired(Arc::downgrade(&shared));
-        tokio::spawn(renewal.map(move |()| has_returned.send_replace(true)));
-        tokio::spawn(security.follow_secret(shared.generation.subscribe()));
+        let rotation = security.follow_secret(shared.generation.subscribe());
+        tokio::spawn(futures::future::join(renewal, rotation).map(move |_| has_returned.send_replace(true)));
         Ok(Self { shared })
     }
 

@@ -280,7 +280,7 @@ impl Port {
             .layer(from_fn_with_state(guard, check))
             .with_state(self.shared.clone())
             .into_make_service_with_connect_info::<Peer>();
-        tokio::spawn(axum::serve(listener, app).into_future());
+        crate::essential::spawn("api-listener", axum::serve(listener, app).into_future());
     }
 
     /// Appends `render`'s text to `/metrics`.
