@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_seeds::Seeds;
+use loggos_seeds::{Seeds, assert_bugs_are_caught};
 use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -135,18 +135,17 @@ fn a_seed_replays_exactly() {
 #[test]
 fn planted_bugs_are_found() {
     let bugs = [
-        (Bug::AddedPartitionStartsAtItsEnd, 4, Invariant::CommitFollowsProcessing),
-        (Bug::DeliveryContinuesAfterCorruption, 1, Invariant::NothingSkipped),
-        (Bug::FetchOmitsLastEpoch, 1, Invariant::NothingSkipped),
-        (Bug::PausedRecordsFillTheQueue, 8, Invariant::Progress),
-        (Bug::RevocationIgnoresProcessing, 1, Invariant::OneOwner),
-        (Bug::LeaseNeverEnds, 0, Invariant::OneOwner),
-        (Bug::FetchOmitsTopicId, 29, Invariant::NothingSkipped),
+        (Bug::AddedPartitionStartsAtItsEnd, Invariant::CommitFollowsProcessing, 4),
+        (Bug::DeliveryContinuesAfterCorruption, Invariant::NothingSkipped, 1),
+        (Bug::FetchOmitsLastEpoch, Invariant::NothingSkipped, 0),
+        (Bug::PausedRecordsFillTheQueue, Invariant::Progress, 13),
+        (Bug::RevocationIgnoresProcessing, Invariant::OneOwner, 1),
+        (Bug::LeaseNeverEnds, Invariant::OneOwner, 0),
+        (Bug::FetchOmitsTopicId, Invariant::NothingSkipped, 14),
     ];
-    // The search only starts at a known seed, because any change of the client's timing may move it.
-    for (bug, first, invariant) in bugs {
-        let found = (first..500)
-            .find(|seed| run(*seed, Some(bug)).violation.is_some_and(|(broken, _)| broken == invariant));
-        assert!(found.is_some(), "{bug:?} doesn't break {invariant:?}");
-    }
+    assert_bugs_are_caught(
+        &bugs,
+        |_| 0..500,
+        |bug, invariant, seed| run(seed, Some(bug)).violation.is_some_and(|(broken, _)| broken == invariant),
+    );
 }

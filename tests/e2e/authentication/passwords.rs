@@ -99,7 +99,7 @@ fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
             &format!("timeout 60 kcat -b {} -t t {login} -X sasl.mechanism={rest}", server.bootstrap()),
         )
     };
-    shell(server.data_dir(), "head -c 3000000 /dev/urandom | base64 -w 1000 > sent");
+    shell(server.data_dir(), "seq 450000 | base64 -w 1000 > sent");
     kcat("SCRAM-SHA-512 -P -l sent");
     assert_eq!(kcat("PLAIN -C -e -q | cmp - sent"), "");
     for (mistake, printed, logged) in [

@@ -1,14 +1,18 @@
 //! A seeded simulation of the exchange: interleaved rounds, lost responses, crashes between steps, rolling
 //! updates and replaced disks. Encryption is modelled: a grant can be read by its recipient only.
 
+use loggos_seeds::Seeds;
 use loggos_trust::{PeerTls, SecretOrigin};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::rules::{Action, Announcement, Grant, decide};
 
-const SEEDS: u64 = 200;
 const STEPS: usize = 600;
+
+fn seeds() -> Seeds {
+    Seeds::from_env("LOGGOS_EXCHANGE_SEED", "LOGGOS_EXCHANGE_SEEDS", 200)
+}
 
 #[derive(Default)]
 struct Server {
@@ -127,7 +131,7 @@ impl Ensemble {
 
 #[test]
 fn an_updated_ensemble_changes_to_tls_without_disconnecting_a_server_and_takes_back_an_empty_one() {
-    for seed in 0..SEEDS {
+    for seed in seeds().all() {
         let mut ensemble = Ensemble::new(seed, false);
         ensemble.run(Ensemble::is_connected);
         assert!(ensemble.has_converged(), "seed {seed}");
@@ -139,7 +143,7 @@ fn an_updated_ensemble_changes_to_tls_without_disconnecting_a_server_and_takes_b
 
 #[test]
 fn a_secured_ensemble_forms_with_one_secret_and_never_shares_it_afterwards() {
-    for seed in 0..SEEDS {
+    for seed in seeds().all() {
         let mut ensemble = Ensemble::new(seed, true);
         ensemble.run(|_| true);
         assert!(ensemble.has_converged(), "seed {seed}");
