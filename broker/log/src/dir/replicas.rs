@@ -1,6 +1,8 @@
 //! Creates and deletes the logs of a log directory: in the journal first, then their directories.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
@@ -53,6 +55,13 @@ impl LogDir {
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());
         let mut failure = None;
+        let closed: BTreeSet<PathBuf> = inner
+            .logs
+            .read()
+            .values()
+            .filter(|log| log.is_closed())
+            .map(|log| log.core.dir.clone())
+            .collect();
         for (topic_id, topic, partition) in requested {
             *incarnation += 1;
             let id = LogId {
@@ -62,7 +71,7 @@ impl LogDir {
                 incarnation: *incarnation,
             };
             // Before the journal has it, or replay would hit the same obstacle.
-            if let Err(error) = inner.clear(&id) {
+            if let Err(error) = inner.clear(&id, &closed) {
                 failure.get_or_insert(error);
                 continue;
             }
@@ -134,13 +143,14 @@ impl LogDir {
 }
 
 impl Inner {
-    /// Removes what an older topic of this name left at a new log's path.
-    fn clear(&self, id: &LogId) -> Result<(), LogError> {
-        if self.is_reserved(id) {
-            let why = "the log of an earlier topic of this name must be recovered and removed first";
+    /// Removes what an older topic of this name left at a new log's path. The paths of `closed` logs are yet
+    /// to be moved or removed, with whatever lies there.
+    fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
+        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
+        if self.is_reserved(id) || closed.contains(&path) {
+            let why = "the log of an earlier topic of this name is yet to be recovered or set aside";
             return Err(self.creation_failed(id, io::Error::new(io::ErrorKind::AlreadyExists, why)));
         }
-        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         let in_use =
             |replica: &Replica| self.deferred.contains(replica) || self.logs.read().contains_key(replica);
         let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);

@@ -32,8 +32,11 @@ impl LogDir {
         let mut failure = ready.err();
         let is_ready = failure.is_none();
         strays.iter().for_each(|log| log.core.close());
-        let mut rename =
-            |log: &Log| disk.rename(&log.core.dir, &target(log)).map_err(|error| failure = Some(error));
+        let mut rename = |log: &Log| match disk.exists(&log.core.dir) {
+            // An earlier attempt or an operator has moved it.
+            Ok(false) => Ok(()),
+            _ => disk.rename(&log.core.dir, &target(log)).map_err(|error| failure = Some(error)),
+        };
         let mut moved: Vec<_> = strays.extract_if(.., |log| is_ready && rename(log).is_ok()).collect();
         if !moved.is_empty()
             && let Err(error) =

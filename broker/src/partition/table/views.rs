@@ -340,10 +340,8 @@ mod tests {
         assert!(has(&table, "b"));
     }
 
-    #[test]
-    fn a_replica_that_vanishes_during_a_reconnect_is_set_aside() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table(dir.path());
+    fn table_with_record(dir: &Path) -> Table {
+        let table = table(dir);
         table.apply(&view(1, &[("a", 1)])).expect("made");
         let mut builder = loggos_protocol::batch::BatchBuilder::new(Default::default());
         builder.push(&loggos_protocol::batch::RecordView {
@@ -356,6 +354,28 @@ mod tests {
             .log()
             .append_as_leader(builder.build(), loggos_protocol::ids::LeaderEpoch::new(0), clock::now())
             .expect("appended");
+        table
+    }
+
+    #[test]
+    fn a_stray_keeps_its_path_until_it_is_set_aside() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (table, obstacle) = (table_with_record(dir.path()), dir.path().join("stray"));
+        std::fs::write(&obstacle, "").expect("a file");
+        let recreated = View { read_whole_at: 2, ..View::clone(&view(2, &[("a", 2)])) };
+        table.apply(&Arc::new(recreated)).expect("applied");
+        std::fs::remove_dir_all(dir.path().join("a-0")).expect("an operator removes it");
+        table.retry();
+        assert!(!has(&table, "a"), "the next attempt would set the new directory aside");
+        std::fs::remove_file(obstacle).expect("a file");
+        table.retry();
+        assert!(has(&table, "a") && dir.path().join("a-0").exists());
+    }
+
+    #[test]
+    fn a_replica_that_vanishes_during_a_reconnect_is_set_aside() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = table_with_record(dir.path());
         table.apply(&Arc::new(View { read_whole_at: 2, ..View::clone(&view(2, &[])) })).expect("applied");
         assert!(!has(&table, "a") && dir.path().join("stray").exists());
     }
