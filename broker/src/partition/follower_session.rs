@@ -351,7 +351,9 @@ impl FollowerSession {
             let Some(member) = self.members.get_mut(&key) else { continue };
             let Some(stream) = &mut member.stream else { continue };
             let pause = member.backoff.take().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
-            if let Outcome::Appended { high_watermark, .. } = outcome {
+            if stream.pace == Pace::Throttled {
+                member.catch_up = CatchUp::default();
+            } else if let Outcome::Appended { high_watermark, .. } = outcome {
                 // A step takes a round trip, which is too slow on a long link.
                 let should_yield = || !self.window.is_far() && !partition.replica.is_in_sync() && is_busy();
                 let position = Position { log_end: partition.log().log_end(), high_watermark };
