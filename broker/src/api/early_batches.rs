@@ -38,13 +38,23 @@ fn key(target: &Target, batch: &BatchHeader) -> u64 {
 impl EarlyBatches {
     /// Records a batch that was rejected before it reached its partition.
     pub fn record(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
-        if !batch.has_producer() || self.known_predecessor(target, batch, now).is_some() {
-            return;
-        }
         if self.rejected.len() == LIMIT {
-            self.forgotten = std::mem::take(&mut self.rejected).into_values().map(|(_, at)| at).max();
+            self.rejected.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
+            if self.rejected.len() > LIMIT / 2 {
+                self.forgotten = std::mem::take(&mut self.rejected).into_values().map(|(_, at)| at).max();
+            }
         }
-        self.rejected.insert(key(target, batch), (batch.base_sequence, now));
+        self.record_if_room(target, batch, now);
+    }
+
+    /// For a batch that was rejected for its predecessor, and must not prolong its own wait.
+    pub fn record_if_room(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
+        if batch.has_producer()
+            && self.rejected.len() < LIMIT
+            && self.known_predecessor(target, batch, now).is_none()
+        {
+            self.rejected.insert(key(target, batch), (batch.base_sequence, now));
+        }
     }
 
     /// A sequence that the log must have before it takes this batch, because a retry is still expected.
@@ -54,7 +64,7 @@ impl EarlyBatches {
         batch: &BatchHeader,
         now: impl FnOnce() -> Moment,
     ) -> Option<Sequence> {
-        if self.rejected.is_empty() {
+        if self.rejected.is_empty() && self.forgotten.is_none() {
             return None;
         }
         let now = now();

@@ -84,7 +84,7 @@ impl Rejections {
         if self.gaps.len() < PRODUCERS_LIMIT {
             self.gaps.entry(batch.producer_id).or_insert(now);
         }
-        self.gaps.get(&batch.producer_id).is_some_and(|first| now.since(*first) <= TAKEOVER_GAP_MS)
+        self.gaps.get(&batch.producer_id).is_none_or(|first| now.since(*first) <= TAKEOVER_GAP_MS)
     }
 
     /// The nearest rejected batch before this one, which another leader may have appended since.
@@ -120,6 +120,15 @@ impl Rejections {
             known.push(Rejected { epoch, first, code, at: now });
         } else {
             self.forgotten = Some(Rejected { epoch, first, code, at: now });
+        }
+    }
+
+    /// Notes that a batch was rejected for its predecessor, which may not exist if batches were forgotten.
+    pub fn held_back(&mut self, batch: &BatchHeader, now: Moment) {
+        if let Some(forgotten) = self.forgotten.filter(|forgotten| forgotten.is_expected(now)) {
+            self.rejected(batch, forgotten.code, now);
+            // It must not prolong its own wait.
+            self.forgotten = Some(forgotten);
         }
     }
 

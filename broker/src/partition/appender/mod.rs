@@ -151,6 +151,7 @@ impl Appender {
             return Err(reject(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
         let written = self.log.append_after(predecessor.map(|rejected| rejected.first), batch, epoch, now);
+        let is_held_back = matches!(written, Err(LogError::Sequence(SequenceError::Overtaking { .. })));
         let appended = written.map_err(|error| match (&error, predecessor) {
             (LogError::Sequence(SequenceError::Overtaking { .. }), Some(rejected)) => {
                 let is_fenced = config.offsets_given() && !header.has_given_offset();
@@ -158,6 +159,11 @@ impl Appender {
             }
             (LogError::OffsetNotGiven, _) => AppendError::Fenced(reject(code_of(&error)).code()),
             _ => reject(code_of(&error)),
+        });
+        let appended = appended.inspect_err(|_| {
+            if is_held_back {
+                rejections.held_back(&header, moment);
+            }
         })?;
         rejections.appended(&header);
         self.replica.progress.change(|replication| {
