@@ -6,6 +6,8 @@ use std::process::{Command, Stdio};
 
 use loggos_harness::{Server, binary, four_letter, loggos_ok};
 
+use crate::support::directories;
+
 /// Longer than any test here waits.
 const LONG: &str = "600000";
 
@@ -24,8 +26,7 @@ fn a_killed_broker_does_not_wait_for_its_old_session() {
     // A copy that looks like the directory itself, while the original runs.
     let copy = tempfile::tempdir().expect("a directory");
     let to = copy.path().join("data");
-    let copied = Command::new("cp").arg("-a").arg(broker.data_dir()).arg(&to).status().expect("cp");
-    assert!(copied.success());
+    directories::copy(broker.data_dir(), &to);
     let port = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
     let mut second = Command::new(binary());
     second.arg("serve").args(port).args(["--coordinator", &ensemble, "--session-timeout-ms", "2000"]);

@@ -7,6 +7,7 @@ use loggos_harness::eventually;
 use loggos_harness::wire::Client;
 
 use super::topic::*;
+use crate::support::directories;
 
 #[test]
 fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {
@@ -51,7 +52,7 @@ fn a_restored_replica_revives_no_deleted_key() {
     let dir = cluster.brokers[1].data_dir().join("broker");
     let backup = dir.with_extension("backup");
     cluster.brokers[1].stop();
-    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &backup]).status().expect("cp").success());
+    directories::copy(&dir, &backup);
     cluster.brokers[1].restart();
     write(&cluster.brokers[0], "deleted= last=1");
     wait_for_records(&cluster.brokers[0], "0:kept=1 3:last=1");

@@ -10,6 +10,7 @@ use loggos_harness::wire::{Client, batch};
 use loggos_harness::{Server, binary, eventually, loggos_ok};
 use tempfile::TempDir;
 
+use crate::support::directories::copy;
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const RECORDS: usize = 500;
@@ -90,11 +91,6 @@ fn two(first: &Server) -> [&'static str; 4] {
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
     // Leaked, because it must outlive the test as a command-line argument.
     ["--broker-id", "2", "--coordinator", Box::leak(coordinator.into_boxed_str())]
-}
-
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp");
-    assert!(copied.success());
 }
 
 #[test]

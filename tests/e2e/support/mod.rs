@@ -5,6 +5,7 @@ pub mod agent;
 #[cfg(feature = "librdkafka-tests")]
 pub mod chaos_workload;
 pub mod client_log;
+pub mod directories;
 #[cfg(feature = "librdkafka-tests")]
 pub mod disk_image;
 pub mod doctor;
