@@ -2,7 +2,7 @@
 //! kernel then reports the error once and marks the pages clean. The journal still has what was acknowledged,
 //! because it isn't released before a checkpoint has synced that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use loggos_protocol::ids::Offset;
@@ -64,34 +64,51 @@ impl Inner {
         Ok(())
     }
 
-    /// Replays the journal's appends, in order.
+    /// Replays the journal's appends that were not truncated since. The others would overwrite their
+    /// replacements, which the journal lacks if they have bypassed it or are never flushed.
     fn restore_from_journal(&self, lost: &mut BTreeMap<(Replica, Offset), Lost>) -> Result<(), LogError> {
+        let mut truncations = BTreeMap::<Replica, VecDeque<_>>::new();
+        self.for_each_change(|replica, change| {
+            if let Change::Truncate { segment, position, .. } = change {
+                truncations.entry(replica).or_default().push_back((segment, position));
+            }
+        })?;
         let mut failed = Ok(());
-        let mut visit = |replayed| {
-            let Replayed::Group { entries, .. } = replayed else { return };
-            for (replica, change) in entries.iter().filter_map(entry::decode) {
-                let (Change::Append { segment, position, batch }
-                | Change::Fragment { segment, position, bytes: batch }) = change
-                else {
-                    continue;
+        self.for_each_change(|replica, change| match change {
+            Change::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
+            Change::Append { segment, position, batch }
+            | Change::Fragment { segment, position, bytes: batch } => {
+                let Some(found) = lost.get_mut(&(replica, segment)).filter(|_| failed.is_ok()) else {
+                    return;
                 };
-                let Some(found) = lost.get_mut(&(replica, segment)) else { continue };
-                let end = position + batch.len() as u64;
-                // Skip appends that were truncated since; their replacements come later in the journal.
-                if end > found.segment.len() || failed.is_err() {
-                    continue;
+                let later = truncations.get(&replica).into_iter().flatten().copied();
+                let limit = later.fold((segment, found.segment.len()), Ord::min);
+                // A fragment can span batches, of which only the last are truncated.
+                let (base, end) = limit.min((segment, position + batch.len() as u64));
+                if base < segment || end <= position {
+                    return;
                 }
-                match found.segment.restore(position, &batch) {
+                match found.segment.restore(position, &batch[..(end - position) as usize]) {
                     Ok(()) => found.restored.note(position, end),
                     Err(error) => failed = Err(LogError::io("write again", found.segment.path(), error)),
                 }
             }
+            _ => {}
+        })?;
+        failed
+    }
+
+    fn for_each_change(&self, mut visit: impl FnMut(Replica, Change)) -> Result<(), LogError> {
+        let mut visit_group = |replayed| {
+            if let Replayed::Group { entries, .. } = replayed {
+                entries.iter().filter_map(entry::decode).for_each(|(replica, change)| visit(replica, change));
+            }
         };
         let mut from = None;
         loop {
-            from = self.commit.journal().reread(from, &mut visit)?.next;
+            from = self.commit.journal().reread(from, &mut visit_group)?.next;
             if from.is_none() {
-                return failed;
+                return Ok(());
             }
         }
     }

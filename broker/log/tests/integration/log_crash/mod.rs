@@ -226,6 +226,8 @@ fn run_until_crash(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Res
     for expected in &mut model.logs {
         match matches(find(&dir, expected.topic).as_ref(), expected) {
             _ if disk.has_crashed() => return Ok(()),
+            // What a full disk has dropped is unreadable until it is rewritten. The next run checks it.
+            Err(Violation::Log(LogError::Full { .. })) if model.may_be_full => return Ok(()),
             found => found?,
         }
     }
@@ -432,7 +434,7 @@ fn for_each_seed_and_step(chosen: Range<u64>, history: fn(u64, u64) -> Result<()
 
 #[test]
 fn histories_that_have_found_bugs() {
-    for (seed, crash_at) in [(24, 96), (109, 81), (111, 29), (312, 37), (344, 10)] {
+    for (seed, crash_at) in [(24, 96), (109, 81), (111, 29), (312, 37), (344, 10), (15, 85), (108, 91)] {
         history(seed, crash_at).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
