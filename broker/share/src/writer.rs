@@ -46,7 +46,7 @@ pub enum Outcome {
     Written,
     /// It may be repeated.
     NotWritten,
-    /// Another leader has claimed the node, or it was reset or deleted.
+    /// Another leader may have claimed the node, or it was reset or deleted.
     Fenced,
 }
 
@@ -62,6 +62,8 @@ impl Write {
     pub fn outcome(&self, node: Option<(i32, &[u8])>) -> Outcome {
         match node {
             Some((version, _)) if version == self.version => Outcome::NotWritten,
+            // Another claim in this leader epoch may have written the same node over another base.
+            _ if matches!(self.base, BaseChange::Create(_) | BaseChange::Set(_)) => Outcome::Fenced,
             Some(node) if node == (self.version.wrapping_add(1), &self.node) => Outcome::Written,
             _ => Outcome::Fenced,
         }

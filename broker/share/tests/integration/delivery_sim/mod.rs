@@ -75,6 +75,12 @@ fn no_invariant_breaks() {
 }
 
 #[test]
+fn a_claim_does_not_take_the_base_of_another_for_its_own() {
+    let world = World::simulate(1875, None);
+    assert!(world.violations.is_empty(), "{:?}", world.violations);
+}
+
+#[test]
 fn each_deliberate_bug_breaks_its_invariant() {
     let bugs = [
         (Bug::LocksByWallClock, Invariant::OneHolder, 1),
