@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_storage::disk::DirEntry;
+use loggos_storage::disk::{DirEntry, is_full};
 use loggos_storage::journal::Lsn;
 
 use crate::commit::Commit;
@@ -423,6 +423,7 @@ impl Recovering {
         if let Some(active) = self.remove_after(base).map_err(&failed)?.filter(|active| active.len() > len) {
             active.truncate(len).map_err(&failed)?;
         }
+        has_changed |= self.roll_if_emptied(files).map_err(&failed)?;
         self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
@@ -449,6 +450,25 @@ impl Recovering {
         }
         assert!(start <= self.end, "{}: the log start is after the recovered end", self.id);
         Ok(has_changed)
+    }
+
+    /// Replaces the segments of a log without records by an empty one; whether it did. A crash can lose the
+    /// roll before retention's last deletion, and the replay then recreates only a part of that segment.
+    fn roll_if_emptied(&mut self, files: &Arc<OpenFiles>) -> io::Result<bool> {
+        if self.start < self.end || self.segments.last().is_none_or(|last| last.base >= self.start) {
+            return Ok(false);
+        }
+        // Its name records the end offset once more, but a full disk must not keep the log from being served.
+        let empty = match Segment::create(files, &self.dir, self.start) {
+            Err(error) if is_full(&error) => Vec::new(),
+            created => vec![Arc::new(created?)],
+        };
+        self.location = (self.start, 0);
+        for segment in std::mem::replace(&mut self.segments, empty) {
+            self.integrity.with_holes.remove(&segment.base);
+            segment.remove()?;
+        }
+        Ok(true)
     }
 
     /// Keeps the offsets of the corrupt batches at the end, as far as their headers show them, and puts the

@@ -54,6 +54,11 @@ fn a_crash_or_a_kill_at_any_step_loses_nothing_flushed_with_many_seeds() {
 }
 
 #[test]
+fn a_deleted_segment_that_the_replay_recreates_is_no_corruption() {
+    history(185, 81).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn a_checkpoint_of_many_logs_takes_as_many_steps_as_one_of_few() {
     let steps = |count| {
         let disk = new_disk(0);
