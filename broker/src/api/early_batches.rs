@@ -17,7 +17,7 @@ use crate::log::precedes;
 use crate::partition::RETRY_WAIT_MS;
 
 /// The most entries per connection.
-const LIMIT: usize = 1_000;
+const LIMIT: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct EarlyBatches {
@@ -25,6 +25,8 @@ pub(super) struct EarlyBatches {
     rejected: BTreeMap<u64, (Sequence, Moment)>,
     /// The latest arrival among the entries that were dropped at the limit.
     forgotten: Option<Moment>,
+    /// The latest arrival of all.
+    latest: Option<Moment>,
 }
 
 /// A hash bounds the memory that a topic name can take.
@@ -38,36 +40,32 @@ fn key(target: &Target, batch: &BatchHeader) -> u64 {
 impl EarlyBatches {
     /// Records a batch that was rejected before it reached its partition.
     pub fn record(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
-        if self.rejected.len() == LIMIT {
+        if !batch.has_producer() || self.known_predecessor(target, batch, now).is_some() {
+            return;
+        }
+        let key = key(target, batch);
+        if self.rejected.len() == LIMIT && !self.rejected.contains_key(&key) {
             self.rejected.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
             if self.rejected.len() > LIMIT / 2 {
                 self.forgotten = std::mem::take(&mut self.rejected).into_values().map(|(_, at)| at).max();
             }
         }
-        self.record_if_room(target, batch, now);
-    }
-
-    /// For a batch that was rejected for its predecessor, and must not prolong its own wait.
-    pub fn record_if_room(&mut self, target: &Target, batch: &BatchHeader, now: Moment) {
-        if batch.has_producer()
-            && self.rejected.len() < LIMIT
-            && self.known_predecessor(target, batch, now).is_none()
-        {
-            self.rejected.insert(key(target, batch), (batch.base_sequence, now));
-        }
+        self.rejected.insert(key, (batch.base_sequence, now));
+        self.latest = Some(now);
     }
 
     /// A sequence that the log must have before it takes this batch, because a retry is still expected.
     pub fn predecessor(
-        &self,
+        &mut self,
         target: &Target,
         batch: &BatchHeader,
         now: impl FnOnce() -> Moment,
     ) -> Option<Sequence> {
-        if self.rejected.is_empty() && self.forgotten.is_none() {
+        let (latest, now) = (self.latest?, now());
+        if now.since(latest) > RETRY_WAIT_MS {
+            *self = Self::default();
             return None;
         }
-        let now = now();
         if self.forgotten.is_some_and(|at| now.since(at) <= RETRY_WAIT_MS) {
             // Any batch may follow a forgotten one.
             return (batch.has_producer() && batch.base_sequence.raw() > 0)
@@ -100,15 +98,14 @@ mod tests {
         });
         let target = |id| Target { topic: Topic::Id(TopicId::NONE), partition: PartitionId::new(id) };
         let mut early = EarlyBatches::default();
-        (0..2500).for_each(|id| early.record(&target(id), &first, Moment::new(0)));
+        (0..25_000).for_each(|id| early.record(&target(id), &first, Moment::new(0)));
         assert!(early.rejected.len() <= LIMIT);
-        for id in 0..2500 {
-            let awaited = |batch, ms| early.predecessor(&target(id), batch, || Moment::new(ms));
+        for id in 0..25_000 {
+            let mut awaited = |batch, ms| early.predecessor(&target(id), batch, || Moment::new(ms));
             assert_eq!(awaited(&second, RETRY_WAIT_MS), Some(first.base_sequence));
-            assert_eq!(
-                [awaited(&first, 1), awaited(&plain, 1), awaited(&second, RETRY_WAIT_MS + 1)],
-                [None; 3]
-            );
+            assert_eq!([awaited(&first, 1), awaited(&plain, 1)], [None; 2]);
         }
+        assert_eq!(early.predecessor(&target(0), &second, || Moment::new(RETRY_WAIT_MS + 1)), None);
+        assert!(early.rejected.is_empty());
     }
 }

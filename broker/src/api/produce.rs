@@ -178,7 +178,7 @@ impl Appender<'_> {
         let early = &context.connection.early_batches;
         let predecessor = early.lock().predecessor(target, &batch.header, clock::moment);
         if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
-            early.lock().record_if_room(target, &batch.header, clock::moment());
+            self.expect_retry(target, records);
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
         policy.imply_offset(&mut batch.header, || context.connection.client.software());

@@ -29,7 +29,7 @@ const TAKEOVER_MS: i64 = 60_000;
 /// How long a new leader waits for a batch that it has not seen. A real gap is reported this much later.
 const TAKEOVER_GAP_MS: i64 = 2_000;
 /// The most producers per partition whose rejected batches are kept. Beyond it, every gap awaits a retry.
-const PRODUCERS_LIMIT: usize = 1_000;
+const PRODUCERS_LIMIT: usize = 10_000;
 
 /// The rejected batches kept per producer, more than it may have in flight.
 const BATCHES_LIMIT: usize = 8;
@@ -107,7 +107,8 @@ impl Rejections {
         if !batch.has_producer() || !is_retriable(code) {
             return;
         }
-        if self.batches.len() >= PRODUCERS_LIMIT {
+        let is_full = self.batches.len() >= PRODUCERS_LIMIT && !self.batches.contains_key(&batch.producer_id);
+        if is_full && self.forgotten.is_none_or(|forgotten| forgotten.at != now) {
             self.batches.retain(|_, known| known.iter().any(|known| known.is_expected(now)));
         }
         let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
@@ -124,11 +125,10 @@ impl Rejections {
     }
 
     /// Notes that a batch was rejected for its predecessor, which may not exist if batches were forgotten.
+    /// Without room it prolongs the wait, because a producer that times out is better than a lost batch.
     pub fn held_back(&mut self, batch: &BatchHeader, now: Moment) {
         if let Some(forgotten) = self.forgotten.filter(|forgotten| forgotten.is_expected(now)) {
             self.rejected(batch, forgotten.code, now);
-            // It must not prolong its own wait.
-            self.forgotten = Some(forgotten);
         }
     }
 
@@ -243,14 +243,29 @@ mod tests {
     }
 
     #[test]
+    fn a_held_back_batch_is_not_overtaken_when_the_wait_ends() {
+        let of = |id, sequence| BatchHeader { producer_id: ProducerId::new(id), ..batch(0, sequence) };
+        let mut rejections = Rejections::default();
+        (0..=PRODUCERS_LIMIT as i64).for_each(|id| rejections.rejected(&of(id, 0), REASON, at(0)));
+        rejections.held_back(&of(50_000, 4), at(RETRY_WAIT_MS));
+        assert_eq!(before(&mut rejections, of(50_000, 5), at(RETRY_WAIT_MS + 1)), Some(REASON));
+        rejections.held_back(&of(50_000, 4), at(2 * RETRY_WAIT_MS));
+        let ended = at(2 * RETRY_WAIT_MS + 1);
+        assert_eq!(
+            [4, 5].map(|first| before(&mut rejections, of(50_000, first), ended)),
+            [None, Some(REASON)]
+        );
+    }
+
+    #[test]
     fn so_many_producers_are_remembered_and_no_more() {
         let mut rejections = Rejections::default();
-        for id in 0..2 * PRODUCERS_LIMIT as i64 {
+        for id in 0..PRODUCERS_LIMIT as i64 + 9 {
             let one = BatchHeader { producer_id: ProducerId::new(id), ..batch(0, 1) };
             rejections.rejected(&one, REASON, at(0));
         }
         assert_eq!(rejections.batches.len(), PRODUCERS_LIMIT);
-        let successor = BatchHeader { producer_id: ProducerId::new(1500), ..batch(0, 2) };
+        let successor = BatchHeader { producer_id: ProducerId::new(10_005), ..batch(0, 2) };
         assert_eq!(
             before(&mut rejections, successor, at(1)),
             Some(REASON),
@@ -259,7 +274,7 @@ mod tests {
         assert_eq!(before(&mut rejections, successor, at(RETRY_WAIT_MS + 1)), None);
         rejections.rejected(&BatchHeader { producer_id: ProducerId::new(-5), ..batch(0, 1) }, REASON, at(0));
         rejections.rejected(
-            &BatchHeader { producer_id: ProducerId::new(5000), ..batch(0, 1) },
+            &BatchHeader { producer_id: ProducerId::new(50_000), ..batch(0, 1) },
             REASON,
             at(RETRY_WAIT_MS + 1),
         );

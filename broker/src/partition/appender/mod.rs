@@ -20,7 +20,7 @@ use super::admission::Parked;
 use super::append_policy::AppendPolicy;
 use super::errors::{AppendError, code_of};
 use super::leader::Leader;
-use super::rejections::Rejections;
+use super::rejections::{Rejected, Rejections};
 use super::remote_log::RemoteLog;
 use super::replica::Replica;
 use super::waiters::{Acknowledgement, Goal};
@@ -151,20 +151,18 @@ impl Appender {
             return Err(reject(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
         let written = self.log.append_after(predecessor.map(|rejected| rejected.first), batch, epoch, now);
-        let is_held_back = matches!(written, Err(LogError::Sequence(SequenceError::Overtaking { .. })));
-        let appended = written.map_err(|error| match (&error, predecessor) {
-            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(rejected)) => {
-                let is_fenced = config.offsets_given() && !header.has_given_offset();
-                if is_fenced { AppendError::Fenced(rejected.code) } else { AppendError::Other(rejected.code) }
-            }
-            (LogError::OffsetNotGiven, _) => AppendError::Fenced(reject(code_of(&error)).code()),
-            _ => reject(code_of(&error)),
-        });
-        let appended = appended.inspect_err(|_| {
-            if is_held_back {
+        let appended = match (written, predecessor) {
+            (Ok(appended), _) => appended,
+            (Err(LogError::Sequence(SequenceError::Overtaking { .. })), Some(Rejected { code, .. })) => {
                 rejections.held_back(&header, moment);
+                let is_fenced = config.offsets_given() && !header.has_given_offset();
+                return Err(if is_fenced { AppendError::Fenced(code) } else { AppendError::Other(code) });
             }
-        })?;
+            (Err(error @ LogError::OffsetNotGiven), _) => {
+                return Err(AppendError::Fenced(reject(code_of(&error)).code()));
+            }
+            (Err(error), _) => return Err(reject(code_of(&error))),
+        };
         rejections.appended(&header);
         self.replica.progress.change(|replication| {
             replication.appended(appended.end, clock::moment());
