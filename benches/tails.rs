@@ -277,7 +277,10 @@ fn compaction(run: &Run<'_>) -> Outcome<Latencies> {
     let last_sealed = segments.iter().nth_back(1).ok_or("no sealed segment")?;
     let inode = last_sealed.metadata()?.ino();
     run.configure(TOPIC, BULK, "cleanup.policy", "compact")?;
-    run.until(|| !last_sealed.metadata().is_ok_and(|file| file.ino() == inode))
+    let mut latencies = run.until(|| !last_sealed.metadata().is_ok_and(|file| file.ino() == inode))?;
+    // The disk frees the old segments after the swap.
+    latencies.add(run.for_a_phase()?)?;
+    Ok(latencies)
 }
 
 /// A follower of the steady load gets a replica of the log.

@@ -16,6 +16,8 @@ loggos_metrics::declare! {
         "Records that the slowest follower lacks, summed over the partitions led here";
     JOURNAL_USED_RATIO: Gauge(Number) = "loggos_journal_used_ratio",
         "The share of the commit journal that awaits a checkpoint; at 1, appends wait";
+    BACKGROUND_PAUSES_TOTAL: Counter(Count) = "loggos_background_pauses_total",
+        "Steps of background work that paused because producers kept the journal busy";
     DIRECT_WRITE_FALLBACKS_TOTAL: Counter(Count) = "loggos_direct_write_fallbacks_total",
         "Direct writes that had to go through the page cache";
 }
@@ -50,6 +52,7 @@ fn set_gauges(table: &Table) -> Duration {
     let lag: i64 = partitions.iter().map(|partition| partition.leader.replica_lag()).sum();
     REPLICA_LAG_RECORDS.set(lag as f64);
     JOURNAL_USED_RATIO.set(table.dir().journal_used());
+    BACKGROUND_PAUSES_TOTAL.set(loggos_scheduler::pauses());
     DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
     let (each, limit) = IDLE_INTERVAL;
     if lag > 0 { Duration::ZERO } else { each.mul_f64(partitions.len() as f64).min(limit) }

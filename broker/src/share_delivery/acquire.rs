@@ -185,7 +185,13 @@ impl Shares {
         budget.reads += 1;
         if !slice.trim() {
             let partition = Arc::clone(partition);
-            let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
+            let is_backlog = slice.has_more();
+            let check = move || partition.check(&mut slice).map(|()| slice);
+            let checked = if is_backlog {
+                loggos_scheduler::spawn_blocking(|| loggos_scheduler::paced(READ_BYTES, check))
+            } else {
+                tokio::task::spawn_blocking(check)
+            };
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
             // The check may have taken longer than the lease.
             claim.partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;

@@ -6,9 +6,11 @@
 //! |---|---|
 //! | `lib` | the process's load, and the pauses that follow from it |
 //! | `policy` | background work's share and its floors; pure |
+//! | `reclaim` | frees large deleted files in steps |
 //! | `threads` | the threads of coordination and of background work |
 
 mod policy;
+mod reclaim;
 mod threads;
 
 use std::sync::LazyLock;
@@ -48,6 +50,11 @@ fn with_policy<T>(work: impl FnOnce(&mut Policy, Instant) -> T) -> T {
 /// Whether background work has to make room for acknowledgements.
 pub fn is_busy() -> bool {
     with_policy(|policy, _| policy.is_busy())
+}
+
+/// How many steps of background work have paused for acknowledgements.
+pub fn pauses() -> u64 {
+    POLICY.lock().pauses
 }
 
 /// How long background work pauses after a step that `took` so long for so many bytes. `limit` is the work's

@@ -30,11 +30,12 @@ pub(crate) struct Policy {
     append_rate: f64,
     /// When the pauses of all steps so far are over.
     paused_until: Instant,
+    pub pauses: u64,
 }
 
 impl Policy {
     pub const fn new(now: Instant, totals: Totals) -> Self {
-        Self { observed: (now, totals), utilisation: 0.0, append_rate: 0.0, paused_until: now }
+        Self { observed: (now, totals), utilisation: 0.0, append_rate: 0.0, paused_until: now, pauses: 0 }
     }
 
     pub fn observe(&mut self, now: Instant, totals: Totals) {
@@ -70,6 +71,7 @@ impl Policy {
             .min(PAUSE_MAX);
         let pause = owed.min(to_keep(GAIN * self.append_rate));
         self.paused_until = self.paused_until.max(now + pause);
+        self.pauses += u64::from(pause > for_limit);
         pause.max(for_limit)
     }
 }

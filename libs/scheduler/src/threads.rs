@@ -41,6 +41,7 @@ pub fn start_background_threads() -> io::Result<()> {
         .enable_time()
         .build()?;
     BACKGROUND.get_or_init(|| runtime);
+    contention::remove_files_with(crate::reclaim::remove_file);
     Ok(())
 }
 

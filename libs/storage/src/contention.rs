@@ -1,7 +1,10 @@
-//! What the scheduler needs of the disk: how busy the journals keep it, and reads that let their writes pass
-//! (docs/decisions/0069).
+//! What the scheduler needs of the disk: how busy the journals keep it, and reads and deletions that let
+//! their writes pass (docs/decisions/0069).
 
 use std::cell::Cell;
+use std::io;
+use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use std::time::Duration;
 pub const STEP_BYTES: usize = 128 << 10;
 
 static JOURNAL_MICROS: AtomicU64 = AtomicU64::new(0);
+static REMOVE_FILE: OnceLock<fn(&Path) -> io::Result<()>> = OnceLock::new();
 
 thread_local! {
     static SPLITS_READS: Cell<bool> = const { Cell::new(false) };
@@ -22,6 +26,15 @@ pub fn journal_time() -> Duration {
 /// Counts a write to a disk that takes `depth` of them at once.
 pub(crate) fn note_journal_write(took: Duration, depth: usize) {
     JOURNAL_MICROS.fetch_add(took.as_micros() as u64 / depth as u64, Ordering::Relaxed);
+}
+
+/// Lets the scheduler remove this process's files.
+pub fn remove_files_with(remove: fn(&Path) -> io::Result<()>) {
+    REMOVE_FILE.get_or_init(|| remove);
+}
+
+pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
+    REMOVE_FILE.get().map_or_else(|| std::fs::remove_file(path), |remove| remove(path))
 }
 
 /// Makes this thread read [`STEP_BYTES`] at a time, without the kernel's read-ahead.
