@@ -178,8 +178,7 @@ impl Recovering {
         if location < self.location { Ok(()) } else { self.write(files, location.0, location.1, bytes) }
     }
 
-    /// Recovers a batch that is in its segment already. Like checkpointed data, it is checked at its first
-    /// read.
+    /// Recovers a batch that its segment has. Like checkpointed data, it is checked at its first read.
     pub(super) fn reference(
         &mut self,
         location: (Offset, u64),
@@ -495,8 +494,7 @@ impl Recovering {
         Ok(())
     }
 
-    /// Gives the log a first segment, and an active one of the promised length, if they are lost; whether
-    /// they were.
+    /// Recreates a lost first segment, and a lost active one at its promised length; whether it did.
     fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
         let (start, (active, len)) = (self.start, self.location);
         let lost = self.missing.iter().filter(|missing| missing.upto > start);
