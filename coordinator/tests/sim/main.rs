@@ -79,6 +79,8 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
         plan.conditions.distance = [40_000, 75_000, 150_000][seed as usize % 3];
         // Elections take longer, and something must happen between them.
         (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
+        // With a few entries per round trip, clients time out and reconnect faster than they are served.
+        plan.options.batch_entries *= 32;
     }
     let mut world = World::new(plan, seed, trace);
     world.judge.say(|| format!("{:?}", world.plan));
