@@ -130,6 +130,7 @@ mod tests {
             .with_unknown_tagged_fields(commit_topic_id::fields(id));
         let body = OffsetCommitRequest::default()
             .with_group_id(StrBytes::from("group").into())
+            .with_generation_id_or_member_epoch(2)
             .with_member_id("member".into())
             .with_group_instance_id((version >= INSTANCE_ID).then(|| "instance".into()))
             .with_topics(vec![topic, OffsetCommitRequestTopic::default()]);
@@ -167,10 +168,10 @@ mod tests {
         ) {
             let mut request = request(version);
             let mut body = request.body[..len.min(request.body.len())].to_vec();
-            let may_have_large_tag = version >= 8 && !changes.is_empty();
             for (at, value) in changes {
                 body.iter_mut().skip(at).take(1).for_each(|byte| *byte = value);
             }
+            let may_have_large_tag = version >= 8 && body.windows(2).any(|pair| pair[0] & pair[1] >= 0x80);
             request.body = body.into();
             let (ours, theirs) = (read_commit(&request).ok(), request.decode().ok().map(converted));
             // The guard can't tell a large tag from a length, while Kafka skips its field.
