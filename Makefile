@@ -3,7 +3,9 @@ CARGO ?= cargo
 export CARGO
 # All tests, with those that link librdkafka.
 ALL_TESTS := --workspace --features librdkafka-tests
-E2E := --release -p loggos --features librdkafka-tests --test e2e
+# The long runs share one build: another choice of packages would change the features, and compile everything again.
+LONG_TESTS := --release $(ALL_TESTS) --no-fail-fast
+E2E := $(LONG_TESTS) --test e2e
 
 .PHONY: verify check dist fmt lint docs fix build setup sim interop chaos compose bench fuzz
 
@@ -107,29 +109,31 @@ PRINT_SEED = @echo "replay with PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
 # The simulations with many seeds, and every property with a new one.
 sim:
 	$(PRINT_SEED)
+	LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
+	$(CARGO) test --release -p loggos-coordinator --features mutants --test sim --test model_checking -- --nocapture
 	LOGGOS_SIM_SEEDS=$${LOGGOS_SIM_SEEDS:-200} LOGGOS_GROUP_SEEDS=$${LOGGOS_GROUP_SEEDS:-20000} \
 	LOGGOS_STREAMS_SEEDS=$${LOGGOS_STREAMS_SEEDS:-20000} LOGGOS_CACHE_SEEDS=$${LOGGOS_CACHE_SEEDS:-20} \
 	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} LOGGOS_OWNERSHIP_SEEDS=$${LOGGOS_OWNERSHIP_SEEDS:-5000} \
 	LOGGOS_OPERATOR_SEEDS=$${LOGGOS_OPERATOR_SEEDS:-10000} LOGGOS_EXCHANGE_SEEDS=$${LOGGOS_EXCHANGE_SEEDS:-2000} \
 	LOGGOS_QUEUE_SEEDS=$${LOGGOS_QUEUE_SEEDS:-20000} LOGGOS_TAIL_SEEDS=$${LOGGOS_TAIL_SEEDS:-4000} \
-	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
+	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_SHARE_SEEDS=$${LOGGOS_SHARE_SEEDS:-2000} \
 	LOGGOS_CLIENT_SEEDS=$${LOGGOS_CLIENT_SEEDS:-50000} LOGGOS_REBALANCE_SEEDS=$${LOGGOS_REBALANCE_SEEDS:-200} \
-	LOGGOS_SHARE_SEEDS=$${LOGGOS_SHARE_SEEDS:-2000} \
-	$(CARGO) test --release --workspace --exclude loggos --exclude loggos-benches --features loggos-coordinator/mutants -- --nocapture
+	$(CARGO) test $(LONG_TESTS) --lib --test '*_sim' --test integration --test journal_crash --test lock_service \
+	  --test schemas -- --nocapture
 
 # These two are gates: a test that lacks a client or a privilege fails instead of being skipped.
 interop chaos: export LOGGOS_SKIPS_FAIL ?= true
 
 # Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
 # real ZooKeeper, and the coordinator's conformance cases on one.
-interop: setup build
+interop: setup
 	$(PRINT_SEED)
 	benches/peers/fetch
 	tests/setup --interop
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
-	$(CARGO) test --release -p loggos-coordinator --test integration differential::
-	tests/interop/conformance --release
-	$(CARGO) test --release -p loggos-schema --test schemas -- --ignored --nocapture interop_
+	$(CARGO) test $(LONG_TESTS) --test integration differential::
+	tests/interop/conformance $(LONG_TESTS)
+	$(CARGO) test $(LONG_TESTS) --test schemas -- --ignored --nocapture interop_
 	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --lib --test schemas
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
@@ -144,7 +148,7 @@ conformance: build
 # other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
 # for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions
 # that move under load.
-chaos: build
+chaos:
 	-tests/setup
 	$(PRINT_SEED)
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
@@ -160,8 +164,8 @@ chaos: build
 	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture agent_soak
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
-	$(CARGO) bench -p loggos-benches --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
-	$(CARGO) bench -p loggos-benches --bench scale -- moves
+	$(CARGO) bench $(ALL_TESTS) --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
+	$(CARGO) bench $(ALL_TESTS) --bench scale -- moves
 
 # docker-compose.yml brought up for real, a client outside, each container killed in turn (Docker, or podman as root).
 compose: build
