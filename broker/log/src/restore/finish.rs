@@ -1,0 +1,205 @@
+//! The end of a log's recovery, after the replay: its tail, its lost files, its holes and its producers.
+
+use std::io;
+use std::sync::Arc;
+
+use loggos_protocol::ids::Timestamp;
+use loggos_storage::disk::is_full;
+
+use super::{CONFIG, Recovering, UNLIMITED};
+use crate::commit::Commit;
+use crate::integrity::log_holes;
+use crate::open_files::OpenFiles;
+use crate::segment::{Hole, Scanner, Segment, is_corruption};
+use crate::{Log, LogError, aside, producer_store};
+
+impl Recovering {
+    /// Ends the replay: keeps what is intact after the flushed end, truncates the rest, and finds the holes.
+    /// Returns whether a file or the producer state has changed.
+    pub(crate) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
+        assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
+        assert!(self.failure.is_none(), "a log whose replay failed is not served");
+        let (failed, start) = (self.failed("recover"), self.start);
+        // Deleted segments may reappear, because their removal isn't synced.
+        let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
+        for segment in self.segments.drain(..removed) {
+            segment.remove().map_err(&failed)?;
+        }
+        self.scan(None, now)?;
+        if self.is_suspect() {
+            self.keep_corrupt_tail(now)?;
+        }
+        let mut has_changed =
+            self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
+        let (base, len) = self.location;
+        if let Some(active) = self.remove_after(base).map_err(&failed)?.filter(|active| active.len() > len) {
+            active.truncate(len).map_err(&failed)?;
+        }
+        has_changed |= self.roll_if_emptied(files).map_err(&failed)?;
+        self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
+        has_changed |= self.replace_lost_files(files)?;
+        self.compare_with_checkpoint().map_err(&failed)?;
+        let interval = CONFIG.index_interval_bytes;
+        if let Some(active) = self.segments.last() {
+            match active.reopen_index(interval) {
+                Err(error) if is_corruption(&error) => drop(self.integrity.reported.insert(active.base)),
+                reopened => reopened.map_err(&failed)?,
+            }
+        }
+        self.survey(interval).map_err(&failed)?;
+        if self.producers.needs_rebuild() {
+            let mut corrupt = Vec::new();
+            self.producers = producer_store::rebuild(&self.segments, start, now, &mut corrupt)?;
+            self.producers_from = start;
+            self.integrity.is_producer_state_partial = !corrupt.is_empty();
+            self.integrity.reported.extend(corrupt);
+            self.survey(interval).map_err(&failed)?;
+            has_changed = true;
+        }
+        if start < self.end && self.end < self.compaction.cleaned_before {
+            // The crash came between a truncation and the emptying that it needs.
+            self.integrity.suspect_from(start);
+        }
+        assert!(start <= self.end, "{}: the log start is after the recovered end", self.id);
+        Ok(has_changed)
+    }
+
+    /// Replaces the segments of a log without records by an empty one; whether it did. A crash can lose the
+    /// roll before retention's last deletion, and the replay then recreates only a part of that segment.
+    fn roll_if_emptied(&mut self, files: &Arc<OpenFiles>) -> io::Result<bool> {
+        if self.start < self.end || self.segments.last().is_none_or(|last| last.base >= self.start) {
+            return Ok(false);
+        }
+        // Its name records the end offset once more, but a full disk must not keep the log from being served.
+        let empty = match Segment::create(files, &self.dir, self.start) {
+            Err(error) if is_full(&error) => Vec::new(),
+            created => vec![Arc::new(created?)],
+        };
+        self.location = (self.start, 0);
+        for segment in std::mem::replace(&mut self.segments, empty) {
+            self.integrity.with_holes.remove(&segment.base);
+            segment.remove()?;
+        }
+        Ok(true)
+    }
+
+    /// Keeps the offsets of the corrupt batches at the end, as far as their headers show them, and puts the
+    /// rest aside.
+    fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
+        assert!(self.is_suspect(), "the torn tail of a sound log is truncated");
+        if let Some(segment) = self.segment(self.location.0).cloned() {
+            let mut scanner = Scanner::new(&segment, segment.len());
+            while let Some(header) = scanner.header_at(self.location.1).map_err(self.failed("scan"))?
+                && header.base_offset == self.end
+                && (0..header.batch_length).contains(&header.last_offset_delta)
+                && self.location.1 + header.total_len() as u64 <= segment.len()
+            {
+                self.skip_to(header.next_offset());
+                self.location.1 += header.total_len() as u64;
+            }
+        }
+        for segment in self.segments.iter().filter(|segment| segment.base >= self.location.0) {
+            let (first, position) =
+                if segment.base == self.location.0 { (self.end, self.location.1) } else { (segment.base, 0) };
+            let rest = Hole { offsets: first..first, bytes: position..segment.len() };
+            aside::keep_hole(&self.dir, segment, &rest, now)?;
+        }
+        Ok(())
+    }
+
+    /// Recreates a lost first segment, and a lost active one at its promised length; whether it did.
+    fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
+        let (start, (active, len)) = (self.start, self.location);
+        let lost = self.missing.iter().filter(|missing| missing.upto > start);
+        self.integrity.reported.extend(lost.map(|missing| missing.segment.max(start)));
+        let before = (self.segments.len(), self.segments.last().map(|last| last.len()));
+        match self.segment(active).map(|segment| segment.len()) {
+            Some(file_len) if file_len >= len => {}
+            None if start == self.end => {}
+            // Zeros keep the positions of later batches what the journal says.
+            _ if len > 0 => self.write(files, active, len - 1, &[0])?,
+            _ => self.write(files, active, 0, &[])?,
+        }
+        if start < self.end && self.segments.first().is_some_and(|first| first.base > start) {
+            self.write(files, start, 0, &[])?;
+            self.integrity.reported.insert(start);
+        }
+        let has_changed = before != (self.segments.len(), self.segments.last().map(|last| last.len()));
+        if has_changed {
+            self.integrity.reported.insert(active);
+        }
+        Ok(has_changed)
+    }
+
+    /// Reports the closed segments that are shorter than in the checkpoint, or lack their successor.
+    /// Compaction changes both.
+    fn compare_with_checkpoint(&mut self) -> io::Result<()> {
+        for pair in self.segments.windows(2) {
+            let mut listed = self.closed.range(pair[0].base..pair[1].base);
+            let Some((base, len)) = listed.next() else { continue };
+            let (file_len, interval) = (pair[0].len(), CONFIG.index_interval_bytes);
+            let len = len.unwrap_or(file_len);
+            if *base == pair[0].base && listed.next().is_none() && len <= file_len {
+                if len == file_len {
+                    continue;
+                }
+                // Kafka appends to an imported segment when it starts again.
+                pair[0].end_at(len);
+                if pair[0].ends_at(pair[1].base, interval).unwrap_or(false) {
+                    continue;
+                }
+                pair[0].end_at(file_len);
+                // The lookup may have indexed the shorter file. The next one reports what fails here.
+                let _ = pair[0].rebuild(interval, true);
+            }
+            match pair[0].ends_at(pair[1].base, interval) {
+                Ok(true) => {}
+                Err(error) if !is_corruption(&error) => return Err(error),
+                _ => drop(self.integrity.reported.insert(pair[0].base)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the holes of the reported segments, and of those that had some before.
+    fn survey(&mut self, interval: u64) -> io::Result<()> {
+        let reported = std::mem::take(&mut self.integrity.reported);
+        for (at, segment) in self.segments.iter().enumerate() {
+            let next = self.segments.get(at + 1).map(|next| next.base);
+            let had_holes = self.integrity.with_holes.remove(&segment.base);
+            if !had_holes && reported.range(segment.base..next.unwrap_or(UNLIMITED)).next().is_none() {
+                continue;
+            }
+            let holes = segment
+                .find_holes(segment.len(), next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
+            if holes != segment.holes() {
+                log_holes(&self.id, segment, &holes);
+            }
+            self.integrity.with_holes.extend((!holes.is_empty()).then_some(segment.base));
+            *segment.holes.lock() = holes;
+            segment.rebuild(interval, next.is_some())?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
+        debug_assert!(self.segments.is_sorted_by(|a, b| a.base < b.base), "recovery orders the segments");
+        assert!(!self.producers.needs_rebuild(), "recovery completes the producer state");
+        assert!(self.integrity.reported.is_empty(), "recovery surveys every reported segment");
+        assert!(!self.has_diverged || self.is_suspect(), "a log that skipped journal entries is suspect");
+        let log =
+            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
+        *log.integrity.lock() = self.integrity;
+        log.integrity.request_repair();
+        log.segments.restore(self.segments);
+        log.producers.restore(self.producers, self.producers_from, self.producer_snapshot);
+        log.compaction.restore(self.compaction);
+        log.core.reset(self.start..self.end);
+        {
+            let mut writer = log.writer.lock();
+            writer.epochs = self.epochs;
+            writer.changes += 1;
+        }
+        log
+    }
+}
