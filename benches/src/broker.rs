@@ -7,10 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use loggos_harness::slow_disk;
 use loggos_harness::{ANY_PORT, Daemon, binary, free_address, free_port, kafka};
 use tempfile::TempDir;
 
-use crate::{peer_java, slow_disk};
+use crate::peer_java;
 
 /// The variable that names a second binary of Loggos, to compare two builds in one run.
 const BASELINE: &str = "LOGGOS_BASELINE_BINARY";
@@ -187,7 +188,7 @@ pub(crate) fn serve_command(
         _ => Command::new(binary()),
     };
     if kind.has_slow_disk() {
-        slow_disk::preload(&mut command)?;
+        command.envs(slow_disk::environment()?);
     }
     command
         .args(["serve", "--http-listen", ANY_PORT, "--log", log_filter, "--data-dir"])

@@ -10,7 +10,6 @@ pub mod load;
 pub mod member;
 pub mod raw_disk;
 pub mod shipper;
-pub mod slow_disk;
 pub mod table;
 pub mod text;
 

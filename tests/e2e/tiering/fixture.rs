@@ -24,7 +24,7 @@ pub const EAGER: [&str; 6] = [
     "log.cleaner.backoff.ms=100",
 ];
 /// Without these options, a test would depend on how full the machine's disk is.
-const ANY_DISK: [&str; 4] = [
+pub const ANY_DISK: [&str; 4] = [
     "--set",
     "loggos.tier.eviction.disk.percent=100",
     "--set",

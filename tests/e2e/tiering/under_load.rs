@@ -2,12 +2,12 @@
 
 use loggos_harness::brokers::{Brokers, batch_of, now};
 use loggos_harness::wire::{Client, set_password};
-use loggos_harness::{Server, eventually, http_get};
+use loggos_harness::{Server, eventually, http_get, slow_disk};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_trust::sasl::plain;
 
-use super::fixture::{EAGER, Tiered};
-use crate::authentication::fixture::{WITH_SASL, authenticate, connect, handshake};
+use super::fixture::{ANY_DISK, EAGER, Tiered};
+use crate::authentication::fixture::{authenticate, connect, handshake};
 
 const UNTIERED: (&str, &str) = ("remote.storage.enable", "false");
 const RECORDS: i64 = 4000;
@@ -37,26 +37,13 @@ fn background_work(tiered: &Tiered, brokers: &Brokers) {
     eventually("the scrubber has read as much as the backlog has", || {
         counter(server, "loggos_broker_scrubbed_bytes ") >= scrubbed + RECORDS * 1000
     });
+    eventually("the work has had to pause", || counter(server, "loggos_background_pauses_total ") > 0);
 }
 
 #[test]
 fn background_work_finishes_under_full_load() {
-    let settings = [
-        "--broker-id",
-        "1",
-        "--set",
-        WITH_SASL,
-        "--set",
-        "log.cleaner.backoff.ms=100",
-        "--set",
-        "loggos.scrub.interval.ms=100",
-    ];
-    let mut tiered = Tiered::lone(&settings);
-    let coordinator = tiered.servers[0].addresses().coordinator.expect("a combined server").to_string();
-    let options = ["--broker-id", "2", "--coordinator", &coordinator, "--tier", &tiered.url];
-    tiered.servers.push(Server::start(&[&options[..], &EAGER].concat()));
+    let mut tiered = Tiered::lone(&["--broker-id", "1"]);
     let (brokers, mut client) = (Brokers::new(&tiered.bootstrap()), Client::connect(&tiered.servers[0]));
-    client.create("load", &[1, 2], &[UNTIERED]);
     client.create("backlog", &[1], &[UNTIERED]);
     client.create("keyed", &[1], &[UNTIERED, ("max.compaction.lag.ms", "100")]);
     tiered.produce("backlog", RECORDS);
@@ -65,6 +52,21 @@ fn background_work_finishes_under_full_load() {
         batch.push(&RecordView { timestamp: now(), key: Some(b"key"), value: Some(value), headers: &[] });
         brokers.produce("keyed", 0, &batch.build().to_bytes());
     }
+    // After a restart the backlog has to be verified, and a slow disk is busy on any machine.
+    let (first, variables) = (&mut tiered.servers[0], slow_disk::environment().expect("a C compiler"));
+    assert_eq!(first.stop(), Some(0));
+    first.wrapper = vec!["env".to_owned()];
+    first.wrapper.extend(variables.map(|(name, value)| format!("{name}={value}")));
+    let listeners = format!("listeners=PLAINTEXT://{},SASL_PLAINTEXT://127.0.0.1:0", first.bootstrap());
+    let settings = [&listeners, "log.cleaner.backoff.ms=100", "loggos.scrub.interval.ms=100"];
+    let settings = settings.map(|setting| ["--set", setting]).concat();
+    first.restart_with(
+        &[&["--broker-id", "1", "--tier", &tiered.url], &EAGER[..], &ANY_DISK, &settings].concat(),
+    );
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let options = ["--broker-id", "2", "--coordinator", &coordinator, "--tier", &tiered.url];
+    tiered.servers.push(Server::start(&[&options[..], &EAGER].concat()));
+    Client::connect(&tiered.servers[0]).create("load", &[1, 2], &[UNTIERED]);
     let batch = batch_of([[7; 1000]]);
     std::thread::scope(|scope| {
         let work = scope.spawn(|| background_work(&tiered, &brokers));

@@ -15,6 +15,7 @@
 //! | `brokers`, `share` | on top of `wire`: topics and group configs, and members of share groups |
 //! | `streams` | on top of `wire`: a member of a streams group |
 //! | `schemas` | a client of the schema registry |
+//! | `slow_disk` | a network volume's latency |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
@@ -42,6 +43,7 @@ mod secured;
 mod server;
 pub mod share;
 mod skip;
+pub mod slow_disk;
 mod store_proxy;
 pub mod streams;
 mod wait;

@@ -31,7 +31,7 @@ pub struct Server {
     data_dir: PathBuf,
     extra: Vec<String>,
     /// The command that wraps the binary, such as `ip netns exec`.
-    wrapper: Vec<String>,
+    pub wrapper: Vec<String>,
     /// The binary of its next start.
     pub binary: PathBuf,
     /// The file that keeps its whole log, from its next start on.

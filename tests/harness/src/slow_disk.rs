@@ -9,10 +9,9 @@ use std::process::{Command, Stdio};
 const DELAY_US: &str = "1000";
 const LIBRARY: &str = "slow_disk.so";
 
-/// Makes `command` run on the slow disk.
-pub fn preload(command: &mut Command) -> io::Result<()> {
-    command.env("SLOW_DISK_US", DELAY_US).env("LD_PRELOAD", compile()?);
-    Ok(())
+/// The variables that make a process run on the slow disk.
+pub fn environment() -> io::Result<[(&'static str, String); 2]> {
+    Ok([("SLOW_DISK_US", DELAY_US.to_owned()), ("LD_PRELOAD", compile()?.display().to_string())])
 }
 
 /// Fails if the process has ignored the library, as a static binary does.
@@ -23,7 +22,7 @@ pub fn check_loaded(pid: u32) -> io::Result<()> {
     Err(io::Error::other("the slow disk needs a dynamically linked binary"))
 }
 
-/// Compiles the library into the benchmark's own directory.
+/// Compiles the library into this program's directory.
 fn compile() -> io::Result<PathBuf> {
     let library = std::env::current_exe()?.with_file_name(LIBRARY);
     // Running servers have the old file mapped, so it is replaced and not overwritten.
