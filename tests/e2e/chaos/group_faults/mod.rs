@@ -196,6 +196,21 @@ fn groups_of_every_kind_lose_nothing_while_servers_and_members_are_lost_in_turn(
     let bootstrap = all(Server::bootstrap);
     let coordinator = all(|server| server.addresses().coordinator.expect("combined").to_string());
     loggos_ok(&["topic", "create", TOPIC, "--partitions", "6", "--bootstrap", &bootstrap]);
+    // If a partition is revoked during its ListOffsets request, librdkafka goes on fetching it, and can hand
+    // out those old records when it gets the partition back. With committed offsets it sends no such request.
+    for group in [Kind::Eager, Kind::Cooperative, Kind::Consumer].map(Kind::name) {
+        loggos_ok(&[
+            "group",
+            "reset-offsets",
+            group,
+            "-t",
+            TOPIC,
+            "--to-earliest",
+            "--execute",
+            "-b",
+            &bootstrap,
+        ]);
+    }
     let groups = Kind::ALL.map(|kind| Group { kind, members: Vec::new(), gone: Vec::new() });
     let mut chaos = Chaos {
         rng: SmallRng::seed_from_u64(seed),
