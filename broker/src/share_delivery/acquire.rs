@@ -185,10 +185,10 @@ impl Shares {
         budget.reads += 1;
         if !slice.trim() {
             let partition = Arc::clone(partition);
-            let is_backlog = slice.has_more();
+            let (is_backlog, bytes) = (slice.has_more(), slice.len());
             let check = move || partition.check(&mut slice).map(|()| slice);
             let checked = if is_backlog {
-                loggos_scheduler::spawn_blocking(|| loggos_scheduler::paced(READ_BYTES, check))
+                loggos_scheduler::spawn_blocking(move || loggos_scheduler::paced(bytes, check))
             } else {
                 tokio::task::spawn_blocking(check)
             };

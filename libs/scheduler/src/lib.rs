@@ -54,7 +54,8 @@ pub fn is_busy() -> bool {
 
 /// How many steps of background work have paused for acknowledgements.
 pub fn pauses() -> u64 {
-    POLICY.lock().pauses
+    // Its regular calls also keep the load from being averaged over a long idle time.
+    with_policy(|policy, _| policy.pauses)
 }
 
 /// How long background work pauses after a step that `took` so long for so many bytes. `limit` is the work's
