@@ -23,7 +23,7 @@ const ZEROS: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most released files that a chain keeps for reuse.
 const SPARE_FILES: usize = 2;
-/// A ring's plain file is this much longer than a prepared one, which distinguishes them.
+/// A plain file is this much longer than a prepared one, which distinguishes them.
 const PLAIN_EXCESS: u64 = 512;
 /// A ring of fewer files could not be written while it is checkpointed.
 const RING_FILES_MIN: u64 = 3;
@@ -62,6 +62,9 @@ enum Preparation {
     Ready,
     Naming(u64, mpsc::Receiver<io::Result<()>>),
     Named(u64),
+    /// A chain records a file as its newest only once it is in use: 0.2.0 would remove a spare one, and keep
+    /// the record.
+    Recording(mpsc::Receiver<io::Result<()>>),
 }
 
 impl Preparation {
@@ -70,6 +73,7 @@ impl Preparation {
         match self {
             Self::Running(receiver) => Some((receiver, Self::Ready)),
             Self::Naming(number, receiver) => Some((receiver, Self::Named(*number))),
+            Self::Recording(receiver) => Some((receiver, Self::None)),
             Self::None | Self::Ready | Self::Named(_) => None,
         }
     }
@@ -171,24 +175,17 @@ impl Files {
 
     /// Opens file `number`, if it exists, to continue writing it. Later files hold nothing and are removed.
     pub(super) fn resume_at(&mut self, number: u64) -> Result<Option<JournalFile>, JournalError> {
-        if !self.is_chain() {
-            let kept = || self.live.iter().copied().filter(|live| *live <= number);
-            let extend =
-                |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
-            let noted = kept()
-                .try_for_each(extend)
-                .and_then(|()| newest::write(self.disk.as_ref(), &self.dir, kept().next_back()));
-            // A start on a full disk skips the check that this record allows.
-            noted
-                .or_else(|error| {
-                    if is_full(&error) {
-                        newest::write(self.disk.as_ref(), &self.dir, None)
-                    } else {
-                        Err(error)
-                    }
-                })
-                .map_err(|source| self.failed("resume", number, source))?;
-        }
+        let kept = || self.live.iter().copied().filter(|live| *live <= number);
+        let extend = |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
+        let noted = kept()
+            .try_for_each(extend)
+            .and_then(|()| newest::write(self.disk.as_ref(), &self.dir, kept().next_back()));
+        // A start on a full disk skips the check that this record allows.
+        noted
+            .or_else(|error| {
+                if is_full(&error) { newest::write(self.disk.as_ref(), &self.dir, None) } else { Err(error) }
+            })
+            .map_err(|source| self.failed("resume", number, source))?;
         while let Some(later) = self.live.pop_if(|last| *last > number) {
             let path = self.path(later);
             self.disk.remove_file(&path).map_err(|source| self.failed("remove", later, source))?;
@@ -196,9 +193,9 @@ impl Files {
         if self.live.contains(&number) { self.reopen(number).map(Some) } else { Ok(None) }
     }
 
-    /// Gives a ring's plain file its length, without writing it.
+    /// Gives a plain file its length, without writing it.
     fn extend(&self, file: &dyn DiskFile) -> io::Result<()> {
-        if self.is_chain() || file.len()? >= self.options.file_bytes {
+        if file.len()? >= self.options.file_bytes {
             return Ok(());
         }
         file.set_len(self.options.file_bytes + PLAIN_EXCESS).and_then(|()| file.sync_data())
@@ -213,10 +210,8 @@ impl Files {
     /// Appends a durable file to the sequence.
     fn add(&mut self, number: u64) -> Result<(), JournalError> {
         debug_assert!(self.live.last() < Some(&number), "file numbers ascend");
-        if !self.is_chain() {
-            let noted = newest::write(self.disk.as_ref(), &self.dir, Some(number));
-            noted.map_err(|source| self.failed("record", number, source))?;
-        }
+        let noted = newest::write(self.disk.as_ref(), &self.dir, Some(number));
+        noted.map_err(|source| self.failed("record", number, source))?;
         self.live.push(number);
         Ok(())
     }
@@ -295,7 +290,7 @@ impl Files {
             return self.reopen(number).map(Some);
         }
         self.poll_preparation();
-        let named = matches!(self.preparation, Preparation::Naming(..));
+        let named = matches!(self.preparation, Preparation::Naming(..) | Preparation::Recording(_));
         if named || (matches!(self.preparation, Preparation::Running(_)) && self.is_full()) {
             // There is no alternative, and it will be ready shortly.
             self.await_preparation();
@@ -304,6 +299,13 @@ impl Files {
             Preparation::Named(name) => {
                 assert_eq!(name, number, "a file is named after the last one");
                 self.live.push(number);
+                if self.is_chain() {
+                    let disk = Arc::clone(&self.disk);
+                    let record = move || newest::write(disk.as_ref(), &dir, Some(number));
+                    self.preparation = self
+                        .in_background("journal-name", record)
+                        .map_or(Preparation::None, Preparation::Recording);
+                }
                 return self.reopen(number).map(Some);
             }
             Preparation::Ready => {
@@ -342,6 +344,10 @@ impl Files {
     /// Removes the erased files before file `released`, in the background.
     pub(super) fn remove_erased(&mut self, released: u64) {
         let count = self.live.partition_point(|number| *number < released.min(self.erased_before));
+        self.remove_oldest(count);
+    }
+
+    fn remove_oldest(&mut self, count: usize) {
         if count == 0 {
             return;
         }
@@ -349,7 +355,7 @@ impl Files {
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
         self.in_background("journal-erase", move || {
             let removed = paths.iter().try_for_each(|path| disk.remove_file(path)).and_then(|()| disk.sync_dir(&dir));
-            removed.inspect_err(|error| tracing::warn!(%error, "can't remove an erased journal file; it stays until a restart"))
+            removed.inspect_err(|error| tracing::warn!(%error, "can't remove a released journal file; it stays until a restart"))
         });
     }
 
@@ -426,14 +432,10 @@ impl Files {
     }
 
     fn drop_spares(&mut self, released: u64) {
-        if self.options.space != Space::Chain {
-            return;
-        }
-        while self.live.iter().filter(|number| **number < released).count() > SPARE_FILES {
-            let Some(number) = self.take_free(released) else { return };
-            if let Err(error) = self.disk.remove_file(&self.path(number)) {
-                tracing::warn!(%error, file = number, "failed to delete a released journal file; it stays on disk");
-            }
+        if self.is_chain() {
+            self.remove_oldest(
+                self.live.partition_point(|number| *number < released).saturating_sub(SPARE_FILES),
+            );
         }
     }
 }

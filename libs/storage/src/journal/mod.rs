@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `block` | the layout of a group of entries in sectors; torn or corrupt |
 //! | `files` | the journal's files: names, numbers, preparing them ahead |
-//! | `newest` | which file of a ring is the last, so that its loss shows |
+//! | `newest` | which file is the last, so that its loss shows |
 //! | `number` | group numbers, which say what was in flight |
 //! | `queue` | waiting appends and groups in flight; acknowledgements in order |
 //! | `pacing` | how many writes the disk takes at once |

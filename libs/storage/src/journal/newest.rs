@@ -1,7 +1,7 @@
-//! The number of a ring's newest file, as the name of an empty file.
+//! The number of a journal's newest file, as the name of an empty file.
 //!
 //! A journal without its last file, or with a truncated one, looks like one in which less was written. So
-//! every file of a ring has at least its full length, and is named here once it is durable.
+//! every file has at least its full length, and is named here once it is durable.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::disk::{Disk, OpenMode};
 
 const SUFFIX: &str = ".newest";
 
-/// `None` in a chain, and in a journal that an earlier version wrote.
+/// `None` in a journal that an earlier version wrote.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<u64>> {
     Ok(disk.list(dir)?.iter().find_map(|entry| entry.name.strip_suffix(SUFFIX)?.parse().ok()))
 }
