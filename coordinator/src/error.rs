@@ -95,6 +95,13 @@ pub enum LedgerError {
         path.display()
     )]
     PromiseLost { path: PathBuf },
+    /// No snapshot is left of those that have replaced votes.
+    #[error(
+        "{} is missing or unreadable, and no older snapshot is usable; restore that file, or replace this server \
+         if the ensemble has others",
+        path.display()
+    )]
+    SnapshotLost { path: PathBuf },
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
     Corrupt { path: PathBuf, why: String },

@@ -7,6 +7,7 @@
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `seed` | an imported tree, until the ensemble is formed |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
+//! | `snapshot_mark` | shows that a snapshot is missing |
 //!
 //! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
 //! become durable in the order in which they were handed over.
@@ -15,6 +16,7 @@ mod block;
 mod identity;
 mod seed;
 mod snapshot;
+mod snapshot_mark;
 mod votes;
 
 #[cfg(test)]
@@ -111,7 +113,7 @@ pub fn file_bytes(disk: &dyn Disk, dir: &Path) -> (u64, u64) {
         let files = disk.list(&dir.join(subdir)).unwrap_or_default();
         files.iter().map(|file| file.len).sum()
     };
-    (bytes("snapshots"), bytes("votes"))
+    (bytes(snapshot::DIR), bytes(votes::DIR))
 }
 
 /// A server's durable Paxos state.
@@ -169,8 +171,14 @@ impl Ledger {
                 why: "it is of another version".to_owned(),
             })?,
         };
-        let (store, snapshot, newer_lost) = SnapshotStore::open(Arc::clone(&disk), &dir.join("snapshots"))?;
+        let (store, snapshot, newer_lost) = SnapshotStore::open(Arc::clone(&disk), dir)?;
         let covered = snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
+        let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
+        if promised != Ballot::NONE && Votes::is_absent(&*disk, dir)? {
+            tracing::error!(dir = %dir.display(), "the votes are missing; only the other servers of an ensemble can restore them");
+            // First, because a new journal would hide the loss.
+            promise.suspect_above(covered)?;
+        }
         let (votes, found) = Votes::open(Arc::clone(&disk), dir, inline, covered.minus(keep))?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
         if let Some((path, position)) = &found.corruption {
@@ -179,11 +187,10 @@ impl Ledger {
                 "acknowledged votes are corrupt; only the other servers of an ensemble can restore them"
             );
         }
-        let uncertain_above = [found.uncertain_above, marked_above].into_iter().flatten().min();
-        let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
-        if uncertain_above != marked_above {
-            promise.write(promised, uncertain_above)?;
+        if let Some(slot) = found.uncertain_above {
+            promise.suspect_above(slot)?;
         }
+        let uncertain_above = promise.uncertain_above;
         let closed = Arc::new(AtomicBool::new(false));
         if !inline {
             promise.block.wait_for_space(Arc::clone(&closed));
@@ -311,7 +318,7 @@ impl Ledger {
 
     /// Deletes the votes up to `upto`, as far as the oldest snapshot covers them. Blocks on the disk.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
-        let Some(oldest) = self.snapshots.lock().oldest() else { return Ok(()) };
+        let Some(oldest) = self.snapshots.lock().require_oldest()? else { return Ok(()) };
         self.votes.release(upto.min(oldest))
     }
 
@@ -412,6 +419,13 @@ fn encode_promise(promised: Ballot, uncertain_above: Option<Slot>) -> Vec<u8> {
 }
 
 impl PromiseBlock {
+    fn suspect_above(&mut self, slot: Slot) -> Result<(), LedgerError> {
+        if self.uncertain_above.is_some_and(|above| above <= slot) {
+            return Ok(());
+        }
+        self.write(self.promised, Some(slot))
+    }
+
     /// Before the first promise there is nothing to repair.
     fn repair(&mut self) -> Result<bool, LedgerError> {
         if self.promised.is_none() {

@@ -13,10 +13,12 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
+use super::snapshot_mark::SnapshotMark;
 use crate::error::LedgerError;
 use crate::paxos::ballot::Slot;
 use crate::paxos::event::SnapshotMeta;
 
+pub(super) const DIR: &str = "snapshots";
 const MAGIC: &[u8; 8] = b"lgsnap02";
 const HEADER_LEN: usize = 8 + 8 + 4 + 8 + 4;
 const PREFIX: &str = "snapshot-";
@@ -55,17 +57,24 @@ pub(super) struct SnapshotStore {
     dir: PathBuf,
     /// The slots of those kept, oldest first.
     kept: Vec<Slot>,
+    /// The newest snapshot that was ever stored.
+    covered: SnapshotMark,
+    /// The oldest snapshot after which no votes were released.
+    required: SnapshotMark,
     /// The snapshot being received: its slot, its file and its length so far.
     incoming: Option<(Slot, Arc<dyn DiskFile>, u64)>,
 }
 
 impl SnapshotStore {
-    /// Opens or creates `dir`. Returns the newest readable snapshot, and whether a newer one is unreadable.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
+    /// Returns the newest readable snapshot of a ledger, and whether a newer one is unreadable or missing.
+    pub fn open(disk: Arc<dyn Disk>, ledger: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
+        let mark = |prefix| SnapshotMark::read(&*disk, ledger, prefix);
+        let (covered, required, dir) = (mark("covered-")?, mark("required-")?, &ledger.join(DIR));
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let names = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
-        let mut store = Self { disk, dir: dir.to_owned(), kept: Vec::new(), incoming: None };
-        let (mut newest, mut unreadable) = (None, None);
+        let mut store =
+            Self { disk, dir: dir.to_owned(), kept: Vec::new(), covered, required, incoming: None };
+        let (mut newest, mut expected) = (None, store.covered.slot());
         for entry in names.iter().rev().filter(|entry| entry.name.starts_with(PREFIX)) {
             let path = dir.join(&entry.name);
             let hex = entry.name.strip_prefix(PREFIX).unwrap_or_default();
@@ -83,17 +92,23 @@ impl SnapshotStore {
                     Err(error) if error.is_out_of_descriptors() => return Err(error),
                     Err(error) => {
                         tracing::warn!(%error, "failed to read a snapshot; trying an older one");
-                        unreadable.get_or_insert(error);
+                        expected = expected.max(Some(slot));
                         continue;
                     }
                 }
             }
             store.kept.insert(0, slot);
         }
-        match (&newest, unreadable) {
-            (None, Some(error)) => Err(error),
-            (_, unreadable) => Ok((store, newest, unreadable.is_some())),
+        let found = store.kept.last().copied();
+        if let Some(lost) = expected.filter(|_| found.is_none() || found < store.required.slot()) {
+            return Err(LedgerError::SnapshotLost { path: store.path(lost) });
         }
+        // Earlier versions wrote no mark. A full disk must not prevent the start, and the next one tries again.
+        if let Some(slot) = found.filter(|_| found > store.covered.slot() && store.disk.sync_dir(dir).is_ok())
+        {
+            drop(store.covered.advance(&*store.disk, slot));
+        }
+        Ok((store, newest, found < expected))
     }
 
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
@@ -140,12 +155,15 @@ impl SnapshotStore {
             let oldest = self.path(oldest);
             self.disk.remove_file(&oldest).map_err(|e| LedgerError::io("remove", &oldest, &e))?;
         }
+        self.covered.advance(&*self.disk, slot)?;
         let file = self.open_file(path)?;
         Ok(SnapshotMeta { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
     }
 
-    pub fn oldest(&self) -> Option<Slot> {
-        self.kept.first().copied()
+    /// The oldest snapshot, whose votes may be released now: no start accepts an older one from here on.
+    pub fn require_oldest(&mut self) -> Result<Option<Slot>, LedgerError> {
+        let Some(&oldest) = self.kept.first() else { return Ok(None) };
+        self.required.advance(&*self.disk, oldest).map(|()| Some(oldest))
     }
 
     /// All that are kept, oldest first.
@@ -164,7 +182,8 @@ impl SnapshotStore {
             self.disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
             self.kept.remove(0);
         }
-        self.disk.sync_dir(&self.dir).map_err(|e| LedgerError::io("sync", &self.dir, &e))
+        self.disk.sync_dir(&self.dir).map_err(|e| LedgerError::io("sync", &self.dir, &e))?;
+        self.require_oldest().map(drop)
     }
 
     /// Reads and verifies a snapshot.

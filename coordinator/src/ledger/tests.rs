@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_protocol::ids::Timestamp;
 use loggos_seeds::Seeds;
-use loggos_storage::disk::{DirEntry, Disk};
+use loggos_storage::disk::{DirEntry, Disk, OpenMode};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
@@ -296,6 +296,76 @@ fn a_corrupt_snapshot_costs_an_older_one_and_the_hint() {
     assert_eq!(memory.chosen_upto, Slot::ZERO);
     assert_eq!(memory.records.len(), 1, "the fourth vote is still there");
     assert!(ledger.scrub().is_empty(), "what is kept can be read");
+}
+
+#[test]
+fn a_deleted_snapshot_costs_the_hint_and_the_last_one_the_start() {
+    for is_upgraded in [false, true] {
+        let disk = SimDisk::new(4, Faults::default());
+        let remove = |name: &str| disk.remove_file(&Path::new(DIR).join(name)).expect("a file");
+        let (ledger, mut model) = (open(&disk).expect("a healthy disk").0, Model::default());
+        for slot in 1..=2 {
+            assert!(model.persist(&ledger, accepted(slot)));
+            ledger.write_snapshot(Slot::new(slot), b"head", b"state").expect("a healthy disk");
+        }
+        drop(ledger);
+        if is_upgraded {
+            remove("covered-0000000000000002");
+        }
+        assert_ne!(open(&disk).expect("nothing is lost").1.chosen_upto, Slot::ZERO);
+        remove("snapshots/snapshot-0000000000000002");
+        assert_eq!(open(&disk).expect("an older one is left").1.chosen_upto, Slot::ZERO);
+        remove("snapshots/snapshot-0000000000000001");
+        assert!(matches!(open(&disk), Err(LedgerError::SnapshotLost { .. })));
+    }
+}
+
+/// A ledger with a promise, and votes of 64 KB for so many slots.
+fn voted(disk: &SimDisk, slots: u64) -> Arc<Ledger> {
+    let (ledger, ballot) = (open(disk).expect("a healthy disk").0, Ballot::of(1, ServerId::new(1)));
+    let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![7; 64_000])]);
+    for slot in 1..=slots {
+        let records = vec![Record::Accepted { ballot, slot: Slot::new(slot), value: value.clone() }];
+        assert!(
+            Model::default().persist(&ledger, Write { promise: Some(ballot), records, ..accepted(slot) })
+        );
+    }
+    ledger
+}
+
+#[test]
+fn small_votes_are_released_and_then_an_older_snapshot_is_rejected() {
+    let (disk, snapshots) = (SimDisk::new(4, Faults::default()), Path::new(DIR).join("snapshots"));
+    let (ledger, old) = (voted(&disk, 50), snapshots.join("snapshot-0000000000000001"));
+    let backup = Path::new(DIR).join("backup");
+    ledger.write_snapshot(Slot::new(1), b"", b"").expect("a healthy disk");
+    ledger.write_snapshot(Slot::new(0x28), b"", b"").expect("a healthy disk");
+    drop(ledger);
+    disk.rename(&old, &backup).expect("a file");
+    open(&disk).expect("the newest is there").0.release(Slot::new(0x28)).expect("a healthy disk");
+    let (_, all) = Ledger::open(Arc::new(disk.clone()), Path::new(DIR), 50, true).expect("again");
+    assert!((10..=26).contains(&all.records.len()), "{} are left", all.records.len());
+    disk.rename(&backup, &old).expect("a file");
+    disk.remove_file(&snapshots.join("snapshot-0000000000000028")).expect("a file");
+    assert!(matches!(open(&disk), Err(LedgerError::SnapshotLost { .. })));
+}
+
+#[test]
+fn deleted_or_emptied_votes_make_the_server_uncertain() {
+    // The first file is plain, and the second, from 1 MiB on, is prepared.
+    for (slots, suffix, empties) in
+        [(3, "", false), (3, "0.journal", false), (3, "0.journal", true), (20, "1.journal", false)]
+    {
+        let (disk, dir) = (SimDisk::new(4, Faults::default()), Path::new(DIR).join("votes"));
+        drop(voted(&disk, slots));
+        for file in disk.list(&dir).expect("a list").iter().filter(|file| file.name.ends_with(suffix)) {
+            let (path, mode) = (dir.join(&file.name), OpenMode { truncate: true, ..OpenMode::default() });
+            if empties { disk.open(&path, mode).map(drop) } else { disk.remove_file(&path) }.expect("a file");
+        }
+        for start in 1..=2 {
+            assert!(open(&disk).expect("a ledger").1.uncertain_above.is_some(), "*{suffix}, start {start}");
+        }
+    }
 }
 
 #[test]

@@ -20,13 +20,14 @@ use crate::paxos::ballot::Slot;
 use crate::paxos::codec::{CodecError, decode_record, encode_record};
 use crate::paxos::event::Record;
 
+pub(super) const DIR: &str = "votes";
 /// Bytes of each journal file.
 const JOURNAL_FILE_BYTES: u64 = 16 << 20;
 /// The longest entry that may be proposed. With its framing it fits into a journal file.
 pub(crate) const ENTRY_BYTES_MAX: usize = JOURNAL_FILE_BYTES as usize / 2;
 /// The most bytes of records in one append. A leader's whole window is more than a journal file holds.
 const PIECE_BYTES: usize = 4 << 20;
-/// Release points closer together than this are merged.
+/// The journal has one release point for each span of this length.
 const RELEASE_POINT_BYTES: u64 = 1 << 20;
 /// The tag of an entry that holds the end of the chosen prefix.
 const HINT: u8 = 0;
@@ -76,6 +77,13 @@ pub(super) struct Votes {
 }
 
 impl Votes {
+    /// Whether `dir` has no trace of a journal.
+    pub fn is_absent(disk: &dyn Disk, dir: &Path) -> Result<bool, LedgerError> {
+        let dir = dir.join(DIR);
+        let io = |e| LedgerError::io("list", &dir, &e);
+        Ok(!disk.exists(&dir).map_err(io)? || disk.list(&dir).map_err(io)?.is_empty())
+    }
+
     /// Opens the journal in `dir`, and returns the records of the slots above `floor`.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -90,7 +98,7 @@ impl Votes {
             inline,
             ..JournalOptions::default()
         };
-        let journal_dir = dir.join("votes");
+        let journal_dir = dir.join(DIR);
         let mut replay =
             Replay { floor, found: Found::default(), release_points: VecDeque::new(), failure: None };
         let journal = Journal::open(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
@@ -199,8 +207,9 @@ fn complete_once(done: &AppendedOnce, result: Result<(), JournalError>) {
 }
 
 fn add_release_point(release_points: &mut VecDeque<ReleasePoint>, next: ReleasePoint) {
+    let span = |point: &ReleasePoint| point.end.position() / RELEASE_POINT_BYTES;
     match release_points.back_mut() {
-        Some(last) if next.end.position() - last.end.position() < RELEASE_POINT_BYTES => {
+        Some(last) if span(&next) == span(last) => {
             *last = ReleasePoint { highest: last.highest.max(next.highest), end: next.end };
         }
         _ => release_points.push_back(next),

@@ -40,10 +40,13 @@ impl fmt::Display for Corruption {
 }
 
 impl Corruption {
-    /// Whether a server may need an operator: the file holds its identity, and is not a part of a log.
+    /// Whether a server may need an operator: the file holds its identity, or is its only snapshot.
     pub fn may_prevent_a_start(&self) -> bool {
         let name = self.path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-        ["identity", "promise", "secret", "security.json", "broker.json", "journal.id"].contains(&name)
+        let is_alone =
+            || files(self.path.parent().expect("a directory")).iter().all(|file| *file == self.path);
+        (name.starts_with("snapshot-") && is_alone())
+            || ["identity", "promise", "secret", "security.json", "broker.json", "journal.id"].contains(&name)
     }
 
     /// Whether the replica has every offset again that it had. Other files are read at the start, or rebuilt.

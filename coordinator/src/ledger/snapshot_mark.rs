@@ -1,0 +1,51 @@
+//! An empty file whose name has the slot of a snapshot. Without it, a server whose snapshots were
+//! deleted would start from an empty tree, and deny the votes that they had replaced.
+
+use std::path::{Path, PathBuf};
+
+use loggos_storage::disk::{Disk, OpenMode};
+
+use crate::error::LedgerError;
+use crate::paxos::ballot::Slot;
+
+#[derive(Debug)]
+pub(super) struct SnapshotMark {
+    dir: PathBuf,
+    prefix: &'static str,
+    slot: Option<Slot>,
+}
+
+impl SnapshotMark {
+    pub fn read(disk: &dyn Disk, dir: &Path, prefix: &'static str) -> Result<Self, LedgerError> {
+        let entries = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
+        let slot_in = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok().map(Slot::new);
+        Ok(Self {
+            dir: dir.to_owned(),
+            prefix,
+            slot: entries.iter().filter_map(|entry| slot_in(&entry.name)).max(),
+        })
+    }
+
+    pub const fn slot(&self) -> Option<Slot> {
+        self.slot
+    }
+
+    /// Records a durable snapshot, unless there has been a newer one.
+    pub fn advance(&mut self, disk: &dyn Disk, slot: Slot) -> Result<(), LedgerError> {
+        let path = self.path(slot);
+        let io = |e| LedgerError::io("make", &path, &e);
+        let previous = self.slot.map(|previous| self.path(previous));
+        if self.slot < Some(slot) {
+            disk.open(&path, OpenMode { create: true, ..OpenMode::default() }).map_err(io)?;
+            disk.sync_dir(&self.dir).map_err(io)?;
+            self.slot = Some(slot);
+            // One that is left does no harm: the highest counts.
+            drop(previous.map(|previous| disk.remove_file(&previous)));
+        }
+        Ok(())
+    }
+
+    fn path(&self, slot: Slot) -> PathBuf {
+        self.dir.join(format!("{}{:016x}", self.prefix, slot.raw()))
+    }
+}
