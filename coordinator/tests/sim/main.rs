@@ -81,6 +81,8 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
         (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
         // With a few entries per round trip, clients time out and reconnect faster than they are served.
         plan.options.batch_entries *= 32;
+        // A snapshot travels at one chunk per round trip, and has to arrive before the next one is taken.
+        plan.chunk *= 16;
     }
     let mut world = World::new(plan, seed, trace);
     world.judge.say(|| format!("{:?}", world.plan));
