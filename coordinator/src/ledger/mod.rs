@@ -162,6 +162,16 @@ impl Ledger {
         keep: u64,
         inline: bool,
     ) -> Result<(Self, LedgerState), LedgerError> {
+        Self::open_with(disk, dir, keep, inline, votes::JOURNAL_FILE_BYTES)
+    }
+
+    fn open_with(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        keep: u64,
+        inline: bool,
+        file_bytes: u64,
+    ) -> Result<(Self, LedgerState), LedgerError> {
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let (block, found) = Block::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
         let (promised, marked_above) = match found {
@@ -174,21 +184,16 @@ impl Ledger {
         let (store, snapshot, newer_lost) = SnapshotStore::open(Arc::clone(&disk), dir)?;
         let covered = snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
         let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
-        if promised != Ballot::NONE && Votes::is_absent(&*disk, dir)? {
-            tracing::error!(dir = %dir.display(), "the votes are missing; only the other servers of an ensemble can restore them");
-            // First, because a new journal would hide the loss.
-            promise.suspect_above(covered)?;
-        }
-        let (votes, found) = Votes::open(Arc::clone(&disk), dir, inline, covered.minus(keep))?;
+        let (votes, found) =
+            Votes::open(Arc::clone(&disk), dir, inline, file_bytes, covered.minus(keep), |slot| {
+                promise.suspect_above(slot)
+            })?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
         if let Some((path, position)) = &found.corruption {
             tracing::error!(
                 path = %path.display(), position,
                 "acknowledged votes are corrupt; only the other servers of an ensemble can restore them"
             );
-        }
-        if let Some(slot) = found.uncertain_above {
-            promise.suspect_above(slot)?;
         }
         let uncertain_above = promise.uncertain_above;
         let closed = Arc::new(AtomicBool::new(false));
@@ -379,6 +384,7 @@ impl Ledger {
     /// Scrubs the snapshots and the promise, repairs a copy of the promise, and returns the remaining errors.
     /// Blocks on the disk.
     pub fn scrub(&self) -> Vec<LedgerError> {
+        self.votes.repair_release();
         let repaired = self.promise.lock().repair();
         let promise = match repaired {
             Ok(false) => None,

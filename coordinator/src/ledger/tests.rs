@@ -20,10 +20,13 @@ use crate::paxos::event::{Record, Ticket, Write};
 use crate::paxos::value::Value;
 
 const DIR: &str = "/ledger";
+/// Small, so that short histories span files.
+const FILE_BYTES: u64 = 256 << 10;
 
 fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, LedgerState), LedgerError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Ledger::open(disk, Path::new(DIR), 0, true).map(|(ledger, memory)| (Arc::new(ledger), memory))
+    Ledger::open_with(disk, Path::new(DIR), 0, true, FILE_BYTES)
+        .map(|(ledger, memory)| (Arc::new(ledger), memory))
 }
 
 /// The writes that a history has issued, and how many of them are acknowledged.
@@ -343,7 +346,8 @@ fn small_votes_are_released_and_then_an_older_snapshot_is_rejected() {
     drop(ledger);
     disk.rename(&old, &backup).expect("a file");
     open(&disk).expect("the newest is there").0.release(Slot::new(0x28)).expect("a healthy disk");
-    let (_, all) = Ledger::open(Arc::new(disk.clone()), Path::new(DIR), 50, true).expect("again");
+    let (_, all) =
+        Ledger::open_with(Arc::new(disk.clone()), Path::new(DIR), 50, true, FILE_BYTES).expect("again");
     assert!((10..=26).contains(&all.records.len()), "{} are left", all.records.len());
     disk.rename(&backup, &old).expect("a file");
     disk.remove_file(&snapshots.join("snapshot-0000000000000028")).expect("a file");
@@ -352,20 +356,48 @@ fn small_votes_are_released_and_then_an_older_snapshot_is_rejected() {
 
 #[test]
 fn deleted_or_emptied_votes_make_the_server_uncertain() {
-    // The first file is plain, and the second, from 1 MiB on, is prepared.
+    // The first file is plain, and the second is prepared.
     for (slots, suffix, empties) in
-        [(3, "", false), (3, "0.journal", false), (3, "0.journal", true), (20, "1.journal", false)]
+        [(1, "", false), (1, "0.journal", false), (1, "0.journal", true), (3, "1.journal", false)]
     {
         let (disk, dir) = (SimDisk::new(4, Faults::default()), Path::new(DIR).join("votes"));
         drop(voted(&disk, slots));
         for file in disk.list(&dir).expect("a list").iter().filter(|file| file.name.ends_with(suffix)) {
             let (path, mode) = (dir.join(&file.name), OpenMode { truncate: true, ..OpenMode::default() });
-            if empties { disk.open(&path, mode).map(drop) } else { disk.remove_file(&path) }.expect("a file");
+            let empty = || disk.open(&path, mode)?.sync_data();
+            if empties { empty() } else { disk.remove_file(&path) }.expect("a file");
         }
-        for start in 1..=2 {
-            assert!(open(&disk).expect("a ledger").1.uncertain_above.is_some(), "*{suffix}, start {start}");
+        disk.sync_dir(&dir).expect("a directory");
+        for crash_at in 1.. {
+            let disk = disk.after_crash(0, Faults { crash_at: Some(crash_at), ..Faults::default() });
+            let is_done = open(&disk).is_ok();
+            let (_, state) = open(&disk.after_crash(crash_at, Faults::default())).expect("a ledger");
+            assert!(state.uncertain_above.is_some(), "*{suffix}, step {crash_at}");
+            if is_done {
+                break;
+            }
         }
     }
+}
+
+#[test]
+fn votes_that_were_lost_and_replaced_are_not_missed_again() {
+    let (disk, dir) = (SimDisk::new(4, Faults::default()), Path::new(DIR));
+    let ledger = voted(&disk, 20);
+    ledger.write_snapshot(Slot::new(20), b"", b"").expect("a healthy disk");
+    ledger.release(Slot::new(20)).expect("a healthy disk");
+    drop(ledger);
+    for file in journal_files(&disk) {
+        disk.remove_file(&dir.join("votes").join(file.name)).expect("a file");
+    }
+    let (ledger, state) = open(&disk).expect("a ledger");
+    assert!(state.uncertain_above.is_some());
+    (21..=22).for_each(|slot| assert!(Model::default().persist(&ledger, accepted(slot))));
+    disk.rot(&dir.join("released"), 3);
+    assert!(ledger.scrub().is_empty(), "it rewrites the release mark");
+    drop(ledger);
+    let (_, state) = open(&disk).expect("again");
+    assert_eq!((state.uncertain_above, state.records.len()), (None, 2));
 }
 
 #[test]
@@ -431,6 +463,10 @@ fn a_witness_knows_after_a_crash_which_votes_it_released() {
 #[test]
 fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_trusted_only_with_all_of_it() {
     const RECORDS: u64 = 10;
+    let open = |disk: &SimDisk| {
+        Ledger::open(Arc::new(disk.clone()), Path::new(DIR), 0, true)
+            .map(|(ledger, state)| (Arc::new(ledger), state))
+    };
     let record = |slot: u64| {
         let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
         Record::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value }

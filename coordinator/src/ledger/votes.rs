@@ -22,7 +22,7 @@ use crate::paxos::event::Record;
 
 pub(super) const DIR: &str = "votes";
 /// Bytes of each journal file.
-const JOURNAL_FILE_BYTES: u64 = 16 << 20;
+pub(super) const JOURNAL_FILE_BYTES: u64 = 16 << 20;
 /// The longest entry that may be proposed. With its framing it fits into a journal file.
 pub(crate) const ENTRY_BYTES_MAX: usize = JOURNAL_FILE_BYTES as usize / 2;
 /// The most bytes of records in one append. A leader's whole window is more than a journal file holds.
@@ -77,40 +77,45 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// Whether `dir` has no trace of a journal.
-    pub fn is_absent(disk: &dyn Disk, dir: &Path) -> Result<bool, LedgerError> {
-        let dir = dir.join(DIR);
-        let io = |e| LedgerError::io("list", &dir, &e);
-        Ok(!disk.exists(&dir).map_err(io)? || disk.list(&dir).map_err(io)?.is_empty())
-    }
-
-    /// Opens the journal in `dir`, and returns the records of the slots above `floor`.
+    /// Opens the journal in `dir`, and returns the records of the slots above `floor`. If votes are lost,
+    /// `record_loss` gets the slot above which, before the journal hides that.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         inline: bool,
+        file_bytes: u64,
         floor: Slot,
+        record_loss: impl FnOnce(Slot) -> Result<(), LedgerError>,
     ) -> Result<(Self, Found), LedgerError> {
         let from = read_release(&disk, dir)?;
-        let options = JournalOptions {
-            space: Space::Chain,
-            file_bytes: JOURNAL_FILE_BYTES,
-            inline,
-            ..JournalOptions::default()
-        };
+        let options = JournalOptions { space: Space::Chain, file_bytes, inline, ..JournalOptions::default() };
         let journal_dir = dir.join(DIR);
         let mut replay =
             Replay { floor, found: Found::default(), release_points: VecDeque::new(), failure: None };
-        let journal = Journal::open(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
+        let resume = Journal::replay(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
             replay.take(&journal_dir, replayed);
         })?;
         let Replay { found, release_points, failure, .. } = replay;
         if let Some(failure) = failure {
             return Err(failure);
         }
+        found.uncertain_above.map_or(Ok(()), record_loss)?;
         let release_points = Arc::new(Mutex::new(release_points));
         let released = Mutex::new(from.unwrap_or_default());
-        Ok((Self { journal, release_points, released, disk, dir: dir.to_owned() }, found))
+        let votes = Self { journal: resume()?, release_points, released, disk, dir: dir.to_owned() };
+        votes.repair_release();
+        Ok((votes, found))
+    }
+
+    /// Stores the release position if it is missing or corrupt. Its file also shows that there has been a
+    /// journal. Blocks on the disk.
+    pub fn repair_release(&self) {
+        let released = self.released.lock();
+        if matches!(read_release(&self.disk, &self.dir), Ok(None))
+            && let Err(error) = write_release(&self.disk, &self.dir, *released)
+        {
+            tracing::warn!(%error, "failed to store the ledger's release mark; the next scrub tries again");
+        }
     }
 
     /// Appends a write, and runs `done` when all of it is durable. Never blocks.
@@ -296,7 +301,7 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
     let (lsn, mut crc) = bytes.split_at(16);
     if !read || crc.get_u32() != crc32fast::hash(lsn) {
         // Replay then finds the journal's beginning missing, which counts as corruption of the votes.
-        tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; replaying all votes");
+        tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; it is written again");
         return Ok(None);
     }
     let mut raw = [0; 16];

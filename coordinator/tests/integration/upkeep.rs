@@ -83,10 +83,12 @@ async fn corrupt_votes_are_written_again_while_the_server_runs() {
     let handle =
         Coordinator::start(options(&own, Duration::from_millis(300))).await.expect("a server starts");
     write(&handle, "/second", 100).await;
+    let released = || std::fs::read(own.join("released")).expect("a release mark");
+    let before = released();
     corrupt(&own);
     let deadline = Instant::now() + LONG;
     // The repair takes a snapshot and releases the votes, long before that is due.
-    while !own.join("released").exists() {
+    while released() == before {
         assert!(Instant::now() < deadline, "the corruption isn't found and repaired");
         write(&handle, &format!("/more-{}", unique()), 1).await;
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -173,8 +173,10 @@ impl Files {
         Ok(JournalFile { number, file: plain, durable_writes: false, prepared, path })
     }
 
-    /// Opens file `number`, if it exists, to continue writing it. Later files hold nothing and are removed.
-    pub(super) fn resume_at(&mut self, number: u64) -> Result<Option<JournalFile>, JournalError> {
+    /// Opens the file of `position`, if it exists, to continue writing. Later files hold nothing and are removed.
+    pub(super) fn resume_at(&mut self, position: u64) -> Result<Option<JournalFile>, JournalError> {
+        let number = position / self.options.file_bytes;
+        let is_boundary = position.is_multiple_of(self.options.file_bytes);
         let kept = || self.live.iter().copied().filter(|live| *live <= number);
         let extend = |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
         let noted = kept()
@@ -189,6 +191,10 @@ impl Files {
         while let Some(later) = self.live.pop_if(|last| *last > number) {
             let path = self.path(later);
             self.disk.remove_file(&path).map_err(|source| self.failed("remove", later, source))?;
+        }
+        if self.is_chain() && !self.live.contains(&number) && (self.live.is_empty() || !is_boundary) {
+            // Otherwise every later replay would miss this file.
+            return self.make_plain(number).map(Some);
         }
         if self.live.contains(&number) { self.reopen(number).map(Some) } else { Ok(None) }
     }
@@ -227,7 +233,7 @@ impl Files {
             Ok(Ok(())) => next,
             Ok(Err(error)) => {
                 // A plain file is used instead; if the disk is full, its write reports that.
-                tracing::warn!(%error, "failed to preallocate a journal file; using a plain file instead");
+                tracing::warn!(%error, "failed to prepare a journal file; writes go on without that");
                 Preparation::None
             }
             Err(mpsc::TryRecvError::Empty) => return,
@@ -395,10 +401,10 @@ impl Files {
 
     /// Starts preparing a file, unless one is prepared or there is no space.
     pub(super) fn prepare_next(&mut self, released: u64) {
+        self.drop_spares(released);
         if !matches!(self.preparation, Preparation::None) {
             return;
         }
-        self.drop_spares(released);
         let free = self.take_free(released).map(|free| self.path(free));
         if free.is_none() && self.is_full() {
             return;

@@ -229,8 +229,28 @@ impl Journal {
         from: Option<Lsn>,
         visit: &mut dyn FnMut(Replayed),
     ) -> Result<Self, JournalError> {
+        Self::replay(disk, dir, options, from, visit)?()
+    }
+
+    /// The first half of [`Journal::open`], which returns the second. That one replaces lost files, so their
+    /// loss can be recorded in between.
+    ///
+    /// # Errors
+    /// As [`Journal::open`].
+    pub fn replay(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: JournalOptions,
+        from: Option<Lsn>,
+        visit: &mut dyn FnMut(Replayed),
+    ) -> Result<impl FnOnce() -> Result<Self, JournalError> + use<>, JournalError> {
         let files = Files::open(disk, dir, options)?;
         let end = replay::replay(&files, from, visit)?;
+        Ok(move || Self::resume(files, from, end))
+    }
+
+    fn resume(files: Files, from: Option<Lsn>, end: replay::End) -> Result<Self, JournalError> {
+        let (_, dir, options) = files.location();
         let (direct, limit) = (files.direct(), block::entries_capacity(files.file_bytes()));
         let reader = Reader::of(&files);
         let writer = Writer::new(files, options, end)?;
@@ -248,7 +268,7 @@ impl Journal {
         let thread = std::thread::Builder::new()
             .name(threads::NAME.to_owned())
             .spawn(move || threads::run(&theirs, writer))
-            .map_err(|source| JournalError::io("start the writer of", dir, source))?;
+            .map_err(|source| JournalError::io("start the writer of", &dir, source))?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),

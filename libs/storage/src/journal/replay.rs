@@ -82,7 +82,8 @@ pub(super) fn replay(
             });
         }
     }
-    if Some(expected) <= newest {
+    // A chain has a file from its first start on, and only then a release position.
+    if Some(expected) <= newest || (files.is_chain() && from.is_some() && files.numbers().is_empty()) {
         (scan.visit)(lost(expected));
     }
     if let Some(Suspect { path, position, certain: true }) = scan.suspect.take() {

@@ -70,8 +70,7 @@ impl Placed {
 
 impl Writer {
     pub(super) fn new(mut files: Files, options: JournalOptions, end: End) -> Result<Self, JournalError> {
-        let number = end.last.position() / files.file_bytes() as u64;
-        let current = files.resume_at(number)?.map(Arc::new);
+        let current = files.resume_at(end.last.position())?.map(Arc::new);
         let group_bytes_max = options.group_bytes_max.min(options.file_bytes as usize);
         Ok(Self { files, current, last: end.last, highest: end.highest, has_gap: true, group_bytes_max })
     }
