@@ -106,6 +106,8 @@ pub struct Rebalance {
     leaving: bool,
     /// Partitions whose owner node may be ours.
     held: Claims,
+    /// Whether a claim has shown that all of them are.
+    is_confirmed: bool,
     /// Those of them that are read.
     reading: Claims,
     target: Claims,
@@ -126,6 +128,7 @@ impl Rebalance {
             stale: false,
             leaving: false,
             held: Claims::new(),
+            is_confirmed: false,
             reading: Claims::new(),
             target: Claims::new(),
             retry_at: None,
@@ -263,7 +266,8 @@ impl Rebalance {
             self.phase = Phase::Revoking;
             return actions.push(Action::Revoke(excess));
         }
-        let missing = difference(&self.target, &self.held);
+        let owned = if self.is_confirmed { &self.held } else { &self.reading };
+        let (missing, unstarted) = (difference(&self.target, owned), difference(owned, &self.reading));
         if !missing.is_empty() && self.retry_at.is_none_or(|at| at <= now) {
             // If the response is lost, the claim may still have succeeded.
             self.held.extend(missing.clone());
@@ -272,7 +276,6 @@ impl Rebalance {
             return actions.push(Action::Claim(missing));
         }
         // Claimed partitions start at once; the others are claimed again later.
-        let unstarted = difference(&self.held, &self.reading);
         if !unstarted.is_empty() {
             self.phase = Phase::Beginning;
             return actions.push(Action::Begin(unstarted));
@@ -301,10 +304,7 @@ impl Rebalance {
             self.crowded = crowded;
         }
         // Claims whose response was lost are repeated, to learn their outcome.
-        let unconfirmed = difference(&self.held, &self.reading);
-        self.held.retain(|partition, _| {
-            !unconfirmed.contains_key(partition) || !self.target.contains_key(partition)
-        });
+        self.is_confirmed = false;
         self.advance(now, actions);
     }
 
@@ -314,6 +314,7 @@ impl Rebalance {
             .filter(|partition| !granted.contains(partition))
             .collect();
         self.held.retain(|partition, _| !contended.contains(partition));
+        self.is_confirmed = true;
         if !contended.is_empty() {
             self.failures += 1;
             self.retry_at = Some(now + self.timing.backoff);

@@ -475,3 +475,21 @@ fn each_partition_has_one_owner_and_no_offset_goes_back_with_many_seeds() {
         assert!(warned, "no topic was ever crowded");
     }
 }
+
+#[test]
+fn a_claim_without_a_response_is_released_if_the_assignment_changes_before_its_retry() {
+    let (now, me, topic) = (Instant::now(), MemberId::new("c0"), TopicName::from("a"));
+    let read = |partitions| {
+        Event::Read(Registries {
+            consumers: [(me.clone(), Subscription::from([(topic.clone(), 1)]))].into(),
+            topics: [(topic.clone(), (0..partitions).map(PartitionId::new).collect())].into(),
+        })
+    };
+    let (mut machine, mut actions) = (Rebalance::new(me.clone(), TIMING), Vec::new());
+    let claim = [Event::Session(me.clone()), Event::Registered, read(2), Event::Failed];
+    for event in claim.into_iter().chain([Event::Changed, Event::Changed, read(2), read(1)]) {
+        machine.step(now, event, &mut actions);
+    }
+    let second = TopicPartition::new(topic, PartitionId::new(1));
+    assert_eq!(actions.last(), Some(&Action::Revoke([second].into())));
+}
