@@ -103,7 +103,7 @@ impl SnapshotStore {
         if let Some(lost) = expected.filter(|_| found.is_none() || found < store.required.slot()) {
             return Err(LedgerError::SnapshotLost { path: store.path(lost) });
         }
-        // Earlier versions wrote no mark. A full disk must not prevent the start, and the next one tries again.
+        // Earlier versions wrote no mark. A full disk must not prevent the start.
         if let Some(slot) = found.filter(|_| found > store.covered.slot() && store.disk.sync_dir(dir).is_ok())
         {
             drop(store.covered.advance(&*store.disk, slot));

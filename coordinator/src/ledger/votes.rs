@@ -78,7 +78,7 @@ pub(super) struct Votes {
 
 impl Votes {
     /// Opens the journal in `dir`, and returns the records of the slots above `floor`. If votes are lost,
-    /// `record_loss` gets the slot above which, before the journal hides that.
+    /// `record_loss` gets the last certain slot before any file is replaced.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,

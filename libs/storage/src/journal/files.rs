@@ -173,7 +173,8 @@ impl Files {
         Ok(JournalFile { number, file: plain, durable_writes: false, prepared, path })
     }
 
-    /// Opens the file of `position`, if it exists, to continue writing. Later files hold nothing and are removed.
+    /// Opens the file of `position`, to continue writing. Later files hold nothing and are removed.
+    /// Only a chain creates a missing one.
     pub(super) fn resume_at(&mut self, position: u64) -> Result<Option<JournalFile>, JournalError> {
         let number = position / self.options.file_bytes;
         let is_boundary = position.is_multiple_of(self.options.file_bytes);
