@@ -138,7 +138,9 @@ fn abort(log: &Log, count: usize) {
 #[test]
 fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
     let seeds = Seeds::from_env("LOGGOS_LOG_SEED", "LOGGOS_SIM_SEEDS", 6);
-    seeds.run(seeds.all(), |seed| {
+    // In these two, a crash brings back an index from before a truncation.
+    let kept = [22, 89].into_iter().filter(|_| !seeds.is_replay());
+    seeds.run(seeds.all().chain(kept), |seed| {
         let (mut random, mut disk) = (StdRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
         let mut high_watermark = Offset::ZERO;
         for _ in 0..5 {

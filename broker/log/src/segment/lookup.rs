@@ -234,10 +234,10 @@ impl Segment {
             };
             let mut head = [0; HEADER_LEN];
             let read = self.file()?.read_exact_at(&mut head, entry.position.into());
-            // If the segment itself is corrupt, the scan reports that.
-            let base =
-                read.ok().and_then(|()| BatchHeader::decode(&head).ok()).map(|header| header.base_offset);
-            let fits = base.is_none_or(|base| base == self.base.plus(entry.relative.into()));
+            // An index from before a truncation can return after a crash, and point into a batch.
+            let is_named = |header: BatchHeader| header.base_offset == self.base.plus(entry.relative.into());
+            // If the segment can't be read, the scan reports that.
+            let fits = read.is_err() || BatchHeader::decode(&head).is_ok_and(is_named);
             if fits { Ok(entry) } else { Err(corrupt("it points at another batch")) }
         };
         lookup().or_else(|error: io::Error| {
