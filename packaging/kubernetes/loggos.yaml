@@ -84,7 +84,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: loggos}
       containers:
         - name: loggos
-          image: "loggos:0.3.0"
+          image: "loggos:0.4.0"
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
