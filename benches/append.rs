@@ -97,8 +97,7 @@ fn raw(dir: &Path, bytes: u64) -> io::Result<f64> {
         plain.write_all_at(&zeros, at)?;
     }
     plain.sync_all()?;
-    let flags = rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC;
-    let flags = i32::try_from(flags.bits()).unwrap_or(0);
+    let flags = loggos_storage::disk::DURABLE_DIRECT_FLAGS;
     let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
     let memory = vec![7u8; LARGE.chunk + 4096];
     let aligned = &memory[memory.as_ptr().align_offset(4096)..][..LARGE.chunk];

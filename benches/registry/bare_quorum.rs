@@ -22,7 +22,8 @@ struct Log {
 
 impl Log {
     fn open() -> io::Result<Self> {
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::DIRECT | OFlags::DSYNC;
+        let durable = OFlags::from_bits_retain(loggos_storage::disk::DURABLE_DIRECT_FLAGS.cast_unsigned());
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | durable;
         let mut log =
             Self { file: rustix::fs::open(std::env::temp_dir(), flags, Mode::WUSR)?.into(), written: 0 };
         (0..LOG_BLOCKS).try_for_each(|_| log.append())?;

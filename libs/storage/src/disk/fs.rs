@@ -20,6 +20,10 @@ use crate::{contention, writeback};
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
 const PARTS_LIMIT: usize = 1024;
 
+/// The flags of [`OpenMode::direct`]. They come from `libc` because rustix's `DSYNC` is `O_SYNC`, with which
+/// a write also waits for the file system to commit the file's modification time.
+pub const DURABLE_DIRECT_FLAGS: i32 = libc::O_DIRECT | libc::O_DSYNC;
+
 const BTRFS: i64 = 0x9123_683e;
 const EXT4: i64 = 0xef53;
 const XFS: i64 = 0x5846_5342;
@@ -52,8 +56,7 @@ impl Disk for FsDisk {
             .create(mode.create)
             .truncate(mode.truncate && !mode.unshared);
         if mode.direct {
-            let flags = OFlags::DIRECT | OFlags::DSYNC;
-            options.custom_flags(i32::try_from(flags.bits()).unwrap_or(0));
+            options.custom_flags(DURABLE_DIRECT_FLAGS);
         }
         let file = options.open(path)?;
         if mode.unshared {
@@ -408,5 +411,23 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         drop(first);
         FsDisk.lock(&path).expect("free again");
+    }
+
+    #[test]
+    fn a_direct_file_syncs_its_data_and_not_its_times() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
+        let flags = match FsDisk.open(&dir.path().join("file"), mode) {
+            // This file system has no direct I/O, so there is no descriptor to read the flags from.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => DURABLE_DIRECT_FLAGS,
+            opened => {
+                let file = opened.expect("opens");
+                let flags = rustix::fs::fcntl_getfl(file.descriptor().expect("a real file"));
+                flags.expect("its flags").bits().cast_signed()
+            }
+        };
+
+        // `O_SYNC` is `O_DSYNC` and one more bit.
+        assert_eq!(flags & (libc::O_SYNC | libc::O_DIRECT), libc::O_DSYNC | libc::O_DIRECT);
     }
 }

@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use fs::{FsDisk, direct_write_fallbacks};
+pub use fs::{DURABLE_DIRECT_FLAGS, FsDisk, direct_write_fallbacks};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenMode {
