@@ -113,6 +113,8 @@ pub struct Tier {
 impl Tier {
     pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<Table>) -> Arc<Self> {
         let history = Arc::new(History::new(store));
+        // The first check of the ownership decides.
+        history.set_right_store(false);
         Arc::new(Self {
             cold: ColdReads::new(Arc::clone(&history), table.dir()),
             history,

@@ -5,6 +5,7 @@ mod salvage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use loggos_protocol::ids::Offset;
@@ -28,6 +29,8 @@ pub struct History {
     unrivalled: Mutex<PageCache>,
     /// What `check` has found intact.
     checked: Mutex<BTreeSet<Location>>,
+    /// Whether the store is known to be the one to which the heads refer.
+    is_right_store: Arc<AtomicBool>,
 }
 
 /// Two generations approximate LRU: a hit moves a page to the young one, and a full young one gets old.
@@ -63,13 +66,24 @@ impl History {
             salvaged: Mutex::default(),
             unrivalled: Mutex::default(),
             checked: Mutex::default(),
+            is_right_store: Arc::new(AtomicBool::new(true)),
         }
     }
 
     /// The same store and cache, with retries.
     #[must_use]
     pub fn retrying(&self) -> Self {
-        Self { cache: Arc::clone(&self.cache), ..Self::new(Arc::new(Retrying::new(Arc::clone(&self.store)))) }
+        Self {
+            cache: Arc::clone(&self.cache),
+            is_right_store: Arc::clone(&self.is_right_store),
+            ..Self::new(Arc::new(Retrying::new(Arc::clone(&self.store))))
+        }
+    }
+
+    /// Sets whether the store is known to be the right one. Under a mistyped URL every object is missing,
+    /// and none of them is lost.
+    pub fn set_right_store(&self, is_right: bool) {
+        self.is_right_store.store(is_right, Ordering::Relaxed);
     }
 
     pub fn store(&self) -> &Arc<dyn Store> {

@@ -153,4 +153,16 @@ mod tests {
             assert_eq!([found(&continued), found(&builder.head)].concat(), []);
         }
     }
+
+    #[test]
+    fn nothing_is_salvaged_from_a_store_that_may_be_the_wrong_one() {
+        let mut builder = builder();
+        upload(&mut builder, &Arc::new(MemoryStore::default()), 2);
+        let elsewhere = History::new(Arc::new(MemoryStore::default()));
+
+        elsewhere.set_right_store(false);
+        assert!(elsewhere.root(&builder.head).is_err());
+        elsewhere.set_right_store(true);
+        assert!(elsewhere.root(&builder.head).is_ok(), "a lost root has a substitute");
+    }
 }

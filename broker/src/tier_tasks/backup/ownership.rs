@@ -98,6 +98,13 @@ impl Backup {
             }
             Err(_) => known.clone(),
         };
+        match &outcome {
+            Err(BackupError::Refused(
+                Refusal::OtherCluster(_) | Refusal::MissingSnapshot(_) | Refusal::NotEmpty,
+            )) => self.tier.history.set_right_store(false),
+            Ok(_) | Err(BackupError::Refused(_)) => self.tier.history.set_right_store(true),
+            Err(_) => {}
+        }
         let has_verdict = matches!(outcome, Ok(_) | Err(BackupError::Refused(_)));
         checked.backoff = if has_verdict { BACKOFF.first } else { BACKOFF.after(checked.backoff) };
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });

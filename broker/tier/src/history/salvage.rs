@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::Offset;
 
@@ -29,6 +30,9 @@ impl History {
 
     /// Whether `error` lies in the stored object, and didn't happen in transit.
     pub fn is_lost(&self, location: &Location, error: &TierError) -> Result<bool, TierError> {
+        if !self.is_right_store.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
         if !matches!(error, TierError::Corrupt(_)) || location.len == 0 {
             return Ok(error.is_data_loss());
         }
