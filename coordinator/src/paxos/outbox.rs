@@ -48,8 +48,16 @@ impl Outbox {
 
     /// Holds an output until all writes so far, including this step's, are durable.
     pub fn hold(&mut self, held: Held) {
-        let ticket = if self.is_dirty() { Ticket(self.issued.0 + 1) } else { self.issued };
-        self.held.push_back((ticket, held));
+        self.held.push_back((self.last_ticket(), held));
+    }
+
+    /// The ticket that covers all writes so far, including this step's.
+    pub fn last_ticket(&self) -> Ticket {
+        if self.is_dirty() { Ticket(self.issued.0 + 1) } else { self.issued }
+    }
+
+    pub fn is_durable(&self, ticket: Ticket) -> bool {
+        ticket <= self.persisted
     }
 
     /// Releases an output without waiting for the disk. Only for deliberate bugs.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::{Engine, Step};
 use crate::paxos::ballot::Slot;
-use crate::paxos::event::{Action, Record};
+use crate::paxos::event::{Action, Record, Ticket};
 
 /// About how many bytes of values are written at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -22,6 +22,8 @@ pub(super) struct Repair {
     slots: VecDeque<Slot>,
     /// Such a snapshot is stored, or none is needed.
     snapshot: bool,
+    /// The write with the last piece. Later ones are not awaited, because a busy server always has some.
+    awaited: Ticket,
 }
 
 impl Engine {
@@ -34,7 +36,8 @@ impl Engine {
         slots.sort_unstable();
         slots.dedup();
         let snapshot = self.is_witness() || covered == Slot::ZERO;
-        self.repair = Some(Repair { covered, slots: slots.into(), snapshot });
+        self.repair =
+            Some(Repair { covered, slots: slots.into(), snapshot, awaited: self.outbox.last_ticket() });
         self.request_repair_snapshot(step);
     }
 
@@ -55,10 +58,11 @@ impl Engine {
 
     /// Writes the next piece once the previous one is durable, and emits `Repaired` after the last.
     pub(super) fn advance_repair(&mut self, step: &mut Step<'_>) {
-        if self.repair.is_none() || !self.outbox.is_clean() {
+        if !self.repair.as_ref().is_some_and(|repair| self.outbox.is_durable(repair.awaited)) {
             return;
         }
         let mut bytes = 0;
+        let mut has_written = false;
         while bytes < PIECE_BYTES
             && let Some(slot) = self.repair.as_mut().and_then(|repair| repair.slots.pop_front())
         {
@@ -71,9 +75,15 @@ impl Engine {
             for record in vote.into_iter().chain(chosen) {
                 bytes += record.value().weight();
                 self.outbox.record(record);
+                has_written = true;
             }
         }
-        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.snapshot && bytes == 0;
+
+        if has_written && let Some(repair) = &mut self.repair {
+            repair.awaited = self.outbox.last_ticket();
+            return;
+        }
+        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.snapshot;
         if let Some(Repair { covered, .. }) = self.repair.take_if(done) {
             step.act(Action::Repaired { upto: covered });
         }

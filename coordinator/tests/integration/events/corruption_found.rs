@@ -20,3 +20,13 @@ fn a_snapshot_replaces_the_chosen_prefix() {
         [Action::Release { upto: slot(1) }, Action::Repaired { upto: slot(1) }]
     );
 }
+
+#[test]
+fn a_repair_does_not_wait_for_later_votes() {
+    let mut server = Server::follower();
+    server.receive(2, accept(THEIRS, 1, batch("a"), 0));
+    server.persisted(2);
+    server.step(Event::CorruptionFound);
+    server.receive(2, accept(THEIRS, 2, batch("b"), 0));
+    assert_eq!(server.persisted(3), [Action::Repaired { upto: Slot::ZERO }]);
+}
