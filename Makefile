@@ -151,7 +151,7 @@ conformance: build
 chaos:
 	-tests/setup
 	$(PRINT_SEED)
-	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
+	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} LOGGOS_FULL_DISK_SEEDS=$${LOGGOS_FULL_DISK_SEEDS:-20} \
 	$(CARGO) test $(E2E) -- --nocapture kill_under_load power_cut disk_full journal_bypass
 	LOGGOS_CHAOS_FAULTS=$${LOGGOS_CHAOS_FAULTS:-all} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 chaos_of_

@@ -42,11 +42,23 @@ impl Addresses {
     pub fn save(&self, dir: &Path) -> Result<(), StartError> {
         let path: PathBuf = dir.join(ADDRESSES_FILE);
         let temporary = dir.join("addresses.json.new");
-        serde_json::to_string_pretty(self)
-            .map_err(std::io::Error::from)
-            .and_then(|text| std::fs::write(&temporary, text + "\n"))
-            .and_then(|()| std::fs::rename(&temporary, &path))
-            .map_err(|source| StartError::Write { path, source })
+        let save = || -> std::io::Result<()> {
+            let text = serde_json::to_string_pretty(self)? + "\n";
+            let replace = || {
+                std::fs::write(&temporary, &text)?;
+                std::fs::rename(&temporary, &path)
+            };
+            match loggos_runtime::data_dir::spend_reserves_on(dir, replace) {
+                // The reserves are of no use. The old file has a block, though a reader may see it change.
+                Err(error) if loggos_storage::disk::is_full(&error) && path.exists() => {
+                    let mut file = std::fs::File::options().write(true).open(&path)?;
+                    std::io::Write::write_all(&mut file, text.as_bytes())?;
+                    file.set_len(text.len() as u64)
+                }
+                replaced => replaced,
+            }
+        };
+        save().map_err(|source| StartError::Write { path, source })
     }
 }
 

@@ -123,5 +123,7 @@ fn saved_peer(dir: &Path) -> Option<SocketAddr> {
 /// Records the peer address for the next start, because servers that join will dial it.
 fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), StartError> {
     let path = dir.join(PEER_FILE);
-    std::fs::write(&path, format!("{peer}\n")).map_err(|source| StartError::Write { path, source })
+    let write = || std::fs::write(&path, format!("{peer}\n"));
+    loggos_runtime::data_dir::spend_reserves_on(dir, write)
+        .map_err(|source| StartError::Write { path, source })
 }

@@ -82,7 +82,9 @@ impl StartError {
             Self::DataDir(data_dir::ClaimError::InUse(_))
             | Self::Coordinator(
                 CoordinatorError::AddressInUse { .. }
-                | CoordinatorError::Ledger(LedgerError::Io { .. } | LedgerError::OutOfDescriptors { .. }),
+                | CoordinatorError::Ledger(
+                    LedgerError::Io { .. } | LedgerError::Full { .. } | LedgerError::OutOfDescriptors { .. },
+                ),
             )
             | Self::Broker(BrokerError::Interrupted | BrokerError::Log(LogError::Full { .. })) => true,
             Self::Http(error) => error.is_transient(),

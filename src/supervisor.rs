@@ -255,7 +255,9 @@ impl Parts {
         };
         match &error {
             DriverError::Ledger(LedgerError::Journal(error)) => restart.failed(error.path()),
-            DriverError::Ledger(LedgerError::Io { path, .. }) => restart.failed(Some(path)),
+            DriverError::Ledger(LedgerError::Io { path, .. } | LedgerError::Full { path, .. }) => {
+                restart.failed(Some(path))
+            }
             _ => return Err(error),
         }
         *running = None;

@@ -238,6 +238,7 @@ impl Wiring {
         let watching = disk_health::canary::run(table.clone(), Handle::current());
         tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
         tasks.spawn("log-starts", disk_health::follow_log_starts(table.clone(), peers.clone()));
+        tasks.spawn("deleted-strays", disk_health::free_deleted_strays(table.clone(), admin.clone()));
         tasks.spawn("disk-health", SteppingAside { table, metadata, admin, peers, shared }.run());
     }
 

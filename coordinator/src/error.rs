@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
+use loggos_storage::reserve::SpaceError;
 
 /// Why a coordination server can't start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +72,13 @@ pub enum LedgerError {
         path: PathBuf,
         why: String,
     },
+    #[error("can't {what} {}: {why}", path.display())]
+    Full {
+        /// The operation that found no space.
+        what: &'static str,
+        path: PathBuf,
+        why: String,
+    },
     /// No file descriptor is free. The disk was not touched.
     #[error("can't {what} {}: too many open files; raise `ulimit -Hn`", path.display())]
     OutOfDescriptors {
@@ -107,11 +115,24 @@ pub enum LedgerError {
     Corrupt { path: PathBuf, why: String },
 }
 
+impl SpaceError for LedgerError {
+    fn lacks_space(&self) -> bool {
+        match self {
+            Self::Journal(error) => error.is_full(),
+            other => matches!(other, Self::Full { .. }),
+        }
+    }
+}
+
 impl LedgerError {
     pub(crate) fn io(what: &'static str, path: &std::path::Path, source: &io::Error) -> Self {
-        match is_out_of_descriptors(source) {
-            true => Self::OutOfDescriptors { what, path: path.to_owned() },
-            false => Self::Io { what, path: path.to_owned(), why: source.to_string() },
+        let path = path.to_owned();
+        if is_out_of_descriptors(source) {
+            Self::OutOfDescriptors { what, path }
+        } else if source.lacks_space() {
+            Self::Full { what, path, why: source.to_string() }
+        } else {
+            Self::Io { what, path, why: source.to_string() }
         }
     }
 

@@ -332,7 +332,7 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     on_disk(dir, move || {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         check_layout(&disk, &path)?;
-        disk.create_dir_all(&path).map_err(|e| LedgerError::io("make", &path, &e))?;
+        disk.create_dir_durably(&path).map_err(|e| LedgerError::io("make", &path, &e))?;
         check_not_superseded(&disk, &path)?;
         IdentityFile::open(&disk, &path, rand::random_range(1..=u64::MAX))
     })

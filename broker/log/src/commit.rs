@@ -2,13 +2,14 @@
 //! timed flush.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak, mpsc};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
+use loggos_storage::reserve::Reserve;
 use parking_lot::Mutex;
 
 use crate::activity::Activity;
@@ -40,7 +41,11 @@ pub enum JournalMode {
 
 /// The state that all logs of a directory share for their writes.
 pub(super) struct Commit {
+    /// The log directory.
+    path: PathBuf,
+    pub is_inline: bool,
     journal: Journal,
+    pub reserve: Reserve,
     syncs: Arc<SyncPool>,
     pub break_even: BreakEven,
     pub producer_growth: Arc<ProducerGrowth>,
@@ -57,7 +62,7 @@ pub(super) struct Commit {
     dirty: Mutex<VecDeque<Weak<Log>>>,
     failed: Mutex<Option<LogError>>,
     /// Whether a write found the disk full, and no probe has found space since.
-    pub is_full: AtomicBool,
+    is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
     /// The logs that need a repair, and some that did.
@@ -75,16 +80,16 @@ impl Backpressure {
         CONNECTION_BYTES_MIN + 2 * self.0.break_even.bandwidth_delay_product()
     }
 
-    /// Whether the directory takes more appends now.
+    /// Whether an append needn't wait. On a full disk it is refused at once.
     #[inline]
     pub fn has_capacity(&self) -> bool {
-        self.0.syncs.has_capacity() && self.0.journal.has_capacity()
+        self.0.syncs.has_capacity() && (self.0.journal.has_capacity() || self.0.is_full())
     }
 
     /// Returns when the directory has had capacity.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;
-        if !self.0.journal.has_capacity() {
+        if !self.0.journal.has_capacity() && !self.0.is_full() {
             let (wake, woken) = futures::channel::oneshot::channel::<()>();
             self.0.journal.on_capacity(Box::new(move || drop(wake)));
             let _ = woken.await;
@@ -93,7 +98,13 @@ impl Backpressure {
 }
 
 impl Commit {
-    pub(super) fn new(journal: Journal, fence: Lsn, options: &LogDirOptions) -> Result<Self, LogError> {
+    pub(super) fn new(
+        path: &Path,
+        journal: Journal,
+        reserve: Reserve,
+        fence: Lsn,
+        options: &LogDirOptions,
+    ) -> Result<Self, LogError> {
         let syncs = SyncPool::start(if options.inline { 0 } else { sync_pool::THREADS })
             .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
         let fixed = match options.journal {
@@ -101,7 +112,10 @@ impl Commit {
             JournalMode::Journal => options.bypass_bytes.or(options.inline.then_some(usize::MAX)),
         };
         Ok(Self {
+            path: path.to_owned(),
+            is_inline: options.inline,
             journal,
+            reserve,
             syncs,
             break_even: BreakEven::new(fixed),
             producer_growth: Arc::default(),
@@ -183,13 +197,15 @@ impl Commit {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
         self.bypassed.fetch_add(bytes, Ordering::Relaxed);
-        let entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
-        self.append(core, entries, end, 0);
+        let entries: Vec<_> = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
+        let backlog = entries.iter().map(|entry| entry.head.len()).sum();
+        self.append(core, entries, end, backlog);
     }
 
     /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
     fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
         assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
+        debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
         // A journal that has failed rejects the append by itself.
         let failed = self.failed.lock().clone();
@@ -213,29 +229,6 @@ impl Commit {
             if let Err(error) = self.journal.append_cumulative(std::mem::replace(&mut entries, rest), done) {
                 return core.fail(&error.into());
             }
-        }
-    }
-
-    /// Journals a change and waits until it's durable.
-    pub(super) fn change(&self, entry: journal::Entry) -> Result<Lsn, LogError> {
-        self.changes(vec![entry])
-    }
-
-    /// Journals changes as one and waits until they are durable.
-    pub(super) fn changes(&self, entries: Vec<journal::Entry>) -> Result<Lsn, LogError> {
-        if let Some(failed) = self.failed.lock().clone() {
-            return Err(failed);
-        }
-        let (sender, receiver) = mpsc::sync_channel(1);
-        let done: journal::Done = Box::new(move |result| {
-            let _ = sender.send(result);
-        });
-        self.journal.append(entries, done)?;
-        self.activity.note();
-        self.journal.write_queued(false);
-        match receiver.recv() {
-            Ok(result) => result.map_err(LogError::from),
-            Err(_) => Err(LogError::Closed),
         }
     }
 
@@ -275,7 +268,29 @@ impl Commit {
             self.failed.lock().get_or_insert_with(|| error.clone());
         } else if matches!(error, LogError::Full { .. }) {
             self.is_full.store(true, Ordering::Release);
+            self.journal.dismiss_capacity_waiters();
         }
+    }
+
+    /// Notes that the reserve is whole, and that the disk has space beside it.
+    pub(super) fn note_space(&self) {
+        self.is_full.store(false, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Acquire)
+    }
+
+    /// Refuses new records and logs while the disk is full. They would take what is released from the
+    /// reserve, and fill a journal that no checkpoint may be able to release.
+    #[inline]
+    pub(super) fn check_space(&self) -> Result<(), LogError> {
+        if self.is_full() { Err(self.full_error()) } else { Ok(()) }
+    }
+
+    pub(super) fn full_error(&self) -> LogError {
+        LogError::Full { path: self.path.clone() }
     }
 
     pub(super) fn failure(&self) -> Option<LogError> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
+use loggos_storage::reserve::SpaceError;
 use thiserror::Error;
 
 use crate::producers::SequenceError;
@@ -72,6 +73,16 @@ pub enum LogError {
     /// The log is being deleted or the broker stops.
     #[error("the log is closed")]
     Closed,
+}
+
+impl SpaceError for LogError {
+    fn lacks_space(&self) -> bool {
+        match self {
+            Self::Full { .. } => true,
+            Self::Journal(error) => error.is_full(),
+            _ => false,
+        }
+    }
 }
 
 impl LogError {

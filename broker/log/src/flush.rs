@@ -94,10 +94,12 @@ impl Unflushed {
     }
 
     /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
-    pub(super) fn reset(&mut self, lsn: Lsn, end: Offset) {
+    pub(super) fn reset(&mut self, log: &Log, lsn: Lsn, end: Offset) {
         assert!(self.held.is_empty(), "no batch is journalled after its truncation");
         debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
-        (self.reset_at, self.gap) = (lsn, self.gap.map(|_| end));
+        self.reset_at = lsn;
+        self.gap = self.gap.map(|_| end);
+        log.core.is_reset_in_journal.store(true, Ordering::Release);
     }
 
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
@@ -115,10 +117,10 @@ impl Unflushed {
     }
 
     /// Keeps an appended batch until its flush.
-    pub(super) fn hold(&mut self, written: Written, config: &TopicConfig) {
+    pub(super) fn hold(&mut self, log: &Log, written: Written, config: &TopicConfig) {
         let header = &written.batch.header;
         debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
-        if config.never_flushes() {
+        if config.never_flushes() && log.exposes_appended(config) {
             return self.leave_to_checkpoint(header.next_offset());
         }
         if self.records == 0 {
@@ -134,7 +136,11 @@ impl Unflushed {
         if self.records == 0 {
             return;
         }
-        if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
+        if config.exposes_appended() && !log.exposes_appended(config) {
+            // Only a checkpoint lets this log be as lazy as its config says.
+            log.commit.want_checkpoint();
+            self.start_flush(log);
+        } else if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
             self.start_flush(log);
         } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut self.is_watched, true) {
             log.commit.watch(log.me.clone());
@@ -218,6 +224,13 @@ impl Log {
     /// Whether each append is flushed at once, and is not exposed before.
     pub fn flushes_each_append(&self) -> bool {
         self.config().flushes_each_append()
+    }
+
+    /// Whether records may be acknowledged and read before their flush. `loggos.expose=appended` promises
+    /// that they survive a kill, so it takes effect only when no replay would discard them.
+    #[inline]
+    pub fn exposes_appended(&self, config: &TopicConfig) -> bool {
+        config.exposes_appended() && !self.core.is_reset_in_journal.load(Ordering::Acquire)
     }
 
     /// Starts flushing everything now.
@@ -309,6 +322,7 @@ impl Log {
         let unflushed = &mut self.writer.lock().unflushed;
         // After a truncation, the recorded offsets name other records.
         if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
+            self.core.is_reset_in_journal.store(false, Ordering::Release);
             self.core.advance(recorded.record.end);
             unflushed.gap.take_if(|gap| *gap <= recorded.record.end);
         }

@@ -23,6 +23,7 @@
 //! | `transactions`, `producer_store` | markers and committed reads; producer state on disk |
 //! | `producer_limit` | the bound on the producer state of all logs |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
+//! | `room` | the lock order, and how a change gets room in the journal |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
 //! | `activity` | wakes the maintenance thread of an idle directory |
 //! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
@@ -64,6 +65,7 @@ mod replay_fence;
 mod replica_dir;
 mod restore;
 mod retention;
+mod room;
 mod scrub;
 mod segment;
 mod segment_list;
@@ -81,12 +83,11 @@ mod writer;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
-use parking_lot::Mutex;
 
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
@@ -120,6 +121,7 @@ use entry::Replica;
 use flush::Unflushed;
 use log_core::Core;
 use open_files::OpenFiles;
+use room::CheckpointLock;
 use writer::Writer;
 
 /// Identifies a log: a topic partition, and the incarnation of its replica.
@@ -182,7 +184,7 @@ pub struct Log {
     core: Arc<Core>,
     commit: Arc<Commit>,
     me: Weak<Self>,
-    writer: Mutex<Writer>,
+    writer: CheckpointLock<Writer>,
     segments: Arc<Segments>,
     producers: ProducerStore,
     compaction: Compaction,
@@ -202,10 +204,12 @@ impl Log {
     ) -> Arc<Self> {
         let core = Arc::new(Core::new(id, dir, files, config));
         let segments = Arc::new(Segments::new(&core, &commit));
-        let unflushed = Unflushed::new(commit.journal().durable_end());
+        let reset_at = commit.journal().durable_end();
+        core.is_reset_in_journal.store(!commit.is_checkpointed(reset_at), Ordering::Release);
+        let unflushed = Unflushed::new(reset_at);
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
-            writer: Mutex::new(Writer { epochs: Epochs::default(), unflushed, changes: 0 }),
+            writer: CheckpointLock::new(Writer { epochs: Epochs::default(), unflushed, changes: 0 }),
             producers: ProducerStore::new(&core, &commit),
             compaction: Compaction::new(&core, &segments),
             integrity: LogIntegrity::new(&core, &segments, &commit),
@@ -411,7 +415,8 @@ impl Log {
         if end > upto {
             return Ok(None);
         }
-        self.segments.roll()?;
+        // Only a closed segment can be deleted, and closing it writes its index.
+        self.commit.reserve.spend_on(|| self.segments.roll())?;
         Ok(Some(end))
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::Disk;
+use loggos_storage::journal::Order;
 use parking_lot::{Mutex, RwLock};
 
 use crate::open_files::OpenFiles;
@@ -22,8 +23,11 @@ pub(super) struct Core {
     start: AtomicI64,
     end: AtomicI64,
     flushed: AtomicI64,
-    /// Bytes of its batches that wait for the journal's write.
+    /// Bytes of its batches and references that wait for the journal's write.
     pub(super) journal_backlog: AtomicUsize,
+    /// Whether a replay would still reach the log's creation or last truncation. That discards all that
+    /// follows in the segments, so a batch survives a kill only if the journal has it.
+    pub(super) is_reset_in_journal: AtomicBool,
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
     failed: Mutex<Option<LogError>>,
     closed: AtomicBool,
@@ -40,6 +44,7 @@ impl Core {
             end: AtomicI64::new(0),
             flushed: AtomicI64::new(0),
             journal_backlog: AtomicUsize::new(0),
+            is_reset_in_journal: AtomicBool::new(false),
             listener: OnceLock::new(),
             failed: Mutex::new(None),
             closed: AtomicBool::new(false),
@@ -76,6 +81,12 @@ impl Core {
     #[inline]
     pub(super) fn end(&self) -> Offset {
         Offset::new(self.end.load(Ordering::Acquire))
+    }
+
+    /// Where a change joins the journal's queue if it must follow this log's entries. The caller holds the
+    /// writer's lock, so that none is added meanwhile.
+    pub(super) fn order_after_entries(&self) -> Order {
+        if self.journal_backlog.load(Ordering::Relaxed) == 0 { Order::First } else { Order::Last }
     }
 
     /// The log has exactly `offsets`, and all of them are flushed.

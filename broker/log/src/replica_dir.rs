@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::{PartitionId, TopicId};
-use loggos_storage::disk::{DirEntry, Disk, OpenMode, is_unreadable};
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
@@ -66,16 +66,42 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<Path
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another replica's directory is there"));
     }
     disk.create_dir_all(&path)?;
+    let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
+    let file = disk.open(&path.join(REPLICA_FILE), mode)?;
+    write_identity(file.as_ref(), id)?;
+    Ok(path)
+}
+
+/// Makes the `replica.json` in `path` durable. Until the log's first checkpoint the journal can restore it;
+/// afterwards it alone identifies the log if the checkpoint is corrupt.
+pub(super) fn sync_identity(
+    disk: &dyn Disk,
+    path: &Path,
+    id: &LogId,
+    owns_path: impl Fn() -> bool,
+) -> io::Result<()> {
+    let file = match disk.open(&path.join(REPLICA_FILE), OpenMode::default()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    // Checked after the open, so that the file can't be that of a new topic of this name.
+    if !owns_path() {
+        return Ok(());
+    }
+
+    // A failed writeback drops the page, and a later sync then succeeds without it.
+    write_identity(file.as_ref(), id)?;
+    file.sync_data()
+}
+
+fn write_identity(file: &dyn DiskFile, id: &LogId) -> io::Result<()> {
     let identity = ReplicaFile {
         topic: id.topic.as_str().to_owned(),
         topic_id: id.topic_id.to_string(),
         partition: id.partition,
         incarnation: id.incarnation,
     };
-    let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-    let file = disk.open(&path.join(REPLICA_FILE), mode)?;
-    file.write_all_at(&[IoSlice::new(&serde_json::to_vec(&identity)?)], 0)?;
-    Ok(path)
+    file.write_all_at(&[IoSlice::new(&serde_json::to_vec(&identity)?)], 0)
 }
 
 /// Renames a directory and removes it, so that a crash leaves a name that marks it as deleted. Returns the

@@ -6,9 +6,11 @@
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::journal::{Claim, Order};
 
 use crate::entry::{self, Change};
 use crate::policy::LocalRetention;
+use crate::room::Room;
 use crate::{Log, LogError, TopicConfig, Writer, policy};
 
 /// Bounds the size of a journal write, and the logs that are locked during it.
@@ -23,7 +25,7 @@ impl Retention<'_> {
     /// Moves the log start to `offset`. Waits for the disk.
     ///
     /// # Errors
-    /// `OutOfRange` after the log end, and errors that take the directory offline.
+    /// `OutOfRange` after the log end, `Full`, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         Log::move_starts(&[(self.log, offset)]).remove(0).map(|()| self.log.log_start())
     }
@@ -154,35 +156,71 @@ impl Log {
     /// [`Retention::delete_records_before`] for logs of one directory, which share their journal writes.
     pub fn move_starts(starts: &[(&Self, Offset)]) -> Vec<Result<(), LogError>> {
         let mut results = Vec::with_capacity(starts.len());
-        while let Some(((first, _), others)) = starts[results.len()..].split_first() {
-            // Waiting for a lock while holding others could deadlock, so a busy log begins the next write.
-            let others = others.iter().map_while(|(log, _)| log.writer.try_lock());
-            let writers = std::iter::once(first.writer.lock()).chain(others).take(STARTS_PER_WRITE);
-            let (mut moving, mut entries) = (Vec::new(), Vec::new());
-            for (mut writer, &(log, offset)) in writers.zip(&starts[results.len()..]) {
-                assert!(Arc::ptr_eq(&log.commit, &first.commit), "the logs share a journal");
-                let moves = writer.prepare_start(log, offset);
-                if matches!(moves, Ok(true)) {
-                    entries.push(entry::change(&log.core.id, &Change::LogStart(offset)));
-                    moving.push((results.len(), writer));
-                }
-                results.push(moves.map(drop));
+        while let Some((first, _)) = starts.get(results.len()) {
+            let rest = &starts[results.len()..];
+            let moved =
+                match first.commit.with_room(Claim::Reserve, |room| Self::move_some_starts(room, rest)) {
+                    Ok(moved) => moved,
+                    Err(error) => vec![Err(error); rest.len()],
+                };
+
+            for (has_moved, (log, offset)) in moved.into_iter().zip(rest) {
+                results.push(match has_moved {
+                    Ok(true) => log.remove_segments_before(*offset),
+                    unmoved => unmoved.map(drop),
+                });
             }
-            if entries.is_empty() {
-                continue;
-            }
-            if let Err(error) = first.commit.changes(entries) {
-                moving.drain(..).for_each(|(index, _)| results[index] = Err(error.clone()));
-            }
-            let mut moved = Vec::new();
-            for (index, mut writer) in moving {
-                writer.set_start(starts[index].0, starts[index].1);
-                moved.push(index);
-            }
-            moved
-                .into_iter()
-                .for_each(|index| results[index] = starts[index].0.segments.drop_before(starts[index].1));
         }
         results
+    }
+
+    /// Moves the starts of the first logs with one journal write. Returns for each whether its start moved.
+    fn move_some_starts(
+        room: &Room<'_>,
+        starts: &[(&Self, Offset)],
+    ) -> Result<Vec<Result<bool, LogError>>, LogError> {
+        let (first, _) = starts[0];
+        // Waiting for a lock while holding others could deadlock, so a busy log begins the next write.
+        let others = starts[1..].iter().map_while(|(log, _)| log.writer.try_lock());
+        let writers = std::iter::once(first.writer.lock()).chain(others).take(STARTS_PER_WRITE);
+
+        let mut results = Vec::new();
+        let mut moving = Vec::new();
+        let mut entries = Vec::new();
+        let mut order = Order::First;
+        for (mut writer, &(log, offset)) in writers.zip(starts) {
+            assert!(Arc::ptr_eq(&log.commit, &first.commit), "the logs share a journal");
+            let moves = writer.prepare_start(log, offset);
+            if matches!(moves, Ok(true)) {
+                // A replay must have the records before the new start. The later ones may follow it.
+                if offset > log.flushed_end() && log.core.order_after_entries() == Order::Last {
+                    order = Order::Last;
+                }
+                entries.push(entry::change(&log.core.id, &Change::LogStart(offset)));
+                moving.push((writer, log, offset));
+            }
+            results.push(moves);
+        }
+
+        if !entries.is_empty() {
+            room.write(entries, order)?;
+        }
+        for (mut writer, log, offset) in moving {
+            writer.set_start(log, offset);
+        }
+        Ok(results)
+    }
+
+    /// Removes the segments before a log start that is durable in the journal.
+    fn remove_segments_before(&self, start: Offset) -> Result<(), LogError> {
+        self.segments.drop_before(start)?;
+
+        // Otherwise an emptied active segment stays until the next retention check, which also retries this.
+        if self.commit.is_full()
+            && let Err(error) = self.retention().remove_deleted_active()
+        {
+            tracing::debug!(log = %self.id(), %error, "can't replace an emptied segment yet");
+        }
+        Ok(())
     }
 }

@@ -2,14 +2,16 @@
 //! before a file is touched, so that no record comes back (rule 1 of docs/decisions/0006).
 
 use loggos_protocol::ids::Offset;
+use loggos_storage::journal::Claim;
 
 use crate::entry::{self, Change};
 use crate::epochs::Epochs;
+use crate::room::Room;
 use crate::segment_list::TruncationPoint;
 use crate::{Log, LogError, Writer};
 
 impl Writer {
-    fn truncate_at(&mut self, log: &Log, point: TruncationPoint) -> Result<(), LogError> {
+    fn truncate_at(&mut self, log: &Log, room: &Room<'_>, point: TruncationPoint) -> Result<(), LogError> {
         let TruncationPoint { end, segment, position } = point;
         assert!(
             segment <= end && end <= log.log_end(),
@@ -22,9 +24,11 @@ impl Writer {
             // Before the journal has the truncation, because a copy may find the disk full.
             kept.unshare().map_err(|error| LogError::io("copy", kept.path(), error))?;
         }
-        let lsn =
-            log.commit.change(entry::change(&log.core.id, &Change::Truncate { end, segment, position }))?;
-        self.unflushed.reset(lsn, end);
+
+        let entry = entry::change(&log.core.id, &Change::Truncate { end, segment, position });
+        let lsn = room.write(vec![entry], log.core.order_after_entries())?;
+
+        self.unflushed.reset(log, lsn, end);
         log.compaction.truncated(end, log.log_start());
         log.core.lower_start(end);
         log.segments.truncate(point)?;
@@ -45,6 +49,10 @@ impl Log {
     /// # Errors
     /// `Full`, and errors that take the directory offline.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
+        self.commit.with_room(Claim::Reserve, |room| self.try_truncate_to(room, offset))
+    }
+
+    fn try_truncate_to(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
         if offset >= self.log_end() {
@@ -62,27 +70,35 @@ impl Log {
         writer.unflushed.journal_held(self);
         self.compaction.cancel_cleaning(&mut writer)?;
         let point = self.segments.truncation_point(offset.max(self.log_start()));
-        writer.truncate_at(self, point.inspect_err(|error| self.integrity.report(error))?)
+        writer.truncate_at(self, room, point.inspect_err(|error| self.integrity.report(error))?)
     }
 
     /// Empties the log and starts it at `offset`, for a follower whose leader starts elsewhere. Waits for the
     /// disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline.
+    /// `Full`, and errors that take the directory offline.
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
-        self.truncate_to(self.log_start())?;
+        self.commit.with_room(Claim::Reserve, |room| self.try_restart_at(room, offset))
+    }
+
+    /// Each of its changes leaves a valid empty log, so it can be repeated after any of them is refused.
+    fn try_restart_at(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
+        self.try_truncate_to(room, self.log_start())?;
         let mut writer = self.writer.lock();
         // An empty log can still hold deleted batches, which must not follow the restart in the journal.
         writer.unflushed.journal_held(self);
         if offset < self.log_start() {
             self.compaction.cancel_cleaning(&mut writer)?;
             let first = self.segments.read().first().map_or(offset, |first| first.base.min(offset));
-            writer.truncate_at(self, TruncationPoint { end: offset, segment: first, position: 0 })?;
+            writer.truncate_at(self, room, TruncationPoint { end: offset, segment: first, position: 0 })?;
         }
-        let lsn = self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+
+        let entry = entry::change(&self.core.id, &Change::LogStart(offset));
+        let lsn = room.write(vec![entry], self.core.order_after_entries())?;
+
         debug_assert!(self.log_start() <= offset, "replay never lowers the log start without a truncation");
-        writer.unflushed.reset(lsn, offset);
+        writer.unflushed.reset(self, lsn, offset);
         self.core.reset(offset..offset);
         writer.epochs = Epochs::default();
         self.segments.tail.lock().clear();

@@ -84,6 +84,11 @@ impl Writer {
     ) -> Result<(), LogError> {
         let header = &batch.header;
         assert_eq!(header.base_offset, log.log_end(), "{}: a batch doesn't continue the log", log.id());
+        // A marker is tiny, and lets consumers read the transaction that it ends.
+        if !header.is_control() {
+            log.commit.check_space()?;
+        }
+
         // Validation completes a producer's header, but a leader of an older version replicates headers
         // without the maximum timestamp. Undecodable records have none.
         let time = if header.has_max_timestamp() || origin == Origin::Producer {
@@ -111,7 +116,7 @@ impl Writer {
         self.changes += 1;
         log.segments.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };
-        self.unflushed.hold(written, config);
+        self.unflushed.hold(log, written, config);
         log.core.appended(header.next_offset());
         Ok(())
     }

@@ -9,12 +9,14 @@
 //! ```
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use loggos_protocol::ids::BrokerId;
+use loggos_storage::disk::is_full;
+use loggos_storage::reserve::Reserve;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -147,30 +149,50 @@ impl IdentityFiles {
     /// Records the identity that is about to be registered, so that the directory knows the incarnation even
     /// if the process ends before the registry responds.
     pub fn prepare(&self, identity: &Identity) -> Result<(), BrokerError> {
-        self.write(NEXT, identity)
+        let next = self.dir.join(NEXT);
+        let written = match self.write(NEXT, identity) {
+            // The reserve is used up, or its blocks go to those that ext4 keeps for root. The spare has one.
+            Err(error)
+                if is_full(&error)
+                    && self.file().exists()
+                    && fs::rename(self.dir.join(SPARE), &next).is_ok() =>
+            {
+                self.write(NEXT, identity)
+            }
+            written => written,
+        };
+        written.map_err(|error| BrokerError::Identity { path: next, source: error.into() })
     }
 
-    fn write(&self, name: &str, identity: &Identity) -> Result<(), BrokerError> {
+    /// Overwrites the file in place, which needs no free space.
+    fn write(&self, name: &str, identity: &Identity) -> io::Result<()> {
         let path = self.dir.join(name);
         let written = || -> io::Result<()> {
             fs::create_dir_all(&self.dir)?;
-            let mut file = File::create(&path)?;
+            let mut file = File::options().write(true).create(true).truncate(false).open(&path)?;
             let with_file_id = Identity { file: Some(FileId::of(&file.metadata()?)), ..identity.clone() };
             file.write_all(&serde_json::to_vec_pretty(&Identity {
                 crc: Some(with_file_id.checksum()),
                 ..with_file_id
             })?)?;
+            let len = file.stream_position()?;
+            file.set_len(len)?;
             file.sync_all()?;
             self.sync()
         };
-        written().map_err(|error| BrokerError::Identity { path, source: error.into() })
+        Reserve::of(&self.dir).spend_on(written)
     }
 
     /// Commits the prepared identity once it is registered: the directory is now that broker's.
     pub fn commit(&self) -> Result<(), BrokerError> {
         let path = self.dir.join(FILE);
         let committed = || -> io::Result<()> {
-            fs::rename(self.dir.join(NEXT), &path)?;
+            let spare = self.dir.join(SPARE);
+            if !spare.exists() && path.exists() && self.dir.join(NEXT).exists() {
+                // The old file's block becomes the spare's. After a crash here, a start reads the spare.
+                fs::rename(&path, spare)?;
+            }
+            Reserve::of(&self.dir).spend_on(|| fs::rename(self.dir.join(NEXT), &path))?;
             let _ = fs::remove_file(self.dir.join(REJECTED));
             self.sync()
         };

@@ -9,6 +9,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use loggos_storage::reserve::Reserve;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "session.json";
@@ -27,6 +28,7 @@ struct Record {
 #[derive(Debug)]
 pub struct PreviousSession {
     file: File,
+    reserve: Reserve,
     boot: String,
 }
 
@@ -45,7 +47,7 @@ impl PreviousSession {
         let file =
             file.inspect_err(|error| tracing::warn!(%error, path = %path.display(), "can't use the session file; a restart after a crash will wait for the old session to expire")).ok()?;
         match file.try_lock() {
-            Ok(()) => Some(Self { file, boot }),
+            Ok(()) => Some(Self { file, reserve: Reserve::of(dir), boot }),
             Err(TryLockError::WouldBlock) => None,
             Err(TryLockError::Error(error)) => {
                 tracing::debug!(%error, "the file system has no locks");
@@ -68,10 +70,12 @@ impl PreviousSession {
         let written = self.record(session).map_or_else(
             || Err(std::io::Error::other("can't read the file's metadata")),
             |record| {
-                self.file.set_len(0)?;
-                self.file.seek(SeekFrom::Start(0))?;
-                serde_json::to_writer(&mut self.file, &record)?;
-                self.file.flush()
+                self.reserve.spend_on(|| {
+                    self.file.set_len(0)?;
+                    self.file.seek(SeekFrom::Start(0))?;
+                    serde_json::to_writer(&mut self.file, &record)?;
+                    self.file.flush()
+                })
             },
         );
         if let Err(error) = written {

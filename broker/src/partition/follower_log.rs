@@ -66,7 +66,7 @@ impl FollowerLog {
 
     /// The offset up to which the leader may count on this replica.
     pub(super) fn reportable_end(&self) -> Offset {
-        let exposes_appended = self.replica.config.read().exposes_appended();
+        let exposes_appended = self.log.exposes_appended(&self.replica.config.read());
         if exposes_appended { self.log.log_end() } else { self.log.flushed_end() }
     }
 
@@ -90,11 +90,29 @@ impl FollowerLog {
         epoch: LeaderEpoch,
     ) -> Result<bool, LogError> {
         let _turn = self.follows(epoch)?;
-        let (LogId { topic, partition, .. }, end) = (self.log.id(), self.log.log_end());
         let latest = self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE);
-        match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
-            FollowerAction::Append => return Ok(true),
-            FollowerAction::Ignore => return Ok(false),
+        let action =
+            match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
+                FollowerAction::Ignore => return Ok(false),
+                // The journal had no room for the emptying that the last truncation needs.
+                FollowerAction::Append if self.log.compaction().is_truncated_into_cleaned() => {
+                    FollowerAction::CopyAnew
+                }
+                FollowerAction::Append => return Ok(true),
+                action => action,
+            };
+
+        // An action that fails may have made the first of its changes.
+        let truncated = self.truncate(action);
+        self.replica.after_truncation();
+        truncated.map(|()| false)
+    }
+
+    fn truncate(&self, action: FollowerAction) -> Result<(), LogError> {
+        let LogId { topic, partition, .. } = self.log.id();
+        let end = self.log.log_end();
+        match action {
+            FollowerAction::Append | FollowerAction::Ignore => {}
             FollowerAction::TruncateTo(offset) => {
                 if offset < self.replica.high_watermark() {
                     tracing::error!(%topic, %partition, %offset, "data loss: truncating below the high watermark to match the leader");
@@ -125,8 +143,7 @@ impl FollowerLog {
                 self.log.restart_at(offset)?;
             }
         }
-        self.replica.after_truncation();
-        Ok(false)
+        Ok(())
     }
 
     /// Updates the high watermark from the leader's.
@@ -182,8 +199,9 @@ impl FollowerLog {
             Uncertain::Start => {
                 self.copy_again_from(self.log.log_start(), epoch)?;
                 let _turn = self.follows(epoch)?;
-                self.log.restart_at(leader_start)?;
+                let restarted = self.log.restart_at(leader_start);
                 self.replica.after_truncation();
+                restarted?;
             }
         }
         self.log.repairer().trust();

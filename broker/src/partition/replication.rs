@@ -283,6 +283,12 @@ impl Replication {
         self.advance_high_watermark();
     }
 
+    /// Sets whether the next appends count before their flush. A lazy log flushes each append for a while
+    /// after its creation or a truncation.
+    pub const fn expose_appended(&mut self, exposes_appended: bool) {
+        self.policy.exposes_appended = exposes_appended;
+    }
+
     /// Our own log has flushed up to `end`.
     pub fn flushed(&mut self, end: Offset) {
         self.own_flushed = self.own_flushed.max(end);

@@ -382,7 +382,8 @@ impl Driver {
         self.route_client_outputs();
         self.membership.tick(&self.replica);
         self.policy_feed.tick(&self.replica);
-        self.storage.tick(&self.replica);
+        let upkeep = self.storage.tick(&self.replica);
+        self.feed(upkeep);
         self.expire_sessions();
         self.expire_nodes();
         if self.gauges_set.elapsed() >= GAUGES {

@@ -34,6 +34,12 @@ const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
 /// Trees with more nodes than this are digested less often than configured, so that the work per slot is
 /// constant.
 const DIGEST_NODES: usize = 1 << 16;
+/// How often the ledger's reserve is looked at, while votes are written or it is not whole.
+const RESERVE_INTERVAL: Duration = Duration::from_secs(2);
+/// About what a snapshot takes for a node beside its data.
+const NODE_BYTES: usize = 128;
+/// How long a full disk's ledger is left alone after a snapshot has failed.
+const REWRITE_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The result of work on a blocking thread.
 pub(super) enum Completion {
@@ -48,6 +54,10 @@ pub(super) enum Completion {
     /// A part of the votes was scrubbed.
     VotesScrubbed(Result<VotesScrubbed, LedgerError>),
     Digest(Digest),
+    /// The reserve was refilled as far as the disk allows.
+    ReserveKept {
+        is_whole: bool,
+    },
     /// The driver continues the panic, because it would wait for the result for ever.
     Panicked(Box<dyn Any + Send>),
 }
@@ -58,6 +68,15 @@ enum Scrub {
     /// The time and the start of the next read.
     Waiting(Instant, Option<JournalPosition>),
     Reading,
+}
+
+/// The engine writes its state again from memory, so that all older votes can be deleted.
+#[derive(Clone, Copy)]
+struct Rewrite {
+    /// The end of the votes when it began.
+    before: JournalPosition,
+    /// Whether it repairs corruption. Otherwise it lets a full disk's files of votes be reused.
+    repairs: bool,
 }
 
 /// Publishes the newest durable ticket, which covers all earlier ones. A failure is final.
@@ -75,8 +94,12 @@ pub(super) struct Storage {
     received: Option<(Slot, ConfigHistory, Tree)>,
     scrub: Scrub,
     scrub_started: Instant,
-    /// During a repair: the end of the votes at the time the corruption was found.
-    repair_before: Option<JournalPosition>,
+    rewrite: Option<Rewrite>,
+    snapshot_failed_at: Option<Instant>,
+    /// When the reserve is next looked at; `None` while that runs.
+    reserve_due: Option<Instant>,
+    /// The end of the votes when the reserve was last found whole.
+    reserve_whole_at: Option<JournalPosition>,
     digesting: bool,
     /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same
     /// slot.
@@ -99,7 +122,10 @@ impl Storage {
             received: None,
             scrub: Scrub::Idle,
             scrub_started: Instant::now(),
-            repair_before: None,
+            rewrite: None,
+            snapshot_failed_at: None,
+            reserve_due: Some(Instant::now() + RESERVE_INTERVAL),
+            reserve_whole_at: None,
             digesting: false,
             to_digest: None,
         }
@@ -190,8 +216,35 @@ Completion::Chunk(envelope)
         self.received.take_if(|received| received.0 == slot).map(|(_, configs, tree)| (configs, tree))
     }
 
-    /// Starts or continues a scrub when it is due.
-    pub fn tick(&mut self, replica: &Replica) {
+    /// Starts the upkeep that is due, and returns the event that the engine needs for it.
+    pub fn tick(&mut self, replica: &Replica) -> Option<Event> {
+        self.scrub_if_due(replica);
+        self.keep_reserve_if_due(&replica.tree);
+
+        // Ordinary snapshots release votes only after many files, and a full disk has no space for those. A
+        // witness releases its votes all the time.
+        let backs_off = self.snapshot_failed_at.is_some_and(|at| at.elapsed() < REWRITE_BACKOFF);
+        if self.rewrite.is_none() && !backs_off && !self.is_stateless() && self.ledger.take_lack_of_space() {
+            return Some(self.start_rewrite(false));
+        }
+        None
+    }
+
+    fn keep_reserve_if_due(&mut self, tree: &Tree) {
+        let now = Instant::now();
+        if self.reserve_due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+
+        if self.reserve_whole_at == Some(self.ledger.durable_end()) {
+            self.reserve_due = Some(now + RESERVE_INTERVAL);
+        } else {
+            let tree_bytes = (tree.data_bytes() + NODE_BYTES * tree.node_count()) as u64;
+            self.spawn(move |ledger| Completion::ReserveKept { is_whole: ledger.keep_reserve(tree_bytes) });
+        }
+    }
+
+    fn scrub_if_due(&mut self, replica: &Replica) {
         if matches!(self.scrub, Scrub::Idle) && self.scrub_started.elapsed() >= replica.options.scrub_every {
             self.scrub_started = Instant::now();
             self.scrub = Scrub::Waiting(self.scrub_started, None);
@@ -205,17 +258,29 @@ Completion::Chunk(envelope)
         }
     }
 
-    /// The engine has rewritten all that it needs: deletes the older data, including the corrupt part.
+    /// The engine has rewritten all that it needs: deletes the older data, including any corrupt part.
     pub fn finish_repair(&mut self, upto: Slot) {
-        let Some(position) = self.repair_before.take() else { return };
+        let Some(Rewrite { before, repairs }) = self.rewrite.take() else { return };
         let ledger = Arc::clone(&self.ledger);
-        spawn_blocking(move || match ledger.delete_before(position, upto) {
-            Ok(()) => {
-                metrics::REPAIRED.increment(1);
-                tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
-            }
-            Err(error) => {
-                tracing::error!(%error, "failed to delete corrupt ledger files; the next scrub retries")
+        let is_witness = self.is_stateless();
+
+        spawn_blocking(move || {
+            let deleted = if is_witness {
+                ledger.delete_before_as_witness(before, upto)
+            } else {
+                ledger.delete_before(before, upto)
+            };
+            match deleted {
+                Ok(()) if repairs => {
+                    metrics::REPAIRED.increment(1);
+                    tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
+                }
+                Ok(()) => tracing::warn!(
+                    "the disk is full; the ledger keeps only its newest snapshot, and reuses its files"
+                ),
+                Err(error) => {
+                    tracing::error!(%error, "failed to delete rewritten ledger files; retrying later")
+                }
             }
         });
     }
@@ -237,7 +302,19 @@ Completion::Chunk(envelope)
         completion: Completion,
     ) -> Option<Event> {
         match completion {
-            Completion::Event(event) => Some(event),
+            Completion::Event(event) => {
+                if matches!(event, Event::SnapshotNotStored { .. }) {
+                    // The next lack of space starts over. A repair ends with the next ordinary snapshot.
+                    self.rewrite.take_if(|rewrite| !rewrite.repairs);
+                    self.snapshot_failed_at = Some(Instant::now());
+                }
+                Some(event)
+            }
+            Completion::ReserveKept { is_whole } => {
+                self.reserve_due = Some(Instant::now() + RESERVE_INTERVAL);
+                self.reserve_whole_at = is_whole.then(|| self.ledger.durable_end());
+                None
+            }
             Completion::Panicked(panic) => resume_unwind(panic),
             Completion::Chunk(envelope) => {
                 links.send(&envelope);
@@ -306,11 +383,17 @@ Completion::Chunk(envelope)
 
     fn start_repair(&mut self) -> Option<Event> {
         metrics::CORRUPTION.increment(1);
-        if self.repair_before.is_some() {
+        if self.rewrite.is_some_and(|rewrite| rewrite.repairs) {
             return None;
         }
-        self.repair_before = Some(self.ledger.durable_end());
-        Some(Event::CorruptionFound)
+        Some(self.start_rewrite(true))
+    }
+
+    /// The caller feeds the event at once. That restarts a rewrite in progress, whose end would otherwise
+    /// delete votes that it has not rewritten.
+    fn start_rewrite(&mut self, repairs: bool) -> Event {
+        self.rewrite = Some(Rewrite { before: self.ledger.durable_end(), repairs });
+        Event::CorruptionFound
     }
 
     fn start_digest(&mut self) {

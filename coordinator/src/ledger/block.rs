@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable};
+use loggos_storage::reserve::Reserve;
 
 use crate::error::LedgerError;
 
@@ -26,6 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Block {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
+    reserve: Reserve,
     number: u64,
     copy_len: usize,
     /// If present, a write waits for space on a full disk until this flag is set.
@@ -45,7 +47,8 @@ impl Block {
         let io = |e: std::io::Error| LedgerError::io("open", path, &e);
         let existed = disk.exists(path).map_err(io)?;
         let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).map_err(io)?;
-        let mut block = Self { path: path.to_owned(), file, number: 0, copy_len, closed: None };
+        let reserve = Reserve::new(Arc::clone(disk), path.parent().unwrap_or(path));
+        let mut block = Self { path: path.to_owned(), file, reserve, number: 0, copy_len, closed: None };
         let length = block.file.len().map_err(io)?;
         let mut newest: Option<(u64, Vec<u8>)> = None;
         for copy in 0..2 {
@@ -95,8 +98,11 @@ impl Block {
     fn put(&self, bytes: &[u8], copy: u64) -> Result<(), LedgerError> {
         let mut warned = false;
         loop {
-            let written = self.file.write_all_at(&[IoSlice::new(bytes)], copy * self.copy_len as u64);
-            let Err(error) = written.and_then(|()| self.file.sync_data()) else { return Ok(()) };
+            let written = self.reserve.spend_on(|| {
+                self.file.write_all_at(&[IoSlice::new(bytes)], copy * self.copy_len as u64)?;
+                self.file.sync_data()
+            });
+            let Err(error) = written else { return Ok(()) };
             // Some file systems need space even to overwrite. The other copy is intact meanwhile.
             let waits = self.closed.as_ref().is_some_and(|closed| !closed.load(Ordering::Acquire));
             if !is_full(&error) || !waits {

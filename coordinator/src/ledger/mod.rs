@@ -25,11 +25,12 @@ mod tests;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::journal::{JournalError, Lsn, Scrubbed};
+use loggos_storage::reserve::{self, Reserve};
 use parking_lot::Mutex;
 
 use crate::error::LedgerError;
@@ -46,6 +47,8 @@ use votes::Votes;
 
 /// Bytes of each copy of the promise.
 const PROMISE_COPY_LEN: usize = 4096;
+/// The part of the reserve that is for a start, and for the small files.
+const RESERVE_BASE_BYTES: u64 = 2 << 20;
 /// An empty file: the directory's ensemble was replaced by a recovered one.
 const SUPERSEDED: &str = "superseded";
 
@@ -122,6 +125,9 @@ pub struct Ledger {
     votes: Votes,
     promise: Mutex<PromiseBlock>,
     snapshots: Mutex<SnapshotStore>,
+    reserve: Reserve,
+    /// The size of the newest snapshot.
+    snapshot_bytes: AtomicU64,
     queue: Mutex<WriteQueue>,
     /// Set once a write is durable that suspects no lost votes, and so holds their replacements.
     certain: Arc<AtomicBool>,
@@ -162,7 +168,13 @@ impl Ledger {
         keep: u64,
         inline: bool,
     ) -> Result<(Self, LedgerState), LedgerError> {
-        Self::open_with(disk, dir, keep, inline, votes::JOURNAL_FILE_BYTES)
+        let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, votes::JOURNAL_FILE_BYTES);
+        let (ledger, state) = Reserve::new(Arc::clone(&disk), dir).spend_on(open)?;
+        // A start must not shrink the reserve of a tree that has outgrown its snapshot.
+        if !disk.exists(&dir.join(reserve::FILE)).unwrap_or(false) {
+            ledger.keep_reserve(0);
+        }
+        Ok((ledger, state))
     }
 
     fn open_with(
@@ -172,7 +184,7 @@ impl Ledger {
         inline: bool,
         file_bytes: u64,
     ) -> Result<(Self, LedgerState), LedgerError> {
-        disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
+        disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let (block, found) = Block::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
         let (promised, marked_above) = match found {
             None => (Ballot::NONE, None),
@@ -200,6 +212,8 @@ impl Ledger {
         if !inline {
             promise.block.wait_for_space(Arc::clone(&closed));
         }
+        let reserve = Reserve::new(disk, dir);
+        let snapshot_bytes = AtomicU64::new(snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.bytes));
         let memory = LedgerState {
             promised,
             records: found.records,
@@ -210,7 +224,10 @@ impl Ledger {
         let queue = Mutex::new(WriteQueue { marked: uncertain_above.is_some(), ..WriteQueue::default() });
         let (promise, snapshots) = (Mutex::new(promise), Mutex::new(store));
         let certain = Arc::default();
-        Ok((Self { votes, promise, snapshots, queue, certain, closed, inline }, memory))
+        Ok((
+            Self { votes, promise, snapshots, reserve, snapshot_bytes, queue, certain, closed, inline },
+            memory,
+        ))
     }
 
     /// Makes a write of the engine durable, and then runs the callback. Never blocks, unless the ledger is
@@ -302,7 +319,27 @@ impl Ledger {
 
     /// Writes a snapshot and verifies it. Blocks on the disk.
     pub fn write_snapshot(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
-        self.snapshots.lock().write(slot, head, state)
+        let meta = self.reserve.spend_on(|| self.snapshots.lock().write(slot, head, state))?;
+        self.snapshot_bytes.store(meta.bytes, Ordering::Relaxed);
+        Ok(meta)
+    }
+
+    /// Refills the reserve, so that it has space for a file of votes and for two snapshots of a tree
+    /// of about `tree_bytes`. Returns whether it is whole. Blocks on the disk.
+    pub fn keep_reserve(&self, tree_bytes: u64) -> bool {
+        let bytes = if self.inline {
+            reserve::SIMULATED_BYTES
+        } else {
+            let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed).max(tree_bytes);
+            // In whole MiB, so that it seldom changes.
+            (RESERVE_BASE_BYTES + votes::JOURNAL_FILE_BYTES + 2 * snapshot_bytes) >> 20 << 20
+        };
+        self.reserve.keep(bytes).is_ok()
+    }
+
+    /// Whether the disk has had no space for a new file of votes since the last call.
+    pub fn take_lack_of_space(&self) -> bool {
+        self.votes.take_lack_of_space()
     }
 
     /// A chunk of a snapshot for a peer, with the snapshot's length. Blocks on the disk.
@@ -318,12 +355,14 @@ impl Ledger {
         total: u64,
         bytes: &[u8],
     ) -> Result<Received, LedgerError> {
-        self.snapshots.lock().receive(slot, offset, total, bytes)
+        self.reserve.spend_on(|| self.snapshots.lock().receive(slot, offset, total, bytes))
     }
 
     /// Deletes the votes up to `upto`, as far as the oldest snapshot covers them. Blocks on the disk.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
-        let Some(oldest) = self.snapshots.lock().require_oldest()? else { return Ok(()) };
+        let Some(oldest) = self.reserve.spend_on(|| self.snapshots.lock().require_oldest())? else {
+            return Ok(());
+        };
         self.votes.release(upto.min(oldest))
     }
 
@@ -350,7 +389,17 @@ impl Ledger {
     /// Deletes the votes before `position`, and the snapshots before `upto`, which need them. A newer
     /// snapshot and the later writes replace both. Blocks on the disk.
     pub fn delete_before(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
-        self.snapshots.lock().delete_before(upto)?;
+        self.reserve.spend_on(|| self.snapshots.lock().delete_before(upto))?;
+        // On a full disk the reserve has paid for the new snapshot, and gets the old one's space before
+        // another program does.
+        let _ = self.reserve.take_back(self.snapshot_bytes.load(Ordering::Relaxed));
+        self.votes.release_before(position.0)
+    }
+
+    /// Deletes a witness's votes before `position`. It has no snapshot, so a new hint must show that it may
+    /// have voted up to `upto`. Blocks on the disk.
+    pub fn delete_before_as_witness(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
+        self.append_hint(upto)?;
         self.votes.release_before(position.0)
     }
 

@@ -237,7 +237,10 @@ impl SnapshotStore {
         if offset == 0 {
             self.abort_incoming();
             let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-            self.incoming = Some((slot, self.disk.open(&temporary, mode).map_err(io)?, 0));
+            let file = self.disk.open(&temporary, mode).map_err(io)?;
+            self.incoming = Some((slot, Arc::clone(&file), 0));
+            // A full disk shows at the first chunk, which alone can be repeated with space from the reserve.
+            file.reserve(0, total.max(1)).map_err(io)?;
         }
         let Some((_, file, have)) = self.incoming.as_mut().filter(|incoming| incoming.0 == slot) else {
             return Ok(Received::Partial(0));

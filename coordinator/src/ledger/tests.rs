@@ -436,7 +436,7 @@ fn a_snapshot_that_finds_no_space_takes_none() {
     assert_eq!(files(), 1);
     disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
     assert!(ledger.write_snapshot(Slot::new(3), b"head", &[1; 10_000]).is_err());
-    assert!(piece(5, 1_000).is_err());
+    assert!(piece(5, 0).is_err());
     assert_eq!(files(), 0, "what can't become whole is gone");
     disk.set_faults(Faults::default());
     piece(5, 0).expect("there is space again");
@@ -458,6 +458,17 @@ fn a_witness_knows_after_a_crash_which_votes_it_released() {
     drop(ledger);
     let (_, memory) = open(&disk).expect("a healthy disk");
     assert_eq!(memory.chosen_upto, Slot::new(4));
+}
+
+#[test]
+fn a_witness_knows_after_a_repair_which_votes_it_deleted() {
+    let disk = SimDisk::new(7, Faults::default());
+    let (ledger, _) = open(&disk).expect("a healthy disk");
+    assert!(Model::default().persist(&ledger, accepted(4)));
+
+    ledger.delete_before_as_witness(ledger.durable_end(), Slot::new(4)).expect("a healthy disk");
+    drop(ledger);
+    assert_eq!(open(&disk).expect("a healthy disk").1.chosen_upto, Slot::new(4));
 }
 
 #[test]

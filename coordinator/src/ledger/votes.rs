@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use loggos_storage::disk::{Disk, OpenMode, is_unreadable};
 use loggos_storage::journal::{Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Scrubbed, Space};
+use loggos_storage::reserve::Reserve;
 use parking_lot::Mutex;
 
 use crate::error::LedgerError;
@@ -102,7 +103,8 @@ impl Votes {
         found.uncertain_above.map_or(Ok(()), record_loss)?;
         let release_points = Arc::new(Mutex::new(release_points));
         let released = Mutex::new(from.unwrap_or_default());
-        let votes = Self { journal: resume()?, release_points, released, disk, dir: dir.to_owned() };
+        let journal = resume(Some(Reserve::new(Arc::clone(&disk), dir)))?;
+        let votes = Self { journal, release_points, released, disk, dir: dir.to_owned() };
         votes.repair_release();
         Ok((votes, found))
     }
@@ -180,6 +182,11 @@ impl Votes {
             self.journal.release_before(lsn);
         }
         Ok(())
+    }
+
+    /// Whether the disk has had no space for a new file since the last call.
+    pub fn take_lack_of_space(&self) -> bool {
+        self.journal.take_lack_of_space()
     }
 
     /// The end of the durable records.
@@ -320,5 +327,7 @@ fn write_release(disk: &Arc<dyn Disk>, dir: &Path, lsn: Lsn) -> Result<(), Ledge
         disk.rename(&aside, &path)?;
         disk.sync_dir(dir)
     };
-    write().map_err(|e: std::io::Error| LedgerError::io("write", &path, &e))
+    Reserve::new(Arc::clone(disk), dir)
+        .spend_on(write)
+        .map_err(|e: std::io::Error| LedgerError::io("write", &path, &e))
 }

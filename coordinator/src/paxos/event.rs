@@ -91,7 +91,8 @@ pub enum Event {
         /// The last slot that it would have covered.
         slot: Slot,
     },
-    /// A part of the ledger or of a snapshot is corrupt. Completed by `Repaired`.
+    /// A part of the ledger or of a snapshot is corrupt, or a full disk needs their space. Completed by
+    /// `Repaired`.
     CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
     Digest(Digest),

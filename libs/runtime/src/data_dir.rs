@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 use loggos_storage::disk::{Disk, FsDisk};
+use loggos_storage::reserve::Reserve;
 use serde::{Deserialize, Serialize};
 
 /// The file in which a running server records its addresses.
@@ -48,7 +49,7 @@ pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError
     if dir.join(IMPORT_IN_PROGRESS).exists() {
         return Err(ClaimError::UnfinishedImport(dir.to_owned()));
     }
-    FsDisk.create_dir_all(dir).map_err(|error| ClaimError::Create(dir.to_owned(), error))?;
+    FsDisk.create_dir_durably(dir).map_err(|error| ClaimError::Create(dir.to_owned(), error))?;
     let lock = FsDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => ClaimError::InUse(dir.to_owned()),
         _ => ClaimError::NotWritable(dir.to_owned(), error),
@@ -59,11 +60,17 @@ pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError
         }
         Some(Format { format, .. }) if format == FORMAT.0 => {}
         // A server must start on a full disk, so that topics can be deleted.
-        _ => write_format(dir).unwrap_or_else(|error| {
+        _ => spend_reserves_on(dir, || write_format(dir)).unwrap_or_else(|error| {
             tracing::warn!(%error, "can't record the data directory's format; retrying at the next start");
         }),
     }
     Ok(lock)
+}
+
+/// Runs a write that a start needs. On a full disk it may spend the reserve of either role.
+pub fn spend_reserves_on(dir: &Path, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    let [broker, coordinator] = ["broker", "coordinator"].map(|role| Reserve::of(&dir.join(role)));
+    coordinator.spend_on(|| broker.spend_on(&mut write))
 }
 
 fn with_checksum(line: &str) -> String {

@@ -10,6 +10,7 @@
 //! | [`buffer`] | reused memory for large requests and journal writes |
 //! | [`contention`] | the journals' share of the disk, and background reads in small steps |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
+//! | [`reserve`] | space that is kept for the writes that end a full disk |
 //! | [`space`] | the size and the free space of a file system |
 //! | `writeback` | writes the page cache back early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
@@ -22,6 +23,7 @@ pub mod disk;
 pub mod disk_sim;
 pub mod journal;
 pub mod probe;
+pub mod reserve;
 pub mod space;
 pub mod staging;
 pub mod write_behind;

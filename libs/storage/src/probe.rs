@@ -124,7 +124,12 @@ pub struct WriteProbe(Arc<dyn DiskFile>);
 impl WriteProbe {
     /// Creates one in `dir`.
     pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        create_unlinked(disk, &dir.join("write-probe")).map(Self)
+        Self::create_at(disk, &dir.join("write-probe"))
+    }
+
+    /// Creates one by way of `path`, which no other thread may use meanwhile.
+    pub(crate) fn create_at(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        create_unlinked(disk, path).map(Self)
     }
 
     /// Writes the page durably.

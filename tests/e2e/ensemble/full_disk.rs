@@ -1,8 +1,9 @@
-//! A coordinator whose disk is full: it can't vote, steps down, loses nothing, and resumes by itself when
-//! there is space. On a loop device, as root.
+//! A coordinator whose disk is full reuses its files. Once its tree outgrows the reserve it can't vote, steps
+//! down, loses nothing, and resumes by itself when there is space. On a loop device, as root.
 
-use loggos_harness::{Ensemble, Node, eventually, free_port, is_root, loggos_ok};
+use loggos_harness::{DEADLINE, Ensemble, Node, Server, eventually, free_port, is_root, loggos_ok};
 use tempfile::TempDir;
+use zookeeper_client::{Acls, CreateMode, CreateOptions};
 
 use crate::support::disk_image::Image;
 use crate::support::tree_client::{Writer, check, connect};
@@ -12,6 +13,7 @@ const IMAGE_MIB: u64 = 160;
 /// A value near the limit of a frame, and more of them than fit into the files that are there already.
 static VALUE: [u8; 500_000] = [b'x'; 500_000];
 const VALUES: usize = 400;
+const PERSISTENT: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_whose_disk_is_full_steps_down_and_resumes_when_there_is_space() {
@@ -37,7 +39,8 @@ async fn a_server_whose_disk_is_full_steps_down_and_resumes_when_there_is_space(
     let client = connect(&others).await;
     let mut left = VALUES;
     while left > 0 && ensemble.nodes[0].mode() == "leader" {
-        client.set_data("/full", &VALUE, None).await.expect("a follower keeps its clients over a fail-over");
+        let created = client.create(&format!("/large-{left}"), &VALUE, &PERSISTENT).await;
+        created.expect("a follower keeps its clients over a fail-over");
         left -= 1;
     }
     assert!(left > 0, "who can't write can't lead");
@@ -48,4 +51,27 @@ async fn a_server_whose_disk_is_full_steps_down_and_resumes_when_there_is_space(
     eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);
     ensemble.wait_for_agreement();
     check(&ensemble, "/full", &written).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_takes_more_votes_than_its_reserve_holds() {
+    let Some(image) = Image::new(IMAGE_MIB) else { return };
+    let mut server = Server::start_in(&image.path().join("data"), &[]);
+    let address = server.addresses().coordinator.expect("a coordinator").to_string();
+    let client = connect(&address).await;
+    client.create("/value", &[], &PERSISTENT).await.expect("created");
+
+    image.fill();
+    let writes = 600;
+    for _ in 0..writes {
+        let written =
+            tokio::time::timeout(DEADLINE, client.set_data("/value", &VALUE[..100_000], None)).await;
+        written.expect("the ledger doesn't wait for space").expect("written");
+    }
+
+    server.kill();
+    image.fill();
+    server.restart();
+    let (_, stat) = connect(&address).await.get_data("/value").await.expect("it is there");
+    assert_eq!(stat.version, writes);
 }

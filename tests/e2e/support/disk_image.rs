@@ -1,4 +1,5 @@
-//! An ext4 image on a loop device, for power cuts and full disks. Needs root.
+//! An ext4 image on a loop device, for power cuts and full disks. Needs root. With
+//! `LOGGOS_FILE_SYSTEM=xfs` it is XFS.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,10 +10,11 @@ use tempfile::TempDir;
 
 use crate::support::produce_load::read_numbers;
 
-/// A file with an ext4 file system in it, mounted by loop device.
+/// A file with a file system in it, mounted by loop device.
 pub struct Image {
     file: PathBuf,
     mount: PathBuf,
+    options: &'static str,
     _dir: TempDir,
 }
 
@@ -24,21 +26,29 @@ impl Image {
         }
         let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
         let file = dir.path().join("disk.img");
+        let is_xfs = std::env::var("LOGGOS_FILE_SYSTEM").is_ok_and(|name| name == "xfs");
+        // XFS has a least size, and takes 64 MiB of it for its own log.
+        let mib = if is_xfs { (mib + 64).max(300) } else { mib };
         let made = std::fs::File::create(&file).and_then(|image| image.set_len(mib << 20));
         made.expect("a sparse file");
+        if is_xfs {
+            run(Command::new("mkfs.xfs").arg("-q").arg(&file));
+            // A snapshot has the UUID of its source.
+            return Self::mount(dir, file, "loop,nouuid");
+        }
         run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&file));
-        Self::mount(dir, file)
+        Self::mount(dir, file, "loop")
     }
 
-    fn mount(dir: TempDir, file: PathBuf) -> Option<Self> {
+    fn mount(dir: TempDir, file: PathBuf, options: &'static str) -> Option<Self> {
         let mount = dir.path().join("mnt");
         std::fs::create_dir(&mount).expect("a mount point");
-        let mounted = Command::new("mount").args(["-o", "loop"]).arg(&file).arg(&mount).status();
+        let mounted = Command::new("mount").args(["-o", options]).arg(&file).arg(&mount).status();
         if !mounted.is_ok_and(|status| status.success()) {
             skip!("this machine mounts no loop devices");
             return None;
         }
-        Some(Self { file, mount, _dir: dir })
+        Some(Self { file, mount, options, _dir: dir })
     }
 
     /// A copy of the disk at this instant, mounted elsewhere: the state after a power cut.
@@ -46,14 +56,16 @@ impl Image {
         let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
         let file = dir.path().join("disk.img");
         run(Command::new("cp").arg("--sparse=always").arg(&self.file).arg(&file));
-        Self::mount(dir, file)
+        Self::mount(dir, file, self.options)
     }
 
     /// Fills all free space.
     pub fn fill(&self) {
-        let ballast = std::fs::File::create(self.ballast()).expect("a file");
-        let (mut at, mut piece) = (0, 64 << 20);
-        while piece >= 4096 {
+        let ballast =
+            std::fs::File::options().create(true).append(true).open(self.ballast()).expect("a file");
+        let mut at = ballast.metadata().expect("its length").len();
+        let mut piece = 64 << 20;
+        while piece >= 1024 {
             let flags = rustix::fs::FallocateFlags::empty();
             match rustix::fs::fallocate(&ballast, flags, at, piece) {
                 Ok(()) => at += piece,
@@ -61,6 +73,11 @@ impl Image {
             }
         }
         let _ = ballast.sync_all();
+    }
+
+    pub fn free_bytes(&self) -> u64 {
+        let space = loggos_storage::space::disk_space(&self.mount).expect("it is mounted");
+        space.total - space.used
     }
 
     /// Frees that space.

@@ -7,6 +7,7 @@
 //! | `configs` | Changes of configs, and the checks across their keys |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
 //! | `defaults` | A new topic's defaults; replicas that are added later |
+//! | `deleted_topics` | The last deletions, for brokers that have missed them |
 //! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `upgrade` | What waits until all brokers support it |
 //! | `schemas` | What protects a writable `_schemas` (pure) |
@@ -18,6 +19,7 @@ mod active;
 mod balance;
 mod configs;
 mod defaults;
+mod deleted_topics;
 mod durability;
 pub mod election;
 mod moves;
@@ -279,7 +281,15 @@ impl Admin {
     /// Deletes the topic of this name, if it has this id or none is given.
     #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
+        // A view that lags names an earlier topic of this name, which is deleted as well.
+        let known_id = id.or_else(|| self.metadata.view().topics.get(name).map(|topic| topic.id));
         self.registry.mark_deleted(name, id).await?;
+        if let Some(id) = known_id
+            && let Err(error) = self.record_deletion(id).await
+        {
+            tracing::warn!(topic = %name, %error, "can't record a deletion; absent brokers keep the records for seven days");
+        }
+
         for _ in 0..ATTEMPTS {
             let fence = self.registry.current_fence().await?;
             match self.registry.delete_topic(name, &fence).await {

@@ -12,7 +12,7 @@ use crate::checkpoint::Checkpoint;
 use crate::entry::Replica;
 use crate::file_system_sync::FileSystemSync;
 use crate::segment::Segment;
-use crate::{Log, LogError, Recorded, replay_fence};
+use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 
 /// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
@@ -31,6 +31,17 @@ impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
         // Serialized, so that an older checkpoint can't replace one for which the journal was released.
         let _checkpointing = self.checkpointing.lock();
+
+        // Logs that aren't recorded yet are retried, unless the disk has failed.
+        let written = self.commit.reserve.spend_on(|| self.try_checkpoint());
+        match &written {
+            Ok(()) => self.keep_reserve(),
+            Err(error) => self.commit.note(error),
+        }
+        written
+    }
+
+    fn try_checkpoint(&self) -> Result<(), LogError> {
         let logs: Vec<_> = self.logs.read().values().cloned().collect();
         for log in &logs {
             if log.failure().is_none() && log.producers.lock().needs_rebuild() {
@@ -44,8 +55,7 @@ impl Inner {
             let _structure = self.structure.lock();
             (self.commit.journal().durable_end(), self.capture())
         };
-        // Logs that aren't recorded yet are retried, unless the disk has failed.
-        self.write_checkpoint(lsn, logs).inspect_err(|error| self.commit.note(error))
+        self.write_checkpoint(lsn, logs)
     }
 
     /// The current state of the logs that have changed.
@@ -109,7 +119,7 @@ impl Inner {
             log.compaction.checkpointed(&now);
             // Only now: after a failed write, the next checkpoint must treat these logs as changed.
             let mut recorded = self.recorded.lock();
-            if self.logs.read().contains_key(&log.id().replica()) {
+            if self.has_log(&log) {
                 recorded.insert(log.id().replica(), now);
             }
         }
@@ -169,10 +179,18 @@ impl Inner {
     pub(super) fn journal_used(&self) -> f64 {
         let journal = self.commit.journal();
         let used = journal.durable_end().position().saturating_sub(journal.released().position());
-        used as f64 / self.options.journal_bytes as f64
+        used as f64 / journal.capacity_bytes() as f64
     }
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {
+        if is_new
+            && let Err(error) =
+                replica_dir::sync_identity(self.disk.as_ref(), &log.core.dir, log.id(), || self.has_log(log))
+            && !needs_no_sync(log, &error)
+        {
+            return Err(LogError::io("sync replica.json in", &log.core.dir, error));
+        }
+
         let is_named = for_each_dirty(log, Segment::sync)?.contains(&true);
         if let Err(error) = log.producers.write_snapshot()
             && !needs_no_sync(log, &error)

@@ -84,8 +84,10 @@ impl LogDir {
         let (mut unrecorded, due): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|replica| inner.logs.read().contains_key(replica));
         let recovered = parallel::map(due, inner.options.inline, |replica| {
-            let record = inner.recorded.lock()[&replica].record.clone();
-            recovery::recover(&inner.files, &inner.path, record, (inner.clock)())
+            inner.commit.reserve.spend_on(|| {
+                let record = inner.recorded.lock()[&replica].record.clone();
+                recovery::recover(&inner.files, &inner.path, record, (inner.clock)())
+            })
         });
         let mut failure = None;
         for (log, needs_checkpoint) in recovered.filter_map(|one| {

@@ -5,6 +5,7 @@
 //! <dir>/lock          held by the process
 //! <dir>/journal/      storage::journal's files, and the replay fence
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
+//! <dir>/reserve       space for deletions, checkpoints and a start on a full disk
 //! <dir>/cache/        copies of the tier's parts; removed at a start
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
@@ -30,7 +31,8 @@ use std::time::Duration;
 
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::Disk;
-use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
+use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Space};
+use loggos_storage::reserve::Reserve;
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::checkpoint::{self, Checkpoint};
@@ -38,6 +40,7 @@ use crate::commit::{Backpressure, Commit, JournalMode};
 use crate::entry::Replica;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
+use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
 use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 pub use probing::DiskStatus;
@@ -51,7 +54,7 @@ loggos_metrics::declare! {
 }
 
 const JOURNAL: &str = "journal";
-/// A journal is written in so many files at least, so that a small ring has small ones.
+/// A new journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
 const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -104,14 +107,14 @@ struct Inner {
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
     /// Held while replicas are created or deleted, and while a checkpoint captures them. It has the newest
     /// incarnation of any replica.
-    structure: Mutex<u64>,
+    structure: CheckpointLock<u64>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
     deferred: deferred::Deferred,
     /// The logs whose directories recovery has left as the last checkpoint synced them.
     untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is written.
-    checkpointing: Mutex<()>,
+    checkpointing: CheckpointLock<()>,
     remover: Arc<remover::Remover>,
     probing: probing::Probing,
     stop: Mutex<bool>,
@@ -131,8 +134,22 @@ impl LogDir {
         options: LogDirOptions,
         clock: fn() -> Timestamp,
     ) -> Result<Self, LogError> {
+        // An attempt that finds the disk full leaves no more than a crash at that step would.
+        let reserve = Reserve::new(Arc::clone(&disk), path);
+        let dir = reserve.spend_on(|| Self::try_open(Arc::clone(&disk), path, &reserve, options, clock))?;
+        dir.inner.keep_reserve();
+        Ok(dir)
+    }
+
+    fn try_open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        reserve: &Reserve,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
         let failed = |what| move |error| LogError::io(what, path, error);
-        disk.create_dir_all(path).map_err(failed("make"))?;
+        disk.create_dir_durably(path).map_err(failed("make"))?;
         let lock = disk.lock(&path.join("lock")).map_err(failed("lock"))?;
         let fence = match replay_fence::read(disk.as_ref(), &path.join(JOURNAL)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -147,11 +164,11 @@ impl LogDir {
         let fence = fence.unwrap_or_default();
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
-        let journal = replay_journal(&disk, path, options, from, &mut recovery)?;
+        let journal = replay_journal(&disk, path, reserve, options, from, &mut recovery)?;
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
         }
-        let commit = Arc::new(Commit::new(journal, fence, &options)?);
+        let commit = Arc::new(Commit::new(path, journal, reserve.clone(), fence, &options)?);
         if commit.journal().durable_end() > Lsn::default() {
             // The last process may have ended before an erasure.
             commit.erasure.request();
@@ -161,7 +178,7 @@ impl LogDir {
         let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
         let inner = Arc::new(Inner {
             remover: remover::Remover::new(Arc::clone(&disk)),
-            structure: Mutex::new(incarnations.max().unwrap_or(0)),
+            structure: CheckpointLock::new(incarnations.max().unwrap_or(0)),
             disk,
             files,
             path: path.to_owned(),
@@ -171,7 +188,7 @@ impl LogDir {
             deferred: deferred::Deferred::new(&deferred),
             recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
-            checkpointing: Mutex::new(()),
+            checkpointing: CheckpointLock::new(()),
             probing: probing::Probing::default(),
             stop: Mutex::new(false),
             wake: Condvar::new(),
@@ -327,51 +344,50 @@ fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<F
 fn replay_journal(
     disk: &Arc<dyn Disk>,
     path: &Path,
+    reserve: &Reserve,
     options: LogDirOptions,
     from: Option<Lsn>,
     recovery: &mut Recovery,
 ) -> Result<Journal, LogError> {
-    let journal = match open_journal(disk, path, options, from, &mut |replayed| recovery.replay(replayed)) {
-        Err(LogError::Journal(error @ JournalError::Id { .. })) => {
+    let dir = path.join(JOURNAL);
+    let replay = |recovery: &mut Recovery| {
+        Journal::replay(Arc::clone(disk), &dir, journal_options(options), from, &mut |replayed| {
+            recovery.replay(replayed)
+        })
+    };
+    let resume = match replay(recovery) {
+        Err(error @ JournalError::Id { .. }) => {
             tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
             recovery.lose_entries()?;
-            replica_dir::move_aside(disk.as_ref(), &path.join(JOURNAL))
+            replica_dir::move_aside(disk.as_ref(), &dir)
                 .map_err(|error| LogError::io("set aside the journal of", path, error))?;
-            open_journal(disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
+            replay(recovery)?
         }
-        opened => opened?,
+        replayed => replayed?,
     };
-    if recovery.is_newer {
-        journal.close();
-        return Err(LogError::NewerFormat { path: path.join(JOURNAL) });
-    }
-    Ok(journal)
-}
+    recovery.check_replay(&dir)?;
 
-fn open_journal(
-    disk: &Arc<dyn Disk>,
-    path: &Path,
-    options: LogDirOptions,
-    from: Option<Lsn>,
-    visit: &mut dyn FnMut(Replayed),
-) -> Result<Journal, LogError> {
-    // A simulation writes only small entries, and copies every file at a crash.
-    let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
-    let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
-    let journal_options = JournalOptions {
-        space: Space::Ring { bytes: options.journal_bytes },
-        file_bytes,
-        group_bytes_max: GROUP_BYTES_MAX,
-        inline: options.inline,
-        ..JournalOptions::default()
-    };
-    let journal = Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?;
-    let (sizes, times) = (JOURNAL_ENTRIES.handle(), JOURNAL_WRITE_SECONDS.handle());
+    let journal = resume(Some(reserve.clone()))?;
+    let sizes = JOURNAL_ENTRIES.handle();
+    let times = JOURNAL_WRITE_SECONDS.handle();
     journal.observe(Box::new(move |entries, took| {
         sizes.record(entries as f64);
         times.record(took);
     }));
     Ok(journal)
+}
+
+fn journal_options(options: LogDirOptions) -> JournalOptions {
+    // A simulation writes only small entries, and copies every file at a crash.
+    let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
+    let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
+    JournalOptions {
+        space: Space::Ring { bytes: options.journal_bytes },
+        file_bytes,
+        group_bytes_max: GROUP_BYTES_MAX,
+        inline: options.inline,
+        ..JournalOptions::default()
+    }
 }
 
 impl Drop for LogDir {
@@ -390,6 +406,7 @@ mod tests {
     };
     use loggos_storage::disk::FsDisk;
     use loggos_storage::disk_sim::{Faults, SimDisk};
+    use loggos_storage::journal::{Claim, Order, Replayed};
 
     fn records(count: usize) -> Batch {
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -566,7 +583,14 @@ mod tests {
                 Replayed::Group { entries, .. } => groups.push(entries.len()),
                 Replayed::Corruption { .. } => panic!("the journal is corrupt"),
             };
-            open_journal(&copy, path, dir.inner.options, Some(from), &mut count).expect("replayed");
+            Journal::open(
+                copy,
+                &path.join(JOURNAL),
+                journal_options(dir.inner.options),
+                Some(from),
+                &mut count,
+            )
+            .expect("replayed");
             assert_eq!(groups, [100]);
             let disk = disk.after_crash(2, Faults::default());
             assert_eq!(open(&disk).logs().len(), 1);
@@ -578,12 +602,21 @@ mod tests {
     fn a_journal_entry_of_a_newer_version_is_not_taken_for_corruption() {
         let (disk, dir, _) = with_a_log();
         let entry = loggos_storage::journal::Entry { head: vec![200; 50], body: Default::default() };
-        dir.inner.commit.changes(vec![entry]).expect("journalled");
+        dir.inner.commit.journal().change(vec![entry], Claim::Ordinary, Order::Last).expect("journalled");
         let disk = disk.after_crash(1, Faults::default());
         for _ in 0..2 {
             let opened = LogDir::open(Arc::new(disk.clone()), dir.path(), dir.inner.options, dir.inner.clock);
             assert!(matches!(opened, Err(LogError::NewerFormat { .. })));
             assert!(!disk.exists(Path::new("/data/suspect")).expect("a directory"));
         }
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "room is taken before the locks")]
+    fn a_change_under_a_lock_of_the_checkpoint_is_a_bug_even_if_there_is_room() {
+        let (_disk, dir, log) = with_a_log();
+        let _structure = dir.inner.structure.lock();
+        let _ = log.truncate_to(Offset::ZERO);
     }
 }

@@ -1,16 +1,22 @@
-//! The health of a log directory's disk, and the probe that tests a disk which nothing else writes to.
+//! The health of a log directory's disk and its space: the probe that tests a disk which nothing else writes
+//! to, and the size of the reserve.
 
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use loggos_storage::disk::{OpenMode, is_full};
 use loggos_storage::journal::Lsn;
 use loggos_storage::probe::{self, WriteProbe};
+use loggos_storage::reserve;
 use parking_lot::Mutex;
 
-use super::LogDir;
-use crate::LogError;
+use super::{Inner, LogDir};
+use crate::{LogError, checkpoint};
 
-/// A full disk has space again when this much is free: a journal file's worth.
-const SPACE_BYTES: u64 = 16 << 20;
+/// The part of the reserve that is for a start, and for the indexes that a checkpoint or retention writes.
+const RESERVE_BASE_BYTES: u64 = 4 << 20;
+/// Each log may need a block for its index or its producer state.
+const RESERVE_BYTES_PER_LOG: u64 = 4 << 10;
 
 /// The state of a log directory's writes at one moment.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +42,39 @@ pub(super) struct Probing {
     steps: AtomicU64,
 }
 
+impl Inner {
+    /// Refills the reserve, and adapts it to the logs. The disk counts as full if it has no space for that.
+    pub(super) fn keep_reserve(&self) {
+        match self.resize_reserve() {
+            Ok(()) => {}
+            Err(error) if is_full(&error) => self.commit.note(&self.commit.full_error()),
+            Err(error) => {
+                tracing::warn!(%error, "can't keep the reserve for a full disk; retrying at the next checkpoint")
+            }
+        }
+    }
+
+    /// The reserve has space for a journal file and for a checkpoint, even one of twice the last one's size.
+    fn resize_reserve(&self) -> io::Result<()> {
+        if self.options.inline {
+            return self.commit.reserve.keep(reserve::SIMULATED_BYTES);
+        }
+
+        let mode = OpenMode { read_only: true, ..OpenMode::default() };
+        let last_checkpoint = self.disk.open(&self.path.join(checkpoint::FILE), mode);
+        let checkpoint_bytes = last_checkpoint.and_then(|file| file.len()).unwrap_or(0);
+        let deferred_logs = self.deferred.replicas.read().len();
+        let logs = (deferred_logs + self.logs.read().len()) as u64;
+
+        let bytes = RESERVE_BASE_BYTES
+            + self.commit.journal().file_bytes()
+            + 2 * checkpoint_bytes
+            + RESERVE_BYTES_PER_LOG * logs;
+        // In whole MiB, so that it seldom changes.
+        self.commit.reserve.keep(bytes >> 20 << 20)
+    }
+}
+
 impl LogDir {
     /// Takes no lock that is held during I/O, so it returns even if the disk hangs.
     pub fn disk_status(&self) -> DiskStatus {
@@ -43,7 +82,7 @@ impl LogDir {
         let probe = Some(self.inner.probing.steps.load(Ordering::Acquire)).filter(|steps| steps % 2 == 1);
         DiskStatus {
             failure: commit.failure(),
-            is_full: commit.is_full.load(Ordering::Acquire),
+            is_full: commit.is_full(),
             waits_for_space: journal.waits_for_space(),
             journal_end: journal.durable_end(),
             waits: [journal.waits_at().map(Lsn::position), commit.syncs().waits_at(), probe],
@@ -61,12 +100,13 @@ impl LogDir {
         let probed = file.and_then(|file| {
             let file = kept.insert(file);
             if needs_space {
-                file.check_space(SPACE_BYTES)?;
+                file.check_space(reserve::HEADROOM_BYTES)?;
+                inner.resize_reserve()?;
             }
             file.write()
         });
         match probed {
-            Ok(()) if needs_space => inner.commit.is_full.store(false, Ordering::Release),
+            Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}
             Err(error) => inner.commit.note(&LogError::io("write a probe in", &inner.path, error)),
         }

@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+use loggos_storage::journal::{Claim, Order};
 
 use super::{Inner, LogDir};
 use crate::entry::{self, Change, Replica};
+use crate::room::Room;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
-/// The most logs that one journal write deletes: their entries fill half of the smallest journal file.
-const DELETED_AT_ONCE: usize = 10_000;
+/// The most logs that one journal write deletes: their entries fit the reserve of the smallest file.
+const DELETED_AT_ONCE: usize = 2000;
 
 impl LogDir {
     /// All but the [deferred](Self::deferred) ones.
@@ -49,7 +51,18 @@ impl LogDir {
         requested: &[(TopicId, TopicName, PartitionId)],
         config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
+        self.inner.commit.with_room(Claim::Ordinary, |room| self.try_create(room, requested, config))
+    }
+
+    fn try_create(
+        &self,
+        room: &Room<'_>,
+        requested: &[(TopicId, TopicName, PartitionId)],
+        config: &TopicConfig,
+    ) -> Result<Vec<Arc<Log>>, LogError> {
         let inner = &self.inner;
+        inner.commit.check_space()?;
+
         let mut incarnation = inner.structure.lock();
         *incarnation = (*incarnation).max((inner.clock)().raw().unsigned_abs());
         let mut made = Vec::with_capacity(requested.len());
@@ -79,7 +92,8 @@ impl LogDir {
             made.push(id);
         }
         if !entries.is_empty() {
-            inner.commit.changes(entries)?;
+            // No entry in the queue concerns these logs.
+            room.write(entries, Order::First)?;
         }
         let (mut logs, config) = (Vec::with_capacity(made.len()), Arc::new(config.clone()));
         for id in made {
@@ -109,40 +123,59 @@ impl LogDir {
     /// their files are removed in the background. Waits for the disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline. The logs are closed then.
+    /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
+    /// closed then.
     pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
-        let inner = &self.inner;
         logs.iter().for_each(|log| log.core.close());
         for logs in logs.chunks(DELETED_AT_ONCE) {
-            let _structure = inner.structure.lock();
-            // A swap in progress must not continue in the directory of a new topic of this name.
-            logs.iter().try_for_each(|log| log.segments.lock_files().map(drop))?;
-            inner
-                .commit
-                .changes(logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect())?;
-            inner.commit.erasure.request();
-            let mut renamed = Vec::with_capacity(logs.len());
-            for log in logs {
-                assert!(log.is_closed(), "a deleted log takes no appends");
-                inner.logs.write().remove(&log.id().replica());
-                inner.recorded.lock().remove(&log.id().replica());
-                match replica_dir::mark_deleted(inner.disk.as_ref(), &log.core.dir) {
-                    Ok(path) => renamed.extend(path),
-                    Err(error) => {
-                        let (topic, partition, dir) =
-                            (&log.id().topic, log.id().partition, log.core.dir.display());
-                        tracing::error!(%topic, %partition, %dir, %error, "can't remove a deleted replica's directory; retrying");
-                        inner.remover.failed.lock().push(log.core.dir.clone());
-                    }
-                }
-            }
-            inner.remover.remove(renamed, inner.options.inline);
+            self.inner.commit.with_room(Claim::Reserve, |room| self.inner.try_delete(room, logs))?;
         }
         Ok(())
     }
 }
 
 impl Inner {
+    fn try_delete(&self, room: &Room<'_>, logs: &[Arc<Log>]) -> Result<(), LogError> {
+        let _structure = self.structure.lock();
+        // The path of a log that an earlier call has deleted may belong to a new topic by now.
+        let logs: Vec<_> = logs.iter().filter(|log| self.has_log(log)).collect();
+        if logs.is_empty() {
+            return Ok(());
+        }
+
+        // A swap in progress must not continue in the directory of a new topic of this name.
+        logs.iter().try_for_each(|log| log.segments.lock_files().map(drop))?;
+
+        // The deletion may overtake the logs' appends, because a replay skips the entries of unknown logs.
+        let entries = logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect();
+        room.write(entries, Order::First)?;
+        self.commit.erasure.request();
+
+        let mut renamed = Vec::with_capacity(logs.len());
+        for log in logs {
+            assert!(log.is_closed(), "a deleted log takes no appends");
+            self.logs.write().remove(&log.id().replica());
+            self.recorded.lock().remove(&log.id().replica());
+
+            let dir = &log.core.dir;
+            match self.commit.reserve.spend_on(|| replica_dir::mark_deleted(self.disk.as_ref(), dir)) {
+                Ok(path) => renamed.extend(path),
+                Err(error) => {
+                    let LogId { topic, partition, .. } = log.id();
+                    tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't remove a deleted replica's directory; retrying");
+                    self.remover.failed.lock().push(dir.clone());
+                }
+            }
+        }
+        self.remover.remove(renamed, self.options.inline);
+        Ok(())
+    }
+
+    /// False once `log` is deleted, which is before its directory is renamed.
+    pub(super) fn has_log(&self, log: &Log) -> bool {
+        self.logs.read().contains_key(&log.id().replica())
+    }
+
     /// Removes what an older topic of this name left at a new log's path. The paths of `closed` logs are yet
     /// to be moved or removed, with whatever lies there.
     fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {

@@ -22,7 +22,8 @@ impl Inner {
         let bytes: u64 = tails.iter().map(Tail::bytes).sum();
         let replayed = self.logs.read().len().saturating_sub(self.untouched.len());
         // No checkpoint would free space for an append that waits.
-        let fits = bytes <= TAIL_BYTES_MAX.min(self.options.journal_bytes / 16) && self.journal_used() < 0.6;
+        let fits = bytes <= TAIL_BYTES_MAX.min(self.commit.journal().capacity_bytes() / 16)
+            && self.journal_used() < 0.6;
         if !fits || !self.are_many(replayed) || self.sync_journal().is_err() {
             return Ok(false);
         }
@@ -37,16 +38,16 @@ impl Inner {
             self.commit.journal_batches(&log.core, batches);
         }
         if !tails.is_empty() {
-            self.commit.changes(Vec::new())?;
+            self.commit.drain_journal()?;
         }
         Ok(tails.iter().all(|tail| tail.log.failure().is_none()))
     }
 
-    /// On a full disk the journal would wait for space, and the start with it.
+    /// On a full disk the journal would refuse the tails, while a checkpoint has the reserve.
     fn check_space(&self) -> io::Result<()> {
         let path = self.path.join(checkpoint::TEMPORARY_FILE);
         let file = self.disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let reserved = file.reserve(0, (self.options.journal_bytes / 4).min(4 * TAIL_BYTES_MAX));
+        let reserved = file.reserve(0, (self.commit.journal().capacity_bytes() / 4).min(4 * TAIL_BYTES_MAX));
         self.disk.remove_file(&path).and(reserved)
     }
 

@@ -39,7 +39,7 @@ impl Inner {
         for (log, writer) in logs.iter().zip(&mut writers) {
             writer.unflushed.journal_held(log);
         }
-        self.commit.changes(Vec::new())?;
+        self.commit.drain_journal()?;
         let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
         for log in logs {
             let segments = log.segments.read();

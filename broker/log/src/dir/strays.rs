@@ -3,12 +3,13 @@
 //! `stray/<time>/<topic>-<partition>`.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use loggos_protocol::ids::Timestamp;
+use loggos_protocol::ids::{Timestamp, TopicId};
 
 use super::LogDir;
-use crate::replica_dir::STRAYS;
+use crate::replica_dir::{ReplicaFile, STRAYS};
 use crate::{Log, LogError};
 
 /// How long a stray replica is kept: seven days.
@@ -19,7 +20,7 @@ impl LogDir {
     /// closed. Waits for the disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline.
+    /// As [`LogDir::delete`].
     pub fn set_aside(&self, strays: &mut Vec<Arc<Log>>) -> Result<(), LogError> {
         if strays.is_empty() {
             return Ok(());
@@ -27,7 +28,10 @@ impl LogDir {
         let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
         let dir = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
-        let ready = self.checkpoint().map_err(io::Error::other).and_then(|()| disk.create_dir_all(&dir));
+        let ready = self
+            .checkpoint()
+            .map_err(io::Error::other)
+            .and_then(|()| self.inner.commit.reserve.spend_on(|| disk.create_dir_all(&dir)));
         let target = |log: &Log| dir.join(log.core.dir.file_name().unwrap_or_default());
         let mut failure = ready.err();
         let is_ready = failure.is_none();
@@ -35,7 +39,12 @@ impl LogDir {
         let mut rename = |log: &Log| match disk.exists(&log.core.dir) {
             // An earlier attempt or an operator has moved it.
             Ok(false) => Ok(()),
-            _ => disk.rename(&log.core.dir, &target(log)).map_err(|error| failure = Some(error)),
+            _ => self
+                .inner
+                .commit
+                .reserve
+                .spend_on(|| disk.rename(&log.core.dir, &target(log)))
+                .map_err(|error| failure = Some(error)),
         };
         let mut moved: Vec<_> = strays.extract_if(.., |log| is_ready && rename(log).is_ok()).collect();
         if !moved.is_empty()
@@ -57,7 +66,34 @@ impl LogDir {
                 "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
             );
         }
-        self.delete(&moved)
+        let deleted = self.delete(&moved);
+        if deleted.is_err() {
+            strays.append(&mut moved);
+        }
+        deleted
+    }
+
+    /// Deletes the stray replicas of these topics before their week is over. The caller knows that users have
+    /// deleted the topics, so no old registry has merely forgotten them. Waits for the disk.
+    pub fn delete_strays_of(&self, deleted: &[TopicId]) {
+        let disk = self.inner.disk.as_ref();
+        let children = |parent: PathBuf| {
+            let entries = disk.list(&parent).unwrap_or_default();
+            entries.into_iter().map(move |entry| parent.join(entry.name))
+        };
+
+        for dir in children(self.path().join(STRAYS)).flat_map(children) {
+            let Ok(Some(identity)) = ReplicaFile::read(disk, &dir) else { continue };
+            if !identity.replica().is_some_and(|replica| deleted.contains(&replica.topic_id)) {
+                continue;
+            }
+            match disk.remove_dir_all(&dir) {
+                Ok(()) => tracing::info!(dir = %dir.display(), "a deleted topic's stray replica is removed"),
+                Err(error) => {
+                    tracing::warn!(%error, dir = %dir.display(), "a stray replica can't be removed; retrying")
+                }
+            }
+        }
     }
 
     /// Deletes the stray replicas whose week is over. Waits for the disk.

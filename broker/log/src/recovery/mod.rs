@@ -64,7 +64,7 @@ pub(super) struct Recovery {
     /// What went wrong during the replay, other than with one log.
     failure: Option<LogError>,
     /// Whether the replay has stopped at an entry of a later version.
-    pub(super) is_newer: bool,
+    is_newer: bool,
     has_checkpoint: bool,
     /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
@@ -319,6 +319,15 @@ impl Recovery {
         }
     }
 
+    /// Fails if the replay has. The journal must not resume then: that replaces its lost files, and would
+    /// hide a loss that could not be recorded.
+    pub(super) fn check_replay(&self, journal: &Path) -> Result<(), LogError> {
+        if self.is_newer {
+            return Err(LogError::NewerFormat { path: journal.to_owned() });
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
     /// Whether the files and the known state have the effect of an entry in the group that ends at `lsn`.
     fn is_applied(&self, replica: Replica, change: &Change, lsn: Lsn) -> bool {
         let is_fenced = lsn <= self.fence;
@@ -459,6 +468,7 @@ impl Recovery {
                 Some(error) => return Err(error),
                 None => {}
             }
+            log.check_restored()?;
             if one_log::needs_directory_sync(&log) {
                 self.untouched.remove(&replica);
             }
@@ -487,7 +497,7 @@ impl Recovery {
         if self.has_lost_entries {
             assert!(self.is_suspect, "a loss is marked on the disk before the journal continues");
             // The next checkpoint must name a position that the journal has.
-            commit.changes(Vec::new())?;
+            commit.drain_journal()?;
         }
         let Self { deferred, untouched, changed, kept, is_plain, is_suspect, .. } = self;
         Ok(Recovered {

@@ -58,6 +58,8 @@ pub(super) struct Recovering {
     pub(super) failure: Option<LogError>,
     /// Whether a failure kept some of its journal entries from being replayed.
     pub(super) is_incomplete: bool,
+    /// The last segment whose batches a full disk kept the replay from rewriting.
+    pub(super) unrestored: Option<Offset>,
     /// Whether it has taken batches from its segments that the journal lacks.
     pub(super) has_scanned: bool,
     /// Its journal entries that are read and not replayed yet.
@@ -119,6 +121,7 @@ impl Recovering {
             is_adopted: false,
             failure: None,
             is_incomplete: false,
+            unrestored: None,
             has_scanned: false,
             pending: Vec::new(),
         }
@@ -162,7 +165,7 @@ impl Recovering {
             return Ok(());
         };
         if self.is_next(&batch.header, location, now)? {
-            self.write(files, location.0, location.1, bytes)?;
+            self.restore(files, location, bytes)?;
             self.note(&batch, location, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
         }
         Ok(())
@@ -175,7 +178,7 @@ impl Recovering {
         location: (Offset, u64),
         bytes: &[u8],
     ) -> Result<(), LogError> {
-        if location < self.location { Ok(()) } else { self.write(files, location.0, location.1, bytes) }
+        if location < self.location { Ok(()) } else { self.restore(files, location, bytes) }
     }
 
     /// Recovers a batch that its segment has. Like checkpointed data, it is checked at its first read.
@@ -245,6 +248,29 @@ impl Recovering {
         self.segments.binary_search_by_key(&base, |segment| segment.base).ok().map(|at| &self.segments[at])
     }
 
+    /// Rewrites journalled bytes. A full disk is no error yet: a later entry may delete their segment, whose
+    /// space another file has taken since.
+    fn restore(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        (base, position): (Offset, u64),
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        match self.write(files, base, position, bytes) {
+            Err(LogError::Full { .. }) => self.unrestored = self.unrestored.max(Some(base)),
+            written => written?,
+        }
+        Ok(())
+    }
+
+    /// Fails unless all segments that the replay could not rewrite lie before the log start.
+    pub(super) fn check_restored(&self) -> Result<(), LogError> {
+        let Some(unrestored) = self.unrestored else { return Ok(()) };
+        let is_deleted =
+            self.segments.iter().any(|later| unrestored < later.base && later.base <= self.start);
+        if is_deleted { Ok(()) } else { Err(LogError::Full { path: self.dir.clone() }) }
+    }
+
     fn write(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -255,6 +281,8 @@ impl Recovering {
         let at = self.segments.partition_point(|segment| segment.base < base);
         if self.segment(base).is_none() {
             let made = Segment::create(files, &self.dir, base).map_err(self.failed("make a segment in"))?;
+            // The index of a truncated segment with this base offset can outlive it.
+            made.remove_index().map_err(self.failed("remove an index of"))?;
             self.segments.insert(at, Arc::new(made));
         }
         self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
@@ -294,6 +322,9 @@ impl Recovering {
             // Even if it is short enough: a killed process leaves its truncation in the page cache, so the
             // next checkpoint has to sync it again.
             active.truncate(active.len().min(location.1)).map_err(&failed)?;
+            // A crash can undo the removal of the old index. Its positions may fit the batches that follow,
+            // but its times would mislead a lookup.
+            active.remove_index().map_err(&failed)?;
         }
         // A log that never flushes has no entries for the batches before the truncation, and may have lost
         // them.

@@ -490,6 +490,15 @@ impl Segment {
         Ok(())
     }
 
+    /// Removes an index file that may describe truncated batches. The next sync makes that durable.
+    pub(super) fn remove_index(&self) -> io::Result<()> {
+        self.neighbours_changed();
+        match self.disk().remove_file(&self.index_path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     /// Removes its files. Readers that have them open can continue.
     pub(super) fn remove(&self) -> io::Result<()> {
         for path in [self.path(), &self.index_path] {

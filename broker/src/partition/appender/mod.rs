@@ -164,7 +164,9 @@ impl Appender {
             (Err(error), _) => return Err(reject(code_of(&error))),
         };
         rejections.appended(&header);
+        let exposes_appended = self.log.exposes_appended(&config);
         self.replica.progress.change(|replication| {
+            replication.expose_appended(exposes_appended);
             replication.appended(appended.end, clock::moment());
             if acks == Acks::Leader {
                 replication.acknowledges_alone(appended.end);
@@ -174,7 +176,7 @@ impl Appender {
         self.replica.progress.waiters.appended();
         let response = match acks {
             Acks::None => None,
-            Acks::Leader if config.exposes_appended() => None,
+            Acks::Leader if exposes_appended => None,
             Acks::Leader => self.replica.wait(Goal::Flushed, appended.end),
             Acks::All => self.replica.wait(Goal::Committed, appended.end),
         };

@@ -49,6 +49,8 @@ pub struct Table {
     pub(crate) log_starts: Notify,
     /// Topics with a log that could not be created yet.
     uncreated: Mutex<BTreeSet<TopicId>>,
+    /// The logs of deleted replicas, until the journal has had room for their deletion.
+    undeleted: Mutex<Vec<Arc<Log>>>,
     /// Stray replicas that could not be set aside yet.
     strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
@@ -77,6 +79,7 @@ impl Table {
             view: RwLock::default(),
             log_starts: Notify::new(),
             uncreated: Mutex::default(),
+            undeleted: Mutex::default(),
             strays: Mutex::default(),
             applied: watch::Sender::new(0),
             is_interrupted: AtomicBool::new(false),

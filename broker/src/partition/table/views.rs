@@ -69,6 +69,23 @@ impl Table {
         }
     }
 
+    /// Deletes the strays of topics that users have deleted, also those that a full disk has kept from being
+    /// set aside. Waits for the disk.
+    pub fn delete_strays_of(&self, deleted: &[TopicId]) {
+        let _applying = self.applying.lock();
+        self.dir.delete_strays_of(deleted);
+
+        let mut strays = self.strays.lock();
+        let is_deleted = |log: &Arc<Log>| deleted.contains(&log.id().topic_id);
+        let logs: Vec<_> = strays.iter().filter(|log| is_deleted(log)).cloned().collect();
+        match self.dir.delete(&logs) {
+            Ok(()) => strays.retain(|log| !is_deleted(log)),
+            Err(error) => {
+                tracing::warn!(%error, "can't delete the stray replicas of deleted topics; retrying")
+            }
+        }
+    }
+
     /// Adds replicas whose logs were deferred, or sets them aside if they are unassigned. Waits for the disk.
     pub fn add_recovered(&self, recovered: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
         let _applying = self.applying.lock();
@@ -234,7 +251,12 @@ impl Table {
         for LogId { topic, topic_id, partition, .. } in deleted.iter().map(|log| log.id()) {
             tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
         }
-        self.dir.delete(&deleted)
+
+        let mut undeleted = self.undeleted.lock();
+        undeleted.extend(deleted);
+        self.dir.delete(&undeleted)?;
+        undeleted.clear();
+        Ok(())
     }
 
     fn take(&self, id: &LogId) -> Option<Arc<Partition>> {

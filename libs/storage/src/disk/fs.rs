@@ -24,6 +24,9 @@ const PARTS_LIMIT: usize = 1024;
 /// a write also waits for the file system to commit the file's modification time.
 pub const DURABLE_DIRECT_FLAGS: i32 = libc::O_DIRECT | libc::O_DSYNC;
 
+/// From this size on, a reservation is compared with the free space before it is tried.
+const LARGE_RESERVATION_BYTES: u64 = 1 << 20;
+
 const BTRFS: i64 = 0x9123_683e;
 const EXT4: i64 = 0xef53;
 const XFS: i64 = 0x5846_5342;
@@ -218,6 +221,26 @@ fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
 struct FsFile(File);
 
 impl FsFile {
+    /// Whether a reservation is certain to fail. On ext4 and XFS it would take every free block before it
+    /// does, including those that were just released from a reserve for another write.
+    fn lacks_space_for(&self, position: u64, len: u64) -> bool {
+        let Ok(file_system) = rustix::fs::fstatfs(&self.0) else { return false };
+        if ![EXT4, XFS].contains(&(file_system.f_type as i64)) {
+            return false;
+        }
+
+        let block_bytes = file_system.f_bsize as u64;
+        if len <= file_system.f_bavail * block_bytes {
+            return false;
+        }
+
+        let is_root = rustix::process::geteuid().is_root();
+        let free_blocks = if is_root { file_system.f_bfree } else { file_system.f_bavail };
+        let Ok(metadata) = self.0.metadata() else { return false };
+        let unallocated = (position + len).saturating_sub(metadata.blocks() * 512).min(len);
+        unallocated > free_blocks * block_bytes
+    }
+
     fn read_in_steps(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let (is_direct, mut read) = (rustix::fs::fcntl_getfl(&self.0)?.contains(OFlags::DIRECT), 0);
         for step in buffer.chunks_mut(contention::STEP_BYTES) {
@@ -304,7 +327,12 @@ impl DiskFile for FsFile {
     }
 
     fn reserve(&self, position: u64, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.0, FallocateFlags::KEEP_SIZE, position, len) {
+        if len >= LARGE_RESERVATION_BYTES && self.lacks_space_for(position, len) {
+            return Err(rustix::io::Errno::NOSPC.into());
+        }
+
+        let allocate = || rustix::fs::fallocate(&self.0, FallocateFlags::KEEP_SIZE, position, len);
+        match rustix::io::retry_on_intr(allocate) {
             // A file system that can't reserve shows a full disk at the write instead.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(error.into()),

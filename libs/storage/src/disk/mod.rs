@@ -93,6 +93,29 @@ pub trait Disk: Debug + Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Creates a directory and its parents, unless they exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
+    /// Creates a directory and its parents unless they exist, and makes their names durable. The name of an
+    /// existing directory is synced too, because whoever created it may not have done so.
+    fn create_dir_durably(&self, path: &Path) -> io::Result<()> {
+        let path = std::path::absolute(path)?;
+        let mut parents = Vec::new();
+        for parent in path.ancestors().skip(1) {
+            parents.push(parent);
+            if self.exists(parent)? {
+                break;
+            }
+        }
+
+        self.create_dir_all(&path)?;
+        for parent in parents {
+            match self.sync_dir(parent) {
+                // The parent of a volume often belongs to the system, which has provided the name.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+                synced => synced?,
+            }
+        }
+        Ok(())
+    }
     /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// The same, but only the names that are `measured` need a length and a time, which cost an inode each.

@@ -106,6 +106,11 @@ impl SimDisk {
         self.state.lock().steps
     }
 
+    /// The [capacity](Faults::capacity) at which no byte is free.
+    pub fn used_bytes(&self) -> u64 {
+        self.state.lock().allocated()
+    }
+
     /// Whether the crash has come.
     pub fn has_crashed(&self) -> bool {
         self.state.lock().crashed
@@ -278,6 +283,10 @@ impl Volume {
         if self.faults.capacity.is_none() {
             return 0;
         }
+        self.allocated()
+    }
+
+    fn allocated(&self) -> u64 {
         self.names
             .values()
             .filter_map(|number| self.inodes.get(number))

@@ -229,6 +229,18 @@ pub(super) fn sector_number(bytes: &[u8], journal_id: u32) -> Option<u64> {
     (bytes.len() >= SECTOR && id == journal_id).then_some(number)
 }
 
+/// The header and the length on disk of an intact group at the start of `bytes`, wherever it belongs.
+pub(super) fn intact_header(bytes: &[u8], journal_id: u32) -> Option<(GroupHeader, usize)> {
+    let previous = previous_of(bytes)?;
+    let position = u64::from_be_bytes(*text(bytes, 0, TEXT_HEAD).last_chunk()?);
+    match decode(bytes, journal_id, Lsn { group: previous, position }, position) {
+        Found::Group { number, disk_len, .. } => {
+            Some((GroupHeader { journal_id, number, previous, position }, disk_len))
+        }
+        _ => None,
+    }
+}
+
 /// The journal that a group at the beginning of `bytes` belongs to, if one begins there.
 pub(super) fn id_of(bytes: &[u8]) -> Option<u32> {
     previous_of(bytes)?;

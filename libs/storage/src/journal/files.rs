@@ -1,30 +1,29 @@
-//! The journal's files: their names, their reuse, and the preparation of the next one. A *prepared* file has
-//! had all its blocks written once, so that a write into it changes no file system metadata; it is written
-//! directly. A *plain* file takes buffered writes, each followed by fdatasync: a first start waits for
-//! nothing, and a small server writes little.
+//! The journal's files: their sequence, their reuse, and the preparation of the next one. A *prepared* file
+//! has had all its blocks written once, so that a write into it changes no file system metadata; it is
+//! written directly. A *plain* file takes buffered writes, each followed by fdatasync: a first start waits
+//! for nothing, and a small server writes little.
 
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use memmap2::MmapMut;
 
-use super::{JournalError, JournalOptions, Space, block, newest};
-use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unreadable, read_lossy};
+use super::content::{Content, PLAIN_EXCESS, number_of, path, read};
+use super::layout::{ID_FILE, Layout};
+use super::{JournalError, JournalOptions, Space, newest};
+use crate::disk::{Disk, DiskFile, OpenMode, is_full};
+use crate::reserve::Reserve;
 
-const ID_FILE: &str = "journal.id";
-const SUFFIX: &str = ".journal";
 const PREPARED: &str = "prepared";
 /// How many zeros are written at once to prepare a file. A pause follows, so that appends go first.
 const ZEROS: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most released files that a chain keeps for reuse.
 const SPARE_FILES: usize = 2;
-/// A plain file is this much longer than a prepared one, which distinguishes them.
-const PLAIN_EXCESS: u64 = 512;
 /// A ring of fewer files could not be written while it is checkpointed.
 const RING_FILES_MIN: u64 = 3;
 
@@ -52,6 +51,17 @@ pub(super) struct Files {
     preparation: Preparation,
     /// The files before this one are removed when they are released.
     erased_before: u64,
+    /// Set whenever the disk has no space for a new file.
+    pub lacked_space: Arc<AtomicBool>,
+    /// The newest file when a preparation last failed. No new file is prepared while it stays the newest.
+    preparation_failed_at: Option<u64>,
+}
+
+/// What the next file may take when the ring or the disk is full.
+#[derive(Clone, Copy)]
+pub(super) struct Allowance<'a> {
+    pub reserve: Option<&'a Reserve>,
+    pub exceeds_ring: bool,
 }
 
 /// The preparation of the next file. It is renamed to its number in the background too, so that the writer
@@ -88,7 +98,7 @@ impl Files {
         assert!(options.file_bytes.is_multiple_of(4096) && options.file_bytes > 0, "files consist of pages");
         let failed = |what| move |source| JournalError::io(what, dir, source);
         if !disk.exists(dir).map_err(failed("look for"))? {
-            disk.create_dir_all(dir).map_err(failed("make"))?;
+            disk.create_dir_durably(dir).map_err(failed("make"))?;
             // Otherwise a full disk would stop writes into prepared files.
             disk.prefer_in_place(dir);
         }
@@ -98,16 +108,8 @@ impl Files {
             disk.remove_file(&dir.join(PREPARED)).map_err(failed("tidy up"))?;
         }
         let live: Vec<u64> = entries.iter().filter_map(|entry| number_of(&entry.name)).collect();
-        let id = match read_id(disk.as_ref(), &dir.join(ID_FILE))? {
-            Some(id) => id,
-            None => {
-                let id =
-                    if live.is_empty() { Some(random_id()) } else { id_in_files(disk.as_ref(), dir, &live) };
-                let id = id.ok_or_else(|| JournalError::Id { path: dir.join(ID_FILE) })?;
-                write_id(disk.as_ref(), dir, id).map_err(failed("write the id of"))?;
-                id
-            }
-        };
+        let Layout { id, file_bytes } = Layout::open(disk.as_ref(), dir, &entries, options)?;
+        let options = JournalOptions { file_bytes, ..options };
         let direct = options.direct && can_go_direct(disk.as_ref(), dir);
         Ok(Self {
             disk,
@@ -118,6 +120,8 @@ impl Files {
             direct,
             preparation: Preparation::None,
             erased_before: 0,
+            lacked_space: Arc::default(),
+            preparation_failed_at: None,
         })
     }
 
@@ -235,6 +239,8 @@ impl Files {
             Ok(Err(error)) => {
                 // A plain file is used instead; if the disk is full, its write reports that.
                 tracing::warn!(%error, "failed to prepare a journal file; writes go on without that");
+                self.lacked_space.fetch_or(is_full(&error), Ordering::Relaxed);
+                self.preparation_failed_at = self.live.last().copied();
                 Preparation::None
             }
             Err(mpsc::TryRecvError::Empty) => return,
@@ -288,7 +294,30 @@ impl Files {
 
     /// Opens the next file as file `number`: the prepared one, or a plain one. `None` if the journal may not
     /// grow or the disk is full, and no file before `released` is free.
-    pub(super) fn next(&mut self, number: u64, released: u64) -> Result<Option<JournalFile>, JournalError> {
+    pub(super) fn next(
+        &mut self,
+        number: u64,
+        released: u64,
+        allowance: Allowance<'_>,
+    ) -> Result<Option<JournalFile>, JournalError> {
+        let mut attempt = || self.try_next(number, released, allowance.exceeds_ring);
+        let opened = match allowance.reserve {
+            Some(reserve) => reserve.spend_on(attempt),
+            None => attempt(),
+        };
+        match opened {
+            Err(error) if error.is_full() || error.is_out_of_descriptors() => Ok(None),
+            opened => opened,
+        }
+    }
+
+    /// `None` if the ring is full; a full disk is an error.
+    fn try_next(
+        &mut self,
+        number: u64,
+        released: u64,
+        exceeds_ring: bool,
+    ) -> Result<Option<JournalFile>, JournalError> {
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("make", &dir, source);
         let path = self.path(number);
@@ -321,11 +350,19 @@ impl Files {
                 self.add(number)?;
                 return self.reopen(number).map(Some);
             }
-            Preparation::None if self.is_full() => return self.recycle(number, released),
+            Preparation::None if self.is_full() && !exceeds_ring => return self.recycle(number, released),
             other => self.preparation = other,
         }
         match self.make_plain(number) {
-            Err(error) if error.is_full() => self.recycle(number, released),
+            Err(error) if error.is_full() => {
+                self.lacked_space.store(true, Ordering::Relaxed);
+                if matches!(self.preparation, Preparation::Running(_)) {
+                    // Recycling goes by way of the name that the preparation is using.
+                    self.await_preparation();
+                    return self.try_next(number, released, exceeds_ring);
+                }
+                self.recycle(number, released)?.map(Some).ok_or(error)
+            }
             made => made.map(Some),
         }
     }
@@ -407,7 +444,8 @@ impl Files {
             return;
         }
         let free = self.take_free(released).map(|free| self.path(free));
-        if free.is_none() && self.is_full() {
+        let has_failed = self.preparation_failed_at == self.live.last().copied();
+        if free.is_none() && (self.is_full() || has_failed) {
             return;
         }
         let (disk, dir, how) =
@@ -424,11 +462,14 @@ impl Files {
 
     fn is_full(&self) -> bool {
         let prepared = u64::from(!matches!(self.preparation, Preparation::None));
+        self.ring_files().is_some_and(|limit| self.live.len() as u64 + prepared >= limit)
+    }
+
+    /// How many files a ring may have; `None` for a chain.
+    pub(super) fn ring_files(&self) -> Option<u64> {
         match self.options.space {
-            Space::Chain => false,
-            Space::Ring { bytes } => {
-                self.live.len() as u64 + prepared >= (bytes / self.options.file_bytes).max(RING_FILES_MIN)
-            }
+            Space::Chain => None,
+            Space::Ring { bytes } => Some((bytes / self.options.file_bytes).max(RING_FILES_MIN)),
         }
     }
 
@@ -438,12 +479,15 @@ impl Files {
         (oldest < released && self.live.len() > 1).then(|| self.live.remove(0))
     }
 
+    /// Removes the released files that are not kept for reuse. A ring has such files after it has exceeded
+    /// its size, or that was lowered.
     fn drop_spares(&mut self, released: u64) {
-        if self.is_chain() {
-            self.remove_oldest(
-                self.live.partition_point(|number| *number < released).saturating_sub(SPARE_FILES),
-            );
-        }
+        let free = self.live.partition_point(|number| *number < released);
+        let surplus = match self.ring_files() {
+            Some(limit) => free.min(self.live.len().saturating_sub(limit as usize)),
+            None => free.saturating_sub(SPARE_FILES),
+        };
+        self.remove_oldest(surplus);
     }
 }
 
@@ -468,8 +512,14 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
     if file.len()? == how.len {
         return file.sync_data();
     }
-    file.set_len(0)?;
-    file.reserve(0, how.len)?;
+    // A plain file keeps its blocks, which a full disk might not give back.
+    if file.len()? < how.len
+        && let Err(error) = file.reserve(0, how.len)
+    {
+        // A reservation that fails may keep what it got.
+        file.set_len(0)?;
+        return Err(error);
+    }
     // A burst of dirty pages would delay the appends when it is synced.
     let writer = if how.direct {
         disk.open(&path, OpenMode { direct: true, ..OpenMode::default() })?
@@ -486,97 +536,8 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
             std::thread::sleep(PAUSE);
         }
     }
+    file.set_len(how.len)?;
     file.sync_data()
-}
-
-pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{number:012}{SUFFIX}"))
-}
-
-pub(super) struct Content {
-    pub bytes: Vec<u8>,
-    /// Which of them the disk can't read; they are zero in `bytes`.
-    pub unreadable: Vec<Range<usize>>,
-}
-
-impl Content {
-    /// Whether something of `range` can't be read.
-    pub(super) fn is_unreadable(&self, range: Range<usize>) -> bool {
-        self.unreadable.iter().any(|lost| lost.start < range.end && range.start < lost.end)
-    }
-}
-
-/// Reads a file, up to `max_len` bytes.
-pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Content> {
-    let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
-    let mut bytes = vec![0; file.len()?.min(max_len) as usize];
-    let unreadable = read_lossy(file.as_ref(), &mut bytes, 0)?;
-    if let Some(first) = unreadable.first() {
-        let position = first.start;
-        tracing::error!(
-            path = %path.display(), position,
-            "failed to read a part of a journal file; treating that part as corrupt"
-        );
-    }
-    Ok(Content { bytes, unreadable })
-}
-
-/// The numbers of the existing files, ascending.
-pub(super) fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
-    let mut numbers: Vec<u64> = disk.list(dir)?.iter().filter_map(|entry| number_of(&entry.name)).collect();
-    numbers.sort_unstable();
-    Ok(numbers)
-}
-
-fn number_of(name: &str) -> Option<u64> {
-    name.strip_suffix(SUFFIX)?.parse().ok()
-}
-
-/// The journal's id; `None` if it is missing or unreadable.
-fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<u32>, JournalError> {
-    let failed = |source| JournalError::io("read the id of", path, source);
-    if !disk.exists(path).map_err(failed)? {
-        return Ok(None);
-    }
-    let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(failed)?;
-    let mut bytes = [0; 8];
-    let read = match file.read_at(&mut bytes, 0) {
-        Err(error) if is_unreadable(&error) => 0,
-        read => read.map_err(failed)?,
-    };
-    let (id, crc) = bytes.split_at(4);
-    let is_whole = read == bytes.len() && crc32fast::hash(id).to_be_bytes() == crc;
-    Ok(is_whole.then(|| u32::from_be_bytes([id[0], id[1], id[2], id[3]])))
-}
-
-/// The id that most files name in their first group.
-fn id_in_files(disk: &dyn Disk, dir: &Path, live: &[u64]) -> Option<u32> {
-    let first =
-        |number: &u64| block::id_of(&read(disk, &path(dir, *number), DIRECT_ALIGNMENT as u64).ok()?.bytes);
-    let ids: Vec<u32> = live.iter().filter_map(first).collect();
-    let id = ids.iter().copied().max_by_key(|id| ids.iter().filter(|other| *other == id).count())?;
-    tracing::warn!(
-        dir = %dir.display(), id,
-        "the journal's id file is missing or corrupt; using the id in its data files"
-    );
-    Some(id)
-}
-
-fn random_id() -> u32 {
-    use std::hash::{BuildHasher, Hasher};
-    // The standard library's hasher is keyed from the system's randomness: enough to distinguish two
-    // journals.
-    std::hash::RandomState::new().build_hasher().finish() as u32 | 1
-}
-
-fn write_id(disk: &dyn Disk, dir: &Path, id: u32) -> io::Result<()> {
-    let temporary = dir.join("journal.id.new");
-    let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-    let crc = crc32fast::hash(&id.to_be_bytes());
-    file.write_all_at(&[IoSlice::new(&id.to_be_bytes()), IoSlice::new(&crc.to_be_bytes())], 0)?;
-    file.sync_data()?;
-    disk.rename(&temporary, &dir.join(ID_FILE))?;
-    disk.sync_dir(dir)
 }
 
 fn can_go_direct(disk: &dyn Disk, dir: &Path) -> bool {

@@ -1,7 +1,7 @@
 //! A journal without threads, for simulations, which must run the same way twice. Queued appends become
 //! several groups that are written out of order, so that a crash can leave any of them without the others.
 
-use super::queue::{Group, Shared};
+use super::queue::{Claim, Group, Shared};
 use super::writer::{Placed, Writer};
 use super::{Append, JournalError, Lsn};
 
@@ -23,8 +23,18 @@ impl Inline {
 
     /// Writes one append at once. Its caller releases by itself, so a lack of space fails only this append.
     pub(super) fn write_now(&mut self, append: Append, released: Lsn) -> (Append, Result<Lsn, JournalError>) {
-        let mut group = Group { ticket: 0, in_flight: 0, appends: vec![append] };
-        let result = retry(|| self.writer.place(&group, released)).and_then(|placed| {
+        let claim = append.claim;
+        let mut group =
+            Group { ticket: 0, in_flight: 0, appends: vec![append], claim: None, exceeds_ring: false };
+        let mut placed = retry(|| self.writer.place(&group, released));
+        if claim.is_some() && matches!(placed, Err(JournalError::Closed)) {
+            group.claim = claim;
+            group.exceeds_ring = claim == Some(Claim::Unbounded);
+            placed =
+                self.writer.place(&group, released).and_then(|placed| placed.ok_or(JournalError::NoRoom));
+        }
+
+        let result = placed.and_then(|placed| {
             let bytes = placed.encode(&group.appends)?;
             retry(|| placed.write(&bytes)).inspect_err(|_| self.writer.abandon(&placed))
         });
@@ -61,12 +71,13 @@ impl Inline {
             let group = queue.begin(if is_last { self.writer.group_capacity() } else { 0 });
             match self.writer.place(&group, queue.released).transpose() {
                 Some(Ok(placed)) => {
-                    queue.barrier.take_if(|_| !placed.is_alone);
+                    queue.placed(&group, placed.is_alone);
                     self.unwritten.push((group, placed));
                 }
                 None if can_wait || !self.unwritten.is_empty() => {
-                    queue.put_back(group);
-                    return false;
+                    if queue.starve(group) {
+                        return false;
+                    }
                 }
                 None => shared.finish(&mut queue, group, Err(JournalError::Closed)),
                 Some(Err(error)) => shared.finish(&mut queue, group, Err(error)),

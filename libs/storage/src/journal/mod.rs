@@ -4,10 +4,12 @@
 //! | file | job |
 //! |---|---|
 //! | `block` | the layout of a group of entries in sectors; torn or corrupt |
-//! | `files` | the journal's files: names, numbers, preparing them ahead |
+//! | `files`, `content` | the sequence of files, and preparing them ahead; their names, and reading one |
+//! | `layout` | the journal's id and the size of its files |
 //! | `newest` | which file is the last, so that its loss shows |
 //! | `number` | group numbers, which say what was in flight |
 //! | `queue` | waiting appends and groups in flight; acknowledgements in order |
+//! | `change` | appends that never wait for room |
 //! | `pacing` | how many writes the disk takes at once |
 //! | `writer` | the position of each group, and its write |
 //! | `threads`, `inline` | who writes: a thread for each group in flight, or the caller in a simulation |
@@ -19,8 +21,11 @@
 //! coordinator's is a chain, released by each snapshot.
 
 mod block;
+mod change;
+mod content;
 mod files;
 mod inline;
+mod layout;
 mod newest;
 mod number;
 mod pacing;
@@ -42,9 +47,11 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use crate::disk::{self, Disk};
+use crate::reserve::{Reserve, SpaceError};
 use files::Files;
 use inline::Inline;
 use queue::Shared;
+pub use queue::{Claim, Order};
 pub use replay::Replayed;
 use scrub::Reader;
 pub use scrub::Scrubbed;
@@ -111,7 +118,7 @@ pub enum Space {
 #[derive(Clone, Copy, Debug)]
 pub struct JournalOptions {
     pub space: Space,
-    /// Bytes of each file, a multiple of 4096.
+    /// Bytes of each file of a new journal, a multiple of 4096. An existing journal keeps its own.
     pub file_bytes: u64,
     /// The most that one write takes, in bytes.
     pub group_bytes_max: usize,
@@ -137,7 +144,7 @@ impl Default for JournalOptions {
     }
 }
 
-/// A journal's errors. All but `TooLarge` and `Full` are final: the directory must be taken offline.
+/// A journal's errors. All but `TooLarge` and `NoRoom` are final: the directory must be taken offline.
 #[derive(Clone, Debug, Error)]
 pub enum JournalError {
     /// The disk failed. A failed write is never retried, because what it left is unknown. A full disk is no
@@ -163,8 +170,17 @@ pub enum JournalError {
         /// The id's file.
         path: PathBuf,
     },
+    /// A change would have had to wait for room, and was not written.
+    #[error("the journal has no room")]
+    NoRoom,
     #[error("the journal is closed")]
     Closed,
+}
+
+impl SpaceError for JournalError {
+    fn lacks_space(&self) -> bool {
+        self.is_full()
+    }
 }
 
 impl JournalError {
@@ -205,6 +221,9 @@ pub struct Journal {
     reader: Reader,
     direct: bool,
     limit: usize,
+    file_bytes: u64,
+    ring_files: Option<u64>,
+    lacked_space: Arc<AtomicBool>,
 }
 
 struct Append {
@@ -214,6 +233,16 @@ struct Append {
     is_cumulative: bool,
     /// Set by the writer if this erasure could begin a new file.
     has_moved: Option<Arc<AtomicBool>>,
+    /// Only a change has one. Other appends wait for room.
+    claim: Option<Claim>,
+    order: Order,
+}
+
+impl Append {
+    fn new(entries: Vec<Entry>, done: Done) -> Self {
+        let bytes = entries.iter().map(block::entry_len).sum();
+        Self { entries, bytes, done, is_cumulative: false, has_moved: None, claim: None, order: Order::Last }
+    }
 }
 
 impl Journal {
@@ -229,11 +258,11 @@ impl Journal {
         from: Option<Lsn>,
         visit: &mut dyn FnMut(Replayed),
     ) -> Result<Self, JournalError> {
-        Self::replay(disk, dir, options, from, visit)?()
+        Self::replay(disk, dir, options, from, visit)?(None)
     }
 
     /// The first half of [`Journal::open`], which returns the second. That one replaces lost files, so their
-    /// loss can be recorded in between.
+    /// loss can be recorded in between. It takes the reserve that the journal may spend on a full disk.
     ///
     /// # Errors
     /// As [`Journal::open`].
@@ -243,41 +272,66 @@ impl Journal {
         options: JournalOptions,
         from: Option<Lsn>,
         visit: &mut dyn FnMut(Replayed),
-    ) -> Result<impl FnOnce() -> Result<Self, JournalError> + use<>, JournalError> {
+    ) -> Result<impl FnOnce(Option<Reserve>) -> Result<Self, JournalError> + use<>, JournalError> {
         let files = Files::open(disk, dir, options)?;
         let end = replay::replay(&files, from, visit)?;
-        Ok(move || Self::resume(files, from, end))
+        Ok(move |reserve| Self::resume(files, from, end, reserve))
     }
 
-    fn resume(files: Files, from: Option<Lsn>, end: replay::End) -> Result<Self, JournalError> {
+    fn resume(
+        files: Files,
+        from: Option<Lsn>,
+        end: replay::End,
+        reserve: Option<Reserve>,
+    ) -> Result<Self, JournalError> {
         let (_, dir, options) = files.location();
-        let (direct, limit) = (files.direct(), block::entries_capacity(files.file_bytes()));
-        let reader = Reader::of(&files);
-        let writer = Writer::new(files, options, end)?;
         let shared = Arc::new(Shared { pending_bytes_max: options.pending_bytes_max, ..Shared::default() });
         {
             let mut queue = shared.queue.lock();
-            (queue.durable_end, queue.released) = (end.last, from.unwrap_or_default());
+            queue.durable_end = end.last;
+            queue.released = from.unwrap_or_default();
         }
-        let is_deferred = AtomicBool::new(false);
-        if options.inline {
-            let inline = Some(Mutex::new(Inline::new(writer)));
-            return Ok(Self { shared, thread: Mutex::new(None), inline, is_deferred, reader, direct, limit });
-        }
-        let theirs = Arc::clone(&shared);
-        let thread = std::thread::Builder::new()
-            .name(threads::NAME.to_owned())
-            .spawn(move || threads::run(&theirs, writer))
-            .map_err(|source| JournalError::io("start the writer of", &dir, source))?;
-        Ok(Self {
-            shared,
-            thread: Mutex::new(Some(thread)),
+
+        let mut journal = Self {
+            shared: Arc::clone(&shared),
+            thread: Mutex::new(None),
             inline: None,
-            is_deferred,
-            reader,
-            direct,
-            limit,
-        })
+            is_deferred: AtomicBool::new(false),
+            reader: Reader::of(&files),
+            direct: files.direct(),
+            limit: block::entries_capacity(files.file_bytes()),
+            file_bytes: options.file_bytes,
+            ring_files: files.ring_files(),
+            lacked_space: Arc::clone(&files.lacked_space),
+        };
+
+        let writer = Writer::new(files, options, end, reserve)?;
+        if options.inline {
+            journal.inline = Some(Mutex::new(Inline::new(writer)));
+        } else {
+            let thread = std::thread::Builder::new()
+                .name(threads::NAME.to_owned())
+                .spawn(move || threads::run(&shared, writer))
+                .map_err(|source| JournalError::io("start the writer of", &dir, source))?;
+            journal.thread = Mutex::new(Some(thread));
+        }
+        Ok(journal)
+    }
+
+    /// The size of each file.
+    pub const fn file_bytes(&self) -> u64 {
+        self.file_bytes
+    }
+
+    /// The size of a ring in whole files; `u64::MAX` for a chain.
+    pub fn capacity_bytes(&self) -> u64 {
+        self.ring_files.map_or(u64::MAX, |files| files * self.file_bytes)
+    }
+
+    /// Whether the disk has had no space for a new file since the last call. Released files are reused
+    /// without any.
+    pub fn take_lack_of_space(&self) -> bool {
+        self.lacked_space.swap(false, Ordering::Relaxed)
     }
 
     /// Has `observer` called after each write; it must not block. Only the first observer counts.
@@ -291,22 +345,23 @@ impl Journal {
     /// # Errors
     /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
-        self.submit(entries, done, false)
+        self.enqueue(self.checked_append(entries, done)?);
+        Ok(())
     }
 
     /// The same for a `done` that also stands for earlier ones, as an end offset does. Among such neighbours
     /// in one write the newest is called first, so that it completes all their requests together.
     pub fn append_cumulative(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
-        self.submit(entries, done, true)
+        self.enqueue(Append { is_cumulative: true, ..self.checked_append(entries, done)? });
+        Ok(())
     }
 
-    fn submit(&self, entries: Vec<Entry>, done: Done, is_cumulative: bool) -> Result<(), JournalError> {
-        let bytes = entries.iter().map(block::entry_len).sum::<usize>();
-        if bytes > self.limit {
-            return Err(JournalError::TooLarge { length: bytes, limit: self.limit });
+    fn checked_append(&self, entries: Vec<Entry>, done: Done) -> Result<Append, JournalError> {
+        let append = Append::new(entries, done);
+        if append.bytes > self.limit {
+            return Err(JournalError::TooLarge { length: append.bytes, limit: self.limit });
         }
-        self.enqueue(Append { entries, bytes, done, is_cumulative, has_moved: None });
-        Ok(())
+        Ok(append)
     }
 
     /// Continues in a new file. The older ones are not reused: the first write after their release removes
@@ -315,13 +370,7 @@ impl Journal {
         let has_moved = Arc::new(AtomicBool::new(false));
         let theirs = Arc::clone(&has_moved);
         let done: Done = Box::new(move |end| done(end.ok().filter(|_| theirs.load(Ordering::Relaxed))));
-        self.enqueue(Append {
-            entries: Vec::new(),
-            bytes: 0,
-            done,
-            is_cumulative: false,
-            has_moved: Some(has_moved),
-        });
+        self.enqueue(Append { has_moved: Some(has_moved), ..Append::new(Vec::new(), done) });
     }
 
     fn enqueue(&self, append: Append) {
@@ -330,20 +379,26 @@ impl Journal {
             let (append, result) = writer.lock().write_now(append, released);
             match &result {
                 Ok(end) => self.shared.queue.lock().durable_end = *end,
-                Err(JournalError::Closed) => {}
+                Err(JournalError::Closed | JournalError::NoRoom) => {}
                 Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
             return (append.done)(result);
         }
         let mut queue = self.shared.queue.lock();
-        let error = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed));
-        if let Some(error) = error {
+        if let Some(error) = queue.end() {
             drop(queue);
             return (append.done)(Err(error));
         }
         queue.bytes += append.bytes;
         self.shared.over_capacity.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
-        queue.appends.push_back(append);
+        if append.claim.is_some() {
+            // A writer that waits for room has to write or refuse the change.
+            self.shared.space.notify_all();
+        }
+        match append.order {
+            Order::Last => queue.appends.push_back(append),
+            Order::First => queue.appends.push_front(append),
+        }
         let needs_thread = queue.appends.len() == 1 && queue.needs_thread();
         drop(queue);
         if needs_thread {
@@ -382,6 +437,12 @@ impl Journal {
         }
     }
 
+    /// Calls all who wait in [`Journal::on_capacity`], although there is none.
+    pub fn dismiss_capacity_waiters(&self) {
+        let waiters = std::mem::take(&mut self.shared.queue.lock().capacity_waiters);
+        waiters.into_iter().for_each(|wake| wake());
+    }
+
     /// The end of what is durable.
     pub fn durable_end(&self) -> Lsn {
         self.shared.queue.lock().durable_end
@@ -406,7 +467,8 @@ impl Journal {
 
     /// Whether appends wait for space: a release helps at once.
     pub fn waits_for_space(&self) -> bool {
-        self.shared.queue.lock().space_waiters > 0
+        let queue = self.shared.queue.lock();
+        queue.is_starved || queue.space_waiters > 0
     }
 
     /// Whether writes go around the page cache, or are followed by fdatasync instead.

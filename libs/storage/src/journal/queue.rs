@@ -11,6 +11,27 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::pacing::Pacing;
 use super::{Append, JournalError, Lsn, Observer};
 
+/// The room that a [change](super::Journal::change) may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// What any append may take.
+    Ordinary,
+    /// Also the reserve at the end of the current file, and that of the disk.
+    Reserve,
+    /// The reserves, and as many files beyond the ring's size as it and the appends before it need. It is for
+    /// the caller that would otherwise have to release.
+    Unbounded,
+}
+
+/// Where a [change](super::Journal::change) joins the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// After all earlier appends. It is refused if those have to wait for room.
+    Last,
+    /// Before the appends that are not being written yet. Its replay must not depend on them.
+    First,
+}
+
 /// The state shared by the handle and the writers.
 #[derive(Default)]
 pub(super) struct Shared {
@@ -44,7 +65,9 @@ pub(super) struct Queue {
     /// Everything before it may be overwritten.
     pub released: Lsn,
     pub durable_end: Lsn,
-    /// The groups that wait for something to be released.
+    /// Whether appends have found no room, and none has been written since.
+    pub is_starved: bool,
+    /// The threads that wait for a release, or for space on the disk.
     pub space_waiters: usize,
     pub closed: bool,
     pub failed: Option<JournalError>,
@@ -65,11 +88,20 @@ pub(super) struct Group {
     /// How many earlier groups were unacknowledged when it began.
     pub in_flight: usize,
     pub appends: Vec<Append>,
+    /// The claim of a change that is tried alone, because the appends around it have no room.
+    pub claim: Option<Claim>,
+    /// Whether a change that claims [`Claim::Unbounded`] is in it or after it.
+    pub exceeds_ring: bool,
 }
 
 impl Queue {
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len()
+    }
+
+    /// Why the journal takes no more appends, if so.
+    pub(super) fn end(&self) -> Option<JournalError> {
+        self.failed.clone().or(self.closed.then_some(JournalError::Closed))
     }
 
     /// Whether a group can begin, if `depth` may be in flight.
@@ -86,26 +118,91 @@ impl Queue {
     pub(super) fn begin(&mut self, capacity: usize) -> Group {
         assert!(self.barrier.is_none(), "groups get their positions one at a time");
         assert!(!self.appends.is_empty(), "a group has an append");
-        let (mut appends, mut bytes) = (Vec::new(), 0);
+        let is_unbounded = |append: &Append| append.claim == Some(Claim::Unbounded);
+        let exceeds_ring = self.is_starved && self.appends.iter().any(is_unbounded);
+        let claim = if self.is_starved { self.appends[0].claim } else { None };
+
+        let mut appends = Vec::new();
+        let mut bytes = 0;
         while let Some(append) =
             self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
         {
             bytes += append.bytes;
             appends.push(append);
+            if claim.is_some() {
+                break;
+            }
         }
+
         assert!(bytes <= self.bytes, "an append is pending until it is acknowledged");
         let in_flight = self.in_flight.len();
         let ticket = self.first_ticket + in_flight as u64;
         self.in_flight.push_back(InFlight::default());
         self.barrier = Some(ticket);
-        Group { ticket, in_flight, appends }
+        Group { ticket, in_flight, appends, claim, exceeds_ring }
+    }
+
+    /// Notes that `group` has its position. Unless it must be written alone, the next one can begin.
+    pub(super) fn placed(&mut self, group: &Group, is_alone: bool) {
+        assert_eq!(self.barrier, Some(group.ticket), "a group lifts only its own barrier");
+        if !is_alone {
+            self.barrier = None;
+        }
+        if group.claim.is_none() || self.appends.is_empty() {
+            self.is_starved = false;
+        }
+    }
+
+    /// Takes back a group that has found no room, and refuses the changes that would have to wait. Returns
+    /// whether the next attempt has to wait for room; no change is queued then.
+    pub(super) fn starve(&mut self, mut group: Group) -> bool {
+        // The first failure only makes the next attempt use the claims.
+        let was_starved = std::mem::replace(&mut self.is_starved, true);
+        let had_claim = group.claim.is_some();
+        let has_exceeded_ring = group.exceeds_ring;
+        if had_claim {
+            self.refuse(group.appends.remove(0));
+        }
+        self.put_back(group);
+
+        let is_change_next = self.appends.front().is_some_and(|next| next.claim.is_some());
+        let can_exceed_ring =
+            !has_exceeded_ring && self.appends.iter().any(|append| append.claim == Some(Claim::Unbounded));
+        let must_wait = was_starved && !had_claim && !is_change_next && !can_exceed_ring;
+        if must_wait {
+            self.refuse_changes();
+        }
+        self.is_starved = !self.appends.is_empty();
+        must_wait
+    }
+
+    /// Refuses all changes that have no position yet.
+    pub(super) fn refuse_changes(&mut self) {
+        for append in std::mem::take(&mut self.appends) {
+            if append.claim.is_some() {
+                self.refuse(append);
+            } else {
+                self.appends.push_back(append);
+            }
+        }
+    }
+
+    /// The callback of a change only wakes its caller, so it can run under the queue's lock.
+    fn refuse(&mut self, change: Append) {
+        self.bytes -= change.bytes;
+        (change.done)(Err(JournalError::NoRoom));
     }
 
     /// Undoes the last [`Queue::begin`].
-    pub(super) fn put_back(&mut self, group: Group) {
+    fn put_back(&mut self, group: Group) {
         assert_eq!(self.barrier.take(), Some(group.ticket), "no later group has begun");
         self.in_flight.pop_back();
-        group.appends.into_iter().rev().for_each(|append| self.appends.push_front(append));
+
+        // Changes that have gone first meanwhile stay ahead of the group.
+        let ahead = self.appends.iter().take_while(|append| append.order == Order::First).count();
+        for append in group.appends.into_iter().rev() {
+            self.appends.insert(ahead, append);
+        }
     }
 
     fn finish(&mut self, group: Group, result: Result<Lsn, JournalError>) {

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::block::{self, Found, SECTOR};
-use super::files::{Content, Files};
+use super::content::Content;
+use super::files::Files;
 use super::{JournalError, Lsn, number};
 use crate::disk::DIRECT_ALIGNMENT;
 

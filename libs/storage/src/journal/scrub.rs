@@ -7,7 +7,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::files::{self, Files};
+use super::content;
+use super::files::Files;
 use super::replay::{Replayed, Scan};
 use super::{Journal, JournalError, JournalOptions, Lsn};
 use crate::disk::Disk;
@@ -37,7 +38,7 @@ impl Reader {
     /// The number of the first file with bytes after `position`.
     fn first_after(&self, position: u64) -> io::Result<Option<u64>> {
         let is_after = |number: &u64| (number + 1) * self.options.file_bytes > position;
-        Ok(files::numbers(self.disk.as_ref(), &self.dir)?.into_iter().find(is_after))
+        Ok(content::numbers(self.disk.as_ref(), &self.dir)?.into_iter().find(is_after))
     }
 }
 
@@ -84,8 +85,8 @@ impl Journal {
         let Some(number) = listed.map_err(|source| JournalError::io("list", &reader.dir, source))? else {
             return Ok(finished(0, Some((reader.dir.clone(), 0))));
         };
-        let (start, path) = (number * reader.options.file_bytes, files::path(&reader.dir, number));
-        let mut content = match files::read(reader.disk.as_ref(), &path, reader.options.file_bytes) {
+        let (start, path) = (number * reader.options.file_bytes, content::path(&reader.dir, number));
+        let mut content = match content::read(reader.disk.as_ref(), &path, reader.options.file_bytes) {
             Ok(content) => content,
             // It was released meanwhile.
             Err(_) if self.released().position >= start + reader.options.file_bytes => {
@@ -176,12 +177,12 @@ mod tests {
                 "{read} of {} {corruption:?}",
                 journal.durable_end()
             );
-            let files = files::numbers(&disk, Path::new("/journal")).expect("a list");
+            let files = content::numbers(&disk, Path::new("/journal")).expect("a list");
             assert!(files.len() > 2);
             // Corruption of any one group is found, in its payload or in a sector header.
             for number in &files {
-                let path = files::path(Path::new("/journal"), *number);
-                let bytes = files::read(&disk, &path, 64 << 10).expect("a file").bytes;
+                let path = content::path(Path::new("/journal"), *number);
+                let bytes = content::read(&disk, &path, 64 << 10).expect("a file").bytes;
                 let end = journal.durable_end().position.saturating_sub(number * (64 << 10));
                 for at in (0..bytes.len()).step_by(4096).flat_map(|at| [at + 5, at + 700]) {
                     if at as u64 >= end {
@@ -207,8 +208,8 @@ mod tests {
         append(&journal, 10);
         let released = journal.durable_end();
         append(&journal, 10);
-        let first = files::numbers(&disk, Path::new("/journal")).expect("a list")[0];
-        disk.rot(&files::path(Path::new("/journal"), first), 700);
+        let first = content::numbers(&disk, Path::new("/journal")).expect("a list")[0];
+        disk.rot(&content::path(Path::new("/journal"), first), 700);
         assert_eq!(pass(&journal).1.len(), 1);
         journal.release_before(released);
         assert!(pass(&journal).1.is_empty());

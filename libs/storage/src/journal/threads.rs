@@ -48,6 +48,17 @@ impl Threads<'_> {
                 self.grow_to(depth, scope);
                 self.write(&group, released)
             });
+            let result = match result.transpose() {
+                Some(result) => result,
+                None if let Some(error) = queue.end() => Err(error),
+                None => {
+                    if queue.starve(group) {
+                        self.wait_for_space(&mut queue, released);
+                    }
+                    continue;
+                }
+            };
+
             if let Ok((_, Some(took))) = result {
                 queue.pacing.record(took);
             }
@@ -93,43 +104,49 @@ impl Threads<'_> {
     }
 
     /// Returns the group's end once it is durable, and how long the disk took if writes can overlap there.
-    fn write(&self, group: &Group, released: Lsn) -> Result<(Lsn, Option<Duration>), JournalError> {
-        let placed = self.with_space(released, |released| self.writer.lock().place(group, released))?;
-        if !placed.is_alone {
+    /// `None` if the group has found no room, and so has no position.
+    fn write(&self, group: &Group, released: Lsn) -> Result<Option<(Lsn, Option<Duration>)>, JournalError> {
+        let Some(placed) = self.writer.lock().place(group, released)? else { return Ok(None) };
+        {
             let mut queue = self.shared.queue.lock();
-            assert_eq!(queue.barrier, Some(group.ticket), "a group lifts only its own barrier");
-            queue.barrier = None;
+            queue.placed(group, placed.is_alone);
             if queue.needs_thread() {
                 self.shared.work.notify_one();
             }
         }
+
         let bytes = placed.encode(&group.appends)?;
         let began = Instant::now();
-        let end = self.with_space(released, |_| placed.write(&bytes))?;
-        Ok((end, (!placed.is_alone).then(|| began.elapsed())))
-    }
-
-    /// Repeats `attempt` when something is released, and now and then, as the disk may have space again.
-    fn with_space<T>(
-        &self,
-        mut released: Lsn,
-        attempt: impl Fn(Lsn) -> Result<Option<T>, JournalError>,
-    ) -> Result<T, JournalError> {
         loop {
-            if let Some(done) = attempt(released)? {
-                return Ok(done);
+            if let Some(end) = placed.write(&bytes)? {
+                return Ok(Some((end, (!placed.is_alone).then(|| began.elapsed()))));
             }
-            self.warn();
+
+            // A copy-on-write file system is full. The group may be on the disk already, so it can't be taken
+            // back. It waits for the disk alone: no release would help it.
             let mut queue = self.shared.queue.lock();
-            if let Some(error) = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed)) {
+            if let Some(error) = queue.end() {
                 return Err(error);
             }
-            if queue.released == released {
-                queue.space_waiters += 1;
-                self.shared.space.wait_for(&mut queue, RETRY_INTERVAL);
-                queue.space_waiters -= 1;
-            }
-            released = queue.released;
+            queue.refuse_changes();
+            let released = queue.released;
+            self.wait_for_space(&mut queue, released);
+        }
+    }
+
+    /// Waits for a release beyond `released` or for a change, but not for long: the disk may have space
+    /// again.
+    fn wait_for_space(&self, queue: &mut MutexGuard<'_, Queue>, released: Lsn) {
+        debug_assert!(queue.appends.iter().all(|append| append.claim.is_none()), "no change waits for room");
+        if queue.released != released {
+            return;
+        }
+
+        queue.space_waiters += 1;
+        let waited = self.shared.space.wait_for(queue, RETRY_INTERVAL);
+        queue.space_waiters -= 1;
+        if waited.timed_out() {
+            MutexGuard::unlocked(queue, || self.warn());
         }
     }
 

@@ -6,15 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::block::{self, GroupHeader};
-use super::files::{Files, JournalFile};
-use super::queue::Group;
+use super::files::{Allowance, Files, JournalFile};
+use super::queue::{Claim, Group};
 use super::replay::End;
 use super::{Append, JournalError, JournalOptions, Lsn, number};
 use crate::buffer::Buffer;
-use crate::disk::is_full;
+use crate::disk::{DIRECT_ALIGNMENT, is_full};
+use crate::reserve::Reserve;
 
 /// Once a file holds this much, the next one is prepared.
 const PREPARE_AFTER: u64 = 1 << 20;
+/// The reserve at the end of a ring's file is one part in this many, up to a bound.
+const RESERVE_PARTS: u64 = 8;
+const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Writer {
     files: Files,
@@ -26,6 +30,10 @@ pub(super) struct Writer {
     /// Whether the next number may not follow that of the last group.
     has_gap: bool,
     group_bytes_max: usize,
+    /// The bytes at the end of each file that only a change may claim. They are allocated with the file, so
+    /// they are there when neither the ring nor the disk has room for another.
+    file_reserve: u64,
+    disk_reserve: Option<Arc<Reserve>>,
 }
 
 /// A group's position in the journal.
@@ -37,6 +45,8 @@ pub(super) struct Placed {
     entries_len: usize,
     /// Whether no later group may begin before this one is acknowledged.
     pub is_alone: bool,
+    /// A group with a position holds back every later change, so its write may spend the reserve.
+    disk_reserve: Option<Arc<Reserve>>,
 }
 
 impl Placed {
@@ -52,8 +62,16 @@ impl Placed {
     pub(super) fn write(&self, bytes: &[u8]) -> Result<Option<Lsn>, JournalError> {
         assert_eq!(bytes.len(), block::disk_len(self.entries_len), "a group is written as a whole");
         let JournalFile { file, durable_writes, path, .. } = self.file.as_ref();
-        let written = file.write_all_at(&[IoSlice::new(bytes)], self.at);
-        match written.and_then(|()| if *durable_writes { Ok(()) } else { file.sync_data() }) {
+        let write = || {
+            file.write_all_at(&[IoSlice::new(bytes)], self.at)?;
+            if *durable_writes { Ok(()) } else { file.sync_data() }
+        };
+        let written = match &self.disk_reserve {
+            Some(reserve) => reserve.spend_on(write),
+            None => write(),
+        };
+
+        match written {
             Ok(()) => Ok(Some(self.end())),
             // A copy-on-write file system needs space for an overwrite. Nothing was acknowledged, so a retry
             // with the same bytes under the same number is safe, whatever this write has left.
@@ -69,10 +87,31 @@ impl Placed {
 }
 
 impl Writer {
-    pub(super) fn new(mut files: Files, options: JournalOptions, end: End) -> Result<Self, JournalError> {
+    pub(super) fn new(
+        mut files: Files,
+        options: JournalOptions,
+        end: End,
+        disk_reserve: Option<Reserve>,
+    ) -> Result<Self, JournalError> {
         let current = files.resume_at(end.last.position())?.map(Arc::new);
-        let group_bytes_max = options.group_bytes_max.min(options.file_bytes as usize);
-        Ok(Self { files, current, last: end.last, highest: end.highest, has_gap: true, group_bytes_max })
+        let file_reserve = if files.is_chain() {
+            0
+        } else {
+            let bytes = (options.file_bytes / RESERVE_PARTS).min(RESERVE_BYTES_MAX);
+            bytes - bytes % DIRECT_ALIGNMENT as u64
+        };
+        let group_bytes_max = options.group_bytes_max.min((options.file_bytes - file_reserve) as usize);
+
+        Ok(Self {
+            files,
+            current,
+            last: end.last,
+            highest: end.highest,
+            has_gap: true,
+            group_bytes_max,
+            file_reserve,
+            disk_reserve: disk_reserve.map(Arc::new),
+        })
     }
 
     /// The most bytes of entries in one write, unless a single append has more.
@@ -92,7 +131,7 @@ impl Writer {
                 has_moved.store(self.move_to_new_file()?, Ordering::Relaxed);
             }
         }
-        if !self.ensure_space(len, released)? {
+        if !self.ensure_space(group, len, released)? {
             return Ok(None);
         }
         self.highest = number::after(self.highest, group.in_flight);
@@ -114,7 +153,8 @@ impl Writer {
         // A later group counts its predecessors by their numbers. And of two syncs of a file, only one is
         // told of an error.
         let is_alone = std::mem::take(&mut self.has_gap) || !file.durable_writes;
-        let placed = Placed { header, file, at, entries_len, is_alone };
+        let placed =
+            Placed { header, file, at, entries_len, is_alone, disk_reserve: self.disk_reserve.clone() };
         self.last = placed.end();
         Ok(Some(placed))
     }
@@ -143,23 +183,31 @@ impl Writer {
         self.current.as_ref().map_or(first, |file| file.number + 1)
     }
 
-    /// Ensures that the current file has space for `len` bytes; false when the ring is full.
-    fn ensure_space(&mut self, len: u64, released: Lsn) -> Result<bool, JournalError> {
+    /// Ensures that the current file has space for the `len` bytes of `group`; false when the ring or the
+    /// disk is full.
+    fn ensure_space(&mut self, group: &Group, len: u64, released: Lsn) -> Result<bool, JournalError> {
         let file_bytes = self.files.file_bytes() as u64;
+        let claims_reserve = matches!(group.claim, Some(Claim::Reserve | Claim::Unbounded));
         if let Some(file) = &self.current {
             let used = self.last.position.saturating_sub(file.number * file_bytes);
+            if claims_reserve && used + len <= file_bytes {
+                return Ok(true);
+            }
             let can_use_prepared = !file.prepared && self.files.has_ready();
-            if used + len <= file_bytes && !can_use_prepared {
+            if used + len + self.file_reserve <= file_bytes && !can_use_prepared {
                 return Ok(true);
             }
         }
-        let file = match self.files.next(self.next_number(), released.position / file_bytes) {
-            Ok(Some(file)) => file,
-            Ok(None) => return Ok(false),
-            // Names take space, too.
-            Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
-            Err(error) => return Err(error),
+
+        // A chain is the coordinator's ledger, through which every deletion of a topic passes.
+        let may_spend = claims_reserve || self.files.is_chain();
+        let reserve = if may_spend { self.disk_reserve.as_deref() } else { None };
+        let allowance = Allowance { reserve, exceeds_ring: group.exceeds_ring };
+        let Some(file) = self.files.next(self.next_number(), released.position / file_bytes, allowance)?
+        else {
+            return Ok(false);
         };
+
         debug_assert!(file.number * file_bytes >= self.last.position, "no position is reused");
         self.last.position = file.number * file_bytes;
         self.current = Some(Arc::new(file));

@@ -151,6 +151,7 @@ fn the_journal_takes_over_from_a_sync_that_finds_the_disk_full() {
     world.finish_syncs();
     assert_eq!(world.log.flushed_end(), world.log.log_end());
     world.dir.checkpoint().expect("there is space again");
+    world.dir.probe();
     assert!(world.produce(LARGE, LARGE));
     world.survives(0..2 * LARGE);
 }

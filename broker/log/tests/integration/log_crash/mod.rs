@@ -12,6 +12,8 @@ mod compaction;
 mod copies;
 mod corruption;
 mod many_logs;
+mod replay;
+mod room;
 
 use std::ops::Range;
 use std::path::Path;
@@ -249,6 +251,9 @@ fn run_until_crash(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Res
 }
 
 fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> Result<(), Violation> {
+    if dir.disk_status().is_full && rng.random_bool(0.7) {
+        dir.probe();
+    }
     if model.logs.len() < LOGS {
         return create(dir, model);
     }
@@ -465,6 +470,7 @@ fn a_full_disk_rejects_appends_until_there_is_space() {
     assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
     assert_eq!(contents(&log), [0, 1, 2], "reads go on");
     disk.set_faults(Faults::default());
+    dir.probe();
     log.append_as_leader(batch(3..5, 3), epoch, NOW).expect("there is space again");
     assert_eq!(contents(&log), [0, 1, 2, 3, 4]);
 }
@@ -517,6 +523,8 @@ fn what_a_follower_took_before_the_disk_was_full_is_flushed() {
     // Space for the first and not for the second, however much is used already.
     let both = [of_leader(3..4), of_leader(4..1_000_000)];
     for mib in 0..64 {
+        disk.set_faults(Faults::default());
+        dir.probe();
         disk.set_faults(Faults { capacity: Some(mib << 20), ..Faults::default() });
         let rejected = log.append_as_follower(&both, NOW);
         assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
@@ -649,6 +657,7 @@ fn acknowledged_records_that_a_full_disk_drops_are_rewritten() {
         assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
         disk.set_faults(Faults::default());
         dir.checkpoint().expect("there is space again");
+        dir.probe();
         log.append_as_leader(batch(1..2, 10), LeaderEpoch::new(0), NOW).expect("it goes on");
         // The journal can be released now: once more, so that its files are reused.
         dir.checkpoint().expect("a checkpoint");

@@ -1,0 +1,26 @@
+//! Frees a full disk of the topics that were deleted while this broker was away.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::kafka::disk_health::DiskState;
+
+use crate::controller::Admin;
+use crate::partition::Table;
+use crate::tasks;
+
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) async fn free_deleted_strays(table: Arc<Table>, admin: Admin) {
+    let mut health = table.disk_health();
+    while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
+        match admin.deleted_topics().await {
+            Ok(deleted) => {
+                let table = Arc::clone(&table);
+                let _ = tasks::spawn_blocking(move || table.delete_strays_of(&deleted)).await;
+            }
+            Err(error) => tracing::debug!(%error, "can't read the deleted topics; retrying"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

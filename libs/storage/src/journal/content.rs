@@ -1,0 +1,54 @@
+//! The names of the journal's files, and reading one as a whole.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use crate::disk::{Disk, OpenMode, read_lossy};
+
+const SUFFIX: &str = ".journal";
+/// A plain file is this much longer than a prepared one, which distinguishes them.
+pub(super) const PLAIN_EXCESS: u64 = 512;
+
+pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:012}{SUFFIX}"))
+}
+
+pub(super) struct Content {
+    pub bytes: Vec<u8>,
+    /// Which of them the disk can't read; they are zero in `bytes`.
+    pub unreadable: Vec<Range<usize>>,
+}
+
+impl Content {
+    /// Whether something of `range` can't be read.
+    pub(super) fn is_unreadable(&self, range: Range<usize>) -> bool {
+        self.unreadable.iter().any(|lost| lost.start < range.end && range.start < lost.end)
+    }
+}
+
+/// Reads a file, up to `max_len` bytes.
+pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Content> {
+    let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
+    let mut bytes = vec![0; file.len()?.min(max_len) as usize];
+    let unreadable = read_lossy(file.as_ref(), &mut bytes, 0)?;
+    if let Some(first) = unreadable.first() {
+        let position = first.start;
+        tracing::error!(
+            path = %path.display(), position,
+            "failed to read a part of a journal file; treating that part as corrupt"
+        );
+    }
+    Ok(Content { bytes, unreadable })
+}
+
+/// The numbers of the existing files, ascending.
+pub(super) fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers: Vec<u64> = disk.list(dir)?.iter().filter_map(|entry| number_of(&entry.name)).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+pub(super) fn number_of(name: &str) -> Option<u64> {
+    name.strip_suffix(SUFFIX)?.parse().ok()
+}
