@@ -12,13 +12,13 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::LocalEndpoint;
 use super::departed::KnownSilences;
-use super::early_batches::EarlyBatches;
 use super::fetch_backlog::Backlog;
 use super::fetch_pipeline::FetchPipeline;
 use super::fetch_session_cache::FetchSessions;
 use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
 use crate::group::ClientConnection;
+use crate::partition::ProducerOrder;
 use crate::security::{Identity, Throttle};
 use crate::share_delivery::{Session, SessionGuard};
 
@@ -33,7 +33,7 @@ pub struct Connection {
     pub(super) client: Arc<Client>,
     pub(super) knows_silent: KnownSilences,
     pub(super) order: RequestOrder,
-    pub(super) early_batches: Mutex<EarlyBatches>,
+    pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
     pub(super) backlog: Backlog,
@@ -58,7 +58,7 @@ impl Connection {
             client: Arc::default(),
             knows_silent: KnownSilences::default(),
             order: RequestOrder::default(),
-            early_batches: Mutex::default(),
+            producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
             backlog: Backlog::new(round_trip),

@@ -41,7 +41,6 @@ mod describe_share_group_offsets;
 mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
-mod early_batches;
 mod elect_leaders;
 mod end_txn;
 mod error_log;

@@ -23,7 +23,7 @@ use super::produce_transaction::Transaction;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, replicas};
 use crate::offsets_topic;
 use crate::partition::append_policy::{AppendPolicy, Rejection};
-use crate::partition::{Acks, Partition, RETRY_BATCH};
+use crate::partition::{Acks, Partition};
 
 /// The upper bound on `timeout_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
@@ -148,69 +148,60 @@ impl Appender<'_> {
     fn take(&self, Requested { target, records, candidate }: Requested) -> Appended {
         let (result, partition) = match candidate {
             Ok(Candidate { partition, policy, state }) => {
-                (self.append(&target, &records, &partition, &policy, state), Some(partition))
+                (self.append(&target, &partition, &policy, state), Some(partition))
             }
-            Err(Unserved::Absent(code)) => (Err(self.reject_absent(&target, &records, code)), None),
+            Err(Unserved::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
             // It is reported already.
             Err(Unserved::Denied(code)) => {
+                self.note_refusal(&target, &records, code, None);
                 return Appended { target, result: Err(code.into()), partition: None };
             }
         };
-        let result = result.inspect_err(|rejection| self.log(rejection, partition.as_deref()));
+        if let Err(rejection) = &result {
+            self.note_refusal(&target, &records, rejection.code, partition.as_deref());
+            self.log(rejection, partition.as_deref());
+        }
         Appended { target, result, partition }
     }
 
     fn append(
         &self,
         target: &Target,
-        records: &[u8],
         partition: &Arc<Partition>,
         policy: &AppendPolicy,
         state: CheckStage,
     ) -> Result<Accepted, Rejection> {
         let (Self { context, terms, now }, acks) = (*self, self.terms.acks);
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
-        let mut batch = state.into_batch(partition).inspect_err(|rejection| {
-            if rejection.code == RETRY_BATCH {
-                self.expect_retry(target, records);
-            }
-        })?;
-        let early = &context.connection.early_batches;
-        let predecessor = early.lock().predecessor(target, &batch.header, clock::moment);
-        if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
-            self.expect_retry(target, records);
-            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
-        }
+        let mut batch = state.into_batch(partition)?;
         policy.imply_offset(&mut batch.header, || context.connection.client.software());
         let (records, bytes) = (batch.header.record_count, batch.len());
         let accepted = if batch.header.is_transactional() {
-            let batch = Transaction::batch(transaction, context, partition, batch, acks)?;
+            let batch = Transaction::batch(transaction, context, target, partition, batch, acks)?;
             Accepted::Transactional(partition.appender.append_transactional(batch))
         } else {
-            Accepted::Plain(partition.appender.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)?)
+            let order = context.connection.producer_order.of(target);
+            Accepted::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
         };
         partition.traffic.produced(records, bytes);
         loggos_scheduler::note_append(bytes);
         Ok(accepted)
     }
 
-    fn reject_absent(&self, target: &Target, records: &[u8], code: ErrorCode) -> Rejection {
+    fn reject_absent(&self, target: &Target, code: ErrorCode) -> Rejection {
         match (&self.terms.transaction, &target.topic) {
             (Err(code), _) => (*code).into(),
             (_, Topic::Name(name)) if name.as_str() == offsets_topic::TOPIC => Rejection::of_offsets_topic(),
             (_, Topic::Id(id)) if *id == offsets_topic::ID => Rejection::of_offsets_topic(),
-            _ => {
-                self.expect_retry(target, records);
-                code.into()
-            }
+            _ => code.into(),
         }
     }
 
     /// Keeps the producer's later batches from overtaking this one's retry.
-    fn expect_retry(&self, target: &Target, records: &[u8]) {
-        if let Ok(header) = BatchHeader::decode(records) {
-            self.context.connection.early_batches.lock().record(target, &header, clock::moment());
-        }
+    fn note_refusal(&self, target: &Target, records: &[u8], code: ErrorCode, partition: Option<&Partition>) {
+        let Ok(header) = BatchHeader::decode(records) else { return };
+        let leader_epoch = partition.map_or(LeaderEpoch::NONE, |partition| partition.replica.leader().1);
+        self.context.connection.producer_order.of(target).refused(&header, code, leader_epoch);
     }
 
     fn log(&self, rejection: &Rejection, partition: Option<&Partition>) {

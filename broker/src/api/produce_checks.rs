@@ -18,7 +18,7 @@ use super::{RequestContext, throttling};
 use crate::partition::Partition;
 use crate::partition::append_policy::{AppendPolicy, Checked, NAMED_MAX, Rejection};
 
-/// Five requests in flight must time out sooner than `early_batches` forgets the first.
+/// How long a request waits for schemas that this broker has yet to read.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pool has a thread for each processor, within these bounds.
 const THREADS_MIN: usize = 2;

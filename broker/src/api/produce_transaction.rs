@@ -7,9 +7,10 @@ use loggos_budget::{Budget, Lane, SMALL_BYTES};
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::Target;
 
-use super::Context;
 use super::produce_checks::Requested;
+use super::{Context, RequestContext};
 use crate::partition::append_policy::Rejection;
 use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
 use crate::transaction::{Enlist, Participant, Producer};
@@ -40,7 +41,8 @@ impl Transaction {
     /// Prepares a transactional batch for [`crate::partition::Appender::append_transactional`].
     pub(super) fn batch(
         transaction: Option<&Self>,
-        context: &Context,
+        context: &RequestContext,
+        target: &Target,
         partition: &Partition,
         batch: Batch,
         acks: Acks,
@@ -64,6 +66,8 @@ impl Transaction {
             acks,
             restarts_sequence: transaction.version >= ADDS_PARTITIONS,
             verify,
+            order: Arc::clone(&context.connection.producer_order),
+            target: target.clone(),
         })
     }
 

@@ -9,13 +9,14 @@ use futures::FutureExt;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::*;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::{Target, Topic};
 use loggos_registry::clock;
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use tokio::sync::{mpsc, oneshot};
 
 use super::fencing::Fencing;
 use super::replication::Role;
-use super::{Acks, Partition, RETRY_BATCH, TransactionalBatch};
+use super::{Acks, Partition, ProducerOrder, RETRY_BATCH, TransactionalBatch};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions, MarkerSource};
 
@@ -28,6 +29,7 @@ struct Leader {
     requests: mpsc::Sender<Verification>,
     received: mpsc::Receiver<Verification>,
     producer_epoch: ProducerEpoch,
+    order: Arc<ProducerOrder>,
     _dir: LogDir,
 }
 
@@ -47,6 +49,7 @@ impl Leader {
             requests,
             received,
             producer_epoch: ProducerEpoch::new(0),
+            order: Arc::default(),
             _dir: dir,
         };
         leader.elect(1);
@@ -81,8 +84,14 @@ impl Leader {
             requests.try_send(verification).unwrap();
             response.map(Result::unwrap).boxed()
         });
-        let batch =
-            TransactionalBatch { batch: batch.build(), acks: Acks::All, restarts_sequence: false, verify };
+        let batch = TransactionalBatch {
+            batch: batch.build(),
+            acks: Acks::All,
+            restarts_sequence: false,
+            verify,
+            order: Arc::clone(&self.order),
+            target: Target { topic: Topic::Id(self.partition.topic_id()), partition: self.partition.id() },
+        };
         let ticket = self.partition.appender.append_transactional(batch);
         ticket.map(|ticket| ticket.unwrap().map(|ticket| ticket.appended.base_offset.raw()))
     }

@@ -8,14 +8,14 @@ use crate::log::{LogError, SequenceError};
 const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos.append.offsets is assigned";
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum AppendError {
+pub enum AppendError {
     /// The topic is a mirror's copy, and the batch is not the mirror's.
     Fenced(ErrorCode),
     Other(ErrorCode),
 }
 
 impl AppendError {
-    pub(super) const fn code(self) -> ErrorCode {
+    pub const fn code(self) -> ErrorCode {
         let (Self::Fenced(code) | Self::Other(code)) = self;
         code
     }

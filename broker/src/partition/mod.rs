@@ -9,11 +9,11 @@
 //! | `remote_log` | [`RemoteLog`] | A tiered partition's head, backlog and lost parts |
 //! | `leader` | [`Leader`] | Since when it has led; it decides which requests may be served |
 //! | `follower_log` | [`FollowerLog`] | When it has last fetched; it appends and truncates for the fetcher |
-//! | `appender` | [`Appender`] | Producers' rejected and parked batches |
+//! | `appender` | [`Appender`] | Producers' parked batches |
 //! | `retention` | [`Retention`] | The holds of share groups; it moves the log start |
 //! | `compaction` | [`Cleaner`] | The running pass and the last failure |
 //!
-//! An append locks the parked batches, the rejections, the replica's turn and its replication, in that order.
+//! An append locks the parked batches, the replica's turn and its replication, in that order.
 //!
 //! | File | Job |
 //! |---|---|
@@ -24,7 +24,7 @@
 //! | `fencing` | Whether a leader may act, with or without a lease (pure) |
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
 //! | `waiters` | Parked produces and fetches |
-//! | `rejections` | Rejected batches whose retry is expected (pure) |
+//! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
 //! | `admission` | The verification of transactional batches (pure) |
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
@@ -56,8 +56,8 @@ pub mod holds;
 pub mod isr;
 mod leader;
 pub mod pipelining;
+mod producer_order;
 mod read;
-mod rejections;
 pub mod remote_log;
 mod repair;
 mod replica;
@@ -83,11 +83,11 @@ use waiters::FetchWatch;
 
 pub use appender::{Acks, Appender, RETRY_BATCH, Ticket, TransactionalBatch, Verify};
 pub use compaction::Cleaner;
-pub use errors::code_of;
+pub use errors::{AppendError, code_of};
 pub use follower_log::FollowerLog;
 pub use leader::Leader;
+pub use producer_order::{PartitionOrder, ProducerOrder};
 pub use read::{FetchOrigin, Read, ReadRequest};
-pub(crate) use rejections::RETRY_WAIT_MS;
 pub use repair::{FetchFrom, RepairResponse};
 pub use replica::Replica;
 pub use table::Table;

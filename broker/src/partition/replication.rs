@@ -11,6 +11,8 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
+/// The leader epoch of a new partition. No earlier leader exists, and a restart of its leader ends it.
+pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 /// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
 /// them.
 const ELR_WAIT_MS: i64 = 5_000;

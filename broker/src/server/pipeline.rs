@@ -212,6 +212,9 @@ impl Reader<'_, '_> {
             progress = holding(key, progress, permit);
         }
         self.window.push(InFlight { progress, stats }, slot);
+        if key == ApiKey::Produce && self.connection.producer_order.is_full() {
+            return Err(End::Quiet("too many refused batches await their retry".to_owned()));
+        }
         Ok(true)
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use loggos_broker::log::{AbortedTransaction, MarkerSource};
-use loggos_broker::partition::{Acks, FetchOrigin, Partition, ReadRequest, Ticket};
+use loggos_broker::partition::{Acks, FetchOrigin, Partition, ProducerOrder, ReadRequest, Ticket};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
 };
@@ -13,6 +13,7 @@ use loggos_protocol::ids::{
     TransactionalId,
 };
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::{Target, Topic};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record as _;
 use loggos_protocol::registry::transaction::{
@@ -56,6 +57,43 @@ pub struct Producer {
     has_records: bool,
     /// Its batches from the oldest that is not acknowledged.
     queue: VecDeque<Request>,
+    /// The brokers' ends of its connections.
+    connections: BTreeMap<Address, ProducerOrder>,
+    straggler: Option<Straggler>,
+}
+
+/// A batch that was in flight behind a refused one. It arrives before the retry, perhaps at the next leader.
+struct Straggler {
+    batch: Batch,
+    refused_in: LeaderEpoch,
+}
+
+impl Straggler {
+    fn arrive(self, connection: &ProducerOrder, partition: &Partition) {
+        if partition.replica.leader().1 < self.refused_in {
+            return;
+        }
+        let header = self.batch.header;
+        let has_predecessor = partition.log().producers().has(&header, header.base_sequence.plus(-1));
+        let appended = append(connection, partition, self.batch, Acks::All);
+        assert!(has_predecessor || appended.is_err(), "{header:?} overtakes a refused batch");
+    }
+}
+
+/// Appends a batch as the handler of Produce does.
+fn append(
+    connection: &ProducerOrder,
+    partition: &Partition,
+    batch: Batch,
+    acks: Acks,
+) -> Result<Ticket, ErrorCode> {
+    let target = Target { topic: Topic::Id(partition.topic_id()), partition: partition.id() };
+    let order = connection.of(&target);
+    let header = batch.header;
+    partition.appender.append_in_order(order, batch, acks, clock::now()).map_err(|error| {
+        order.refused(&header, error.code(), partition.replica.leader().1);
+        error.code()
+    })
 }
 
 /// A batch or a marker, until it is acknowledged.
@@ -90,6 +128,8 @@ impl Producer {
             sequence: 0,
             has_records: false,
             queue: VecDeque::new(),
+            connections: BTreeMap::new(),
+            straggler: None,
         };
         (0..).zip(kinds.flat_map(|kind| PARTITIONS.map(|partition| (kind, partition)))).map(of).collect()
     }
@@ -98,6 +138,7 @@ impl Producer {
     pub fn renew(&mut self) {
         (self.id, self.sequence, self.has_records) = (ProducerId::new(self.id.raw() + RENEWAL), 0, false);
         self.queue.clear();
+        self.straggler = None;
     }
 
     /// The nodes of its transactional id, and of those that it has replaced.
@@ -289,6 +330,11 @@ impl World {
             return;
         }
         let partition = self.running[&leader.broker].partition(producer.partition).unwrap();
+        let connection = producer.connections.entry(leader).or_default();
+        if let Some(straggler) = producer.straggler.take() {
+            straggler.arrive(connection, &partition);
+        }
+
         for (position, request) in producer.queue.iter_mut().enumerate() {
             if request.attempt.is_some() || request.is_done {
                 continue;
@@ -307,7 +353,7 @@ impl World {
                 Some(marker) => {
                     partition.appender.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now())
                 }
-                None => partition.appender.append(request.batch.clone(), request.acks, clock::now()),
+                None => append(connection, &partition, request.batch.clone(), request.acks),
             };
             match appended {
                 Ok(ticket) => {
@@ -334,6 +380,12 @@ impl World {
                         "{code} for {:?}",
                         request.batch.header
                     );
+                    if producer.kind == Kind::Idempotent && code.retriable() {
+                        let refused_in = partition.replica.leader().1;
+                        let next = producer.queue.get(position + 1);
+                        producer.straggler =
+                            next.map(|next| Straggler { batch: next.batch.clone(), refused_in });
+                    }
                     return;
                 }
             }

@@ -114,7 +114,7 @@ pub enum BrokerEvent {
 }
 
 /// One process of a broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     pub broker: BrokerId,
     pub incarnation: u64,

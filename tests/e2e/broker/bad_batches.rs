@@ -111,24 +111,36 @@ fn a_new_leader_waits_for_the_batch_that_the_previous_one_rejected() {
         assert_eq!(produce(missing + 1), ErrorCode::NOT_LEADER_OR_FOLLOWER);
         assert_eq!([produce(missing), produce(missing + 1)], [ErrorCode::NONE; 2]);
     }
-    eventually("a real gap is reported", || {
-        client.produce("t", numbered(7, 0, 9)) == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-    });
+    let real_gap = [9, 9].map(|sequence| client.produce("t", numbered(7, 0, sequence)));
+    assert_eq!(real_gap, [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
 }
 
 #[test]
 fn a_batch_after_one_that_came_before_its_topic_waits_for_it() {
     let server = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
     let mut client = Client::connect(&server);
-    // The retry is expected for some seconds only, which a busy machine can exceed.
-    let mut topics = (0..).map(|number| format!("t{number}"));
-    eventually("the second batch does not overtake the first", || {
-        let topic = topics.next().expect("endless");
-        assert_eq!(client.produce(&topic, numbered(7, 0, 0)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        client.create(&topic, &[1], &[]);
-        let codes = [1, 0, 1].map(|sequence| client.produce(&topic, numbered(7, 0, sequence)));
-        codes == [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::NONE, ErrorCode::NONE]
-    });
+    assert_eq!(client.produce("t", numbered(7, 0, 0)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    client.create("t", &[1], &[]);
+
+    let mut produce = |sequence| client.produce("t", numbered(7, 0, sequence));
+    assert_eq!(produce(1), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    assert_eq!(produce(1), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "the producer has given up the first");
+    assert_eq!([produce(0), produce(1)], [ErrorCode::NONE; 2]);
+}
+
+#[test]
+fn a_connection_with_too_many_refused_batches_is_closed_after_its_response() {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server);
+    let data = produce_request::PartitionProduceData::default().with_records(Some(numbered(7, 0, 0)));
+    let partitions = (0..=10_000).map(|index| data.clone().with_index(index)).collect();
+    let topic =
+        produce_request::TopicProduceData::default().with_name(name("t")).with_partition_data(partitions);
+    let request =
+        ProduceRequest::default().with_transactional_id(None).with_acks(-1).with_topic_data(vec![topic]);
+
+    assert_eq!(client.call(VERSION, &request).responses[0].partition_responses.len(), 10_001);
+    assert!(client.try_call(VERSION, &request).is_err());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use loggos_protocol::batch::Batch;
+use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
@@ -20,11 +20,11 @@ use super::admission::Parked;
 use super::append_policy::AppendPolicy;
 use super::errors::{AppendError, code_of};
 use super::leader::Leader;
-use super::rejections::{Rejected, Rejections};
+use super::producer_order::{PartitionOrder, skips_sequences};
 use super::remote_log::RemoteLog;
 use super::replica::Replica;
 use super::waiters::{Acknowledgement, Goal};
-use crate::log::{Appended, Log, LogError, SequenceError, TopicConfig};
+use crate::log::{Appended, Log, LogError, TopicConfig};
 
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
@@ -89,7 +89,6 @@ pub struct Appender {
     remote: Arc<RemoteLog>,
     leader: Arc<Leader>,
     policy: RwLock<AppendPolicy>,
-    rejections: Mutex<Rejections>,
     parked: Mutex<Parked<transactions::Pending>>,
 }
 
@@ -97,8 +96,7 @@ impl Appender {
     pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
         let log = Arc::clone(&replica.log);
         let policy = RwLock::new(AppendPolicy::new(log.id().topic.as_str(), &replica.config()));
-        let (rejections, parked) = (Mutex::default(), Mutex::new(Parked::new()));
-        Self { log, replica, remote, leader, policy, rejections, parked }
+        Self { log, replica, remote, leader, policy, parked: Mutex::new(Parked::new()) }
     }
 
     pub(super) fn configure(&self, config: &TopicConfig) {
@@ -109,14 +107,41 @@ impl Appender {
         *self.policy.read()
     }
 
-    /// Appends a producer's batch. The ticket completes when enough replicas have flushed it.
+    /// Appends a batch of a writer that has no other in flight, such as the broker itself. The ticket
+    /// completes when enough replicas have flushed it.
     pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
-        self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now).map_err(AppendError::code)
+        self.append_in_epoch(None, batch, acks, LeaderEpoch::NONE, now).map_err(AppendError::code)
     }
 
-    /// The same, provided that the leader epoch is `epoch`; `NONE` stands for any.
-    pub(crate) fn append_in_epoch(
+    /// Appends a batch from a client's connection, unless it would overtake one that the client will retry.
+    /// The caller passes each error to [`PartitionOrder::refused`], as it does its own refusals.
+    pub fn append_in_order(
         &self,
+        order: PartitionOrder<'_>,
+        batch: Batch,
+        acks: Acks,
+        now: Timestamp,
+    ) -> Result<Ticket, AppendError> {
+        self.append_in_epoch(Some(order), batch, acks, LeaderEpoch::NONE, now)
+    }
+
+    fn check_order(
+        &self,
+        order: PartitionOrder<'_>,
+        batch: &BatchHeader,
+        epoch: LeaderEpoch,
+    ) -> Result<(), ErrorCode> {
+        if !batch.has_producer() || !skips_sequences(&self.log.producers(), batch) {
+            return Ok(());
+        }
+        let is_replicated = self.replica.replication().role().replicas.len() > 1;
+        order.check_gap(batch, epoch, is_replicated)
+    }
+
+    /// Appends a batch, provided that the leader epoch is `epoch`; `NONE` stands for any.
+    fn append_in_epoch(
+        &self,
+        order: Option<PartitionOrder<'_>>,
         mut batch: Batch,
         acks: Acks,
         epoch: LeaderEpoch,
@@ -129,41 +154,34 @@ impl Appender {
         if restamps {
             batch.restamp_append_time(now);
         }
-        let mut rejections = self.rejections.lock();
-        let predecessor = rejections.predecessor(&header, moment);
+
         let turn = self.replica.turn.read();
-        let is_replicated = || self.replica.replication().role().replicas.len() > 1;
-        let has_gap = || is_replicated() && self.log.producers().has_gap_before(&header);
-        let writable = self.leader.check_writable(epoch).and_then(|epoch| {
-            let is_deferred =
-                self.remote.may_repeat_evicted(&header) || rejections.defers(epoch, &header, moment, has_gap);
-            if is_deferred { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(epoch) }
-        });
-        let mut reject = |code| {
-            rejections.rejected(&header, code, moment);
-            AppendError::Other(code)
-        };
-        let epoch = writable.map_err(&mut reject)?;
+        let epoch = self.leader.check_writable(epoch).map_err(AppendError::Other)?;
+        if self.remote.may_repeat_evicted(&header) {
+            return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        }
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.replica.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
         if acks == Acks::All && !self.replica.has_enough_in_sync() {
-            return Err(reject(ErrorCode::NOT_ENOUGH_REPLICAS));
+            return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
-        let written = self.log.append_after(predecessor.map(|rejected| rejected.first), batch, epoch, now);
-        let appended = match (written, predecessor) {
-            (Ok(appended), _) => appended,
-            (Err(LogError::Sequence(SequenceError::Overtaking { .. })), Some(Rejected { code, .. })) => {
-                rejections.held_back(&header, moment);
-                let is_fenced = config.offsets_given() && !header.has_given_offset();
-                return Err(if is_fenced { AppendError::Fenced(code) } else { AppendError::Other(code) });
-            }
-            (Err(error @ LogError::OffsetNotGiven), _) => {
-                return Err(AppendError::Fenced(reject(code_of(&error)).code()));
-            }
-            (Err(error), _) => return Err(reject(code_of(&error))),
-        };
-        rejections.appended(&header);
+        // A mirror's copy refuses every batch of another producer, and says why.
+        let is_fenced = config.offsets_given() && !header.has_given_offset();
+        if let Some(order) = order {
+            // The turn keeps truncations out, so no gap can open between this check and the append.
+            let refusal = if is_fenced { AppendError::Fenced } else { AppendError::Other };
+            self.check_order(order, &header, epoch).map_err(refusal)?;
+        }
+
+        let appended = self.log.append_as_leader(batch, epoch, now).map_err(|error| match error {
+            LogError::OffsetNotGiven => AppendError::Fenced(code_of(&error)),
+            _ => AppendError::Other(code_of(&error)),
+        })?;
+        if let Some(order) = order {
+            order.appended(&header);
+        }
+
         let exposes_appended = self.log.exposes_appended(&config);
         self.replica.progress.change(|replication| {
             replication.expose_appended(exposes_appended);
@@ -173,6 +191,7 @@ impl Appender {
             }
         });
         drop(turn);
+
         self.replica.progress.waiters.appended();
         let response = match acks {
             Acks::None => None,

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use loggos_protocol::batch::{Batch, BatchHeader, Marker};
+use loggos_protocol::batch::{Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::Target;
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Acks, AppendError, Appender, Goal, Ticket, code_of};
 use crate::log::{MarkerSource, ProducerState};
+use crate::partition::ProducerOrder;
 use crate::partition::admission::Guard;
 
 /// How long a batch waits for the transaction coordinator.
@@ -32,6 +34,10 @@ pub struct TransactionalBatch {
     pub restarts_sequence: bool,
     /// Called if the batch opens its transaction in this partition.
     pub verify: Verify,
+    /// The refused batches of the connection that sent this one.
+    pub order: Arc<ProducerOrder>,
+    /// The topic partition, as that connection names it.
+    pub target: Target,
 }
 
 /// A transactional batch on its way through admission.
@@ -59,10 +65,10 @@ impl Appender {
         let mut parked = self.parked.lock();
         if parked.is_blocked(header.producer_id) {
             if let Some(excess) = parked.push(header.producer_id, pending) {
-                let _ = excess.reply.send(Err(self.reject(&header, RETRY_BATCH)));
+                let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
             }
         } else if let Attempt::Done(result) = self.attempt(&pending.request, None) {
-            let _ = pending.reply.send(result);
+            let _ = pending.reply.send(result.map_err(|code| self.reject(&pending.request, code)));
         } else {
             parked.block(header.producer_id);
             tokio::spawn(Arc::clone(self).admit_in_order(pending));
@@ -79,7 +85,8 @@ impl Appender {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
                 _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
             };
-            rejected = result.as_ref().err().map(|code| (header.producer_epoch, self.reject(header, *code)));
+            rejected =
+                result.as_ref().err().map(|code| (header.producer_epoch, self.reject(&request, *code)));
             // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
             next = self.parked.lock().next(header.producer_id);
             let _ = reply.send(result);
@@ -105,7 +112,7 @@ impl Appender {
         let (header, now) = (&request.batch.header, clock::moment());
         let epoch = match self.leader.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
-            Err(code) => return Attempt::Done(Err(self.reject(header, code))),
+            Err(code) => return Attempt::Done(Err(code)),
         };
         let producers = self.log.producers();
         let state = producers.state(header.producer_id);
@@ -118,18 +125,20 @@ impl Appender {
             && !state.is_some_and(ProducerState::has_sequence)
             && header.base_sequence != Sequence::new(0);
         drop(producers);
+
+        let order = request.order.of(&request.target);
         Attempt::Done(if skips {
-            let predecessor = self.rejections.lock().predecessor(header, now);
-            Err(predecessor.map_or(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, |rejected| rejected.code))
+            self.check_order(order, header, epoch).and(Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))
         } else {
-            self.append_in_epoch(request.batch.clone(), request.acks, epoch, clock::now())
+            self.append_in_epoch(Some(order), request.batch.clone(), request.acks, epoch, clock::now())
                 .map_err(AppendError::code)
         })
     }
 
     /// Keeps the producer's later batches from overtaking this one's retry.
-    fn reject(&self, header: &BatchHeader, code: ErrorCode) -> ErrorCode {
-        self.rejections.lock().rejected(header, code, clock::moment());
+    fn reject(&self, request: &TransactionalBatch, code: ErrorCode) -> ErrorCode {
+        let (_, leader_epoch) = self.replica.leader();
+        request.order.of(&request.target).refused(&request.batch.header, code, leader_epoch);
         code
     }
 

@@ -1,0 +1,183 @@
+//! Keeps an idempotent producer's batches from overtaking one that it is about to retry. Pure.
+//!
+//! A producer has up to five batches in flight. If the first is refused for a passing reason, the log's own
+//! check of the second does harm either way. A log without the producer's state appends it, and librdkafka
+//! then reports both as delivered. A log with the state responds OUT_OF_ORDER_SEQUENCE_NUMBER, on which
+//! librdkafka renumbers its unacknowledged batches, and duplicates those that were appended.
+//!
+//! **The rule: after a refusal, a batch that skips sequences reaches the log only as the producer's oldest.**
+//! Any other gets a retriable error. After that error every client starts again from its oldest
+//! unacknowledged batch, and a connection keeps its requests in order. So what arrives next shows whether a
+//! batch was missing, however long it takes:
+//!
+//! | Refused on this connection, in this leader epoch | The batch that skips sequences |
+//! |---|---|
+//! | An earlier batch | Gets that batch's error |
+//! | An earlier batch, and this one has had its error since | Is out of order: the producer has given up |
+//! | This batch, and no earlier one | Is the oldest, and goes to the log |
+//! | Nothing, but an earlier leader may have refused one | Is refused, so that its retry is the oldest |
+//!
+//! The last row is needed because a producer can send its next batch to the new leader before it has handled
+//! the previous leader's error. A new connection needs no state from the old one, since a producer begins it
+//! with its oldest batch.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::ids::{LeaderEpoch, Sequence};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::Target;
+use parking_lot::Mutex;
+
+use super::replication::FIRST_EPOCH;
+use crate::log::{Producers, precedes};
+
+/// With more entries, the connection is closed.
+const ENTRIES_MAX: usize = 10_000;
+
+/// The refused batches of one connection, by topic partition, producer id and producer epoch.
+#[derive(Debug, Default)]
+pub struct ProducerOrder {
+    refused: Mutex<BTreeMap<u64, Refused>>,
+}
+
+/// A producer's refused batches in one topic partition, named by their base sequences.
+#[derive(Clone, Copy, Debug)]
+struct Refused {
+    /// In any later leader epoch, another leader may have appended these batches.
+    leader_epoch: LeaderEpoch,
+    oldest: Sequence,
+    newest: Sequence,
+    /// The error for the batches behind `oldest`.
+    code: ErrorCode,
+    /// The newest batch that has been held back since `oldest` last arrived.
+    held_back: Option<Sequence>,
+}
+
+impl ProducerOrder {
+    /// The order of this connection's batches for one topic partition, which need not exist yet.
+    pub const fn of<'a>(&'a self, target: &'a Target) -> PartitionOrder<'a> {
+        PartitionOrder { refused: &self.refused, target }
+    }
+
+    /// Whether the connection must close before its next request. Dropping an entry instead could lose a
+    /// batch, while a close makes the producers start again in order.
+    pub fn is_full(&self) -> bool {
+        self.refused.lock().len() > ENTRIES_MAX
+    }
+}
+
+/// The part of a [`ProducerOrder`] that concerns one topic partition.
+#[derive(Clone, Copy)]
+pub struct PartitionOrder<'a> {
+    refused: &'a Mutex<BTreeMap<u64, Refused>>,
+    target: &'a Target,
+}
+
+impl PartitionOrder<'_> {
+    /// Decides whether a batch that [skips sequences](skips_sequences) may go to the log.
+    pub(super) fn check_gap(
+        self,
+        batch: &BatchHeader,
+        leader_epoch: LeaderEpoch,
+        is_replicated: bool,
+    ) -> Result<(), ErrorCode> {
+        let sequence = batch.base_sequence;
+        let mut entries = self.refused.lock();
+        let had_other_leader = is_replicated && leader_epoch > FIRST_EPOCH;
+        let refused = match entries.get_mut(&self.key(batch)) {
+            Some(refused) if refused.leader_epoch == leader_epoch => refused,
+            None if !had_other_leader => return Ok(()),
+            _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        };
+
+        if !precedes(refused.oldest, sequence) {
+            return Ok(());
+        }
+        if refused.held_back.is_some_and(|held_back| !precedes(held_back, sequence)) {
+            // The producer has started again without the oldest batch. This error makes it begin a new epoch.
+            return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+        }
+        refused.held_back = Some(sequence);
+        Err(refused.code)
+    }
+
+    /// Notes a batch that was not appended, whatever refused it. Noting it twice changes nothing.
+    /// `leader_epoch` is `NONE` if this broker has no replica.
+    pub fn refused(self, batch: &BatchHeader, code: ErrorCode, leader_epoch: LeaderEpoch) {
+        if !batch.has_producer() || !code.retriable() {
+            return;
+        }
+        let sequence = batch.base_sequence;
+        let alone = Refused {
+            leader_epoch: leader_epoch.max(FIRST_EPOCH),
+            oldest: sequence,
+            newest: sequence,
+            code: code_for_successors(code),
+            held_back: None,
+        };
+
+        let mut entries = self.refused.lock();
+        let refused = entries.entry(self.key(batch)).or_insert(alone);
+        if refused.leader_epoch != alone.leader_epoch {
+            *refused = alone;
+        } else if !precedes(refused.oldest, sequence) {
+            *refused = Refused { newest: refused.newest, ..alone };
+        } else if precedes(refused.newest, sequence) {
+            refused.newest = sequence;
+        }
+    }
+
+    /// Notes that the log has a batch, so that neither it nor an earlier one is awaited any more.
+    pub(super) fn appended(self, batch: &BatchHeader) {
+        if !batch.has_producer() {
+            return;
+        }
+        let mut entries = self.refused.lock();
+        if entries.is_empty() {
+            return;
+        }
+        let key = self.key(batch);
+        let Some(refused) = entries.get_mut(&key) else { return };
+
+        let next = batch.last_sequence().plus(1);
+        if precedes(refused.newest, next) {
+            entries.remove(&key);
+        } else if precedes(refused.oldest, next) {
+            refused.oldest = next;
+            refused.held_back = None;
+        }
+    }
+
+    /// A hash, because a request can name a topic that doesn't exist with 32 KiB.
+    fn key(self, batch: &BatchHeader) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.target, batch.producer_id.raw(), batch.producer_epoch.raw()).hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+/// Whether the producer has numbered records before this batch that the log doesn't know of.
+pub(super) fn skips_sequences(producers: &Producers, batch: &BatchHeader) -> bool {
+    match producers.state(batch.producer_id) {
+        // The log fences the batch.
+        Some(state) if batch.producer_epoch < state.epoch => false,
+        Some(state) if batch.producer_epoch == state.epoch && state.has_sequence() => {
+            precedes(state.next_sequence, batch.base_sequence)
+        }
+        _ => batch.base_sequence.raw() > 0,
+    }
+}
+
+/// A refusal's own code tells the application why it waits, but only some codes are retried by every client.
+const fn code_for_successors(code: ErrorCode) -> ErrorCode {
+    match code {
+        ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR => code,
+        _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    }
+}
+
+#[cfg(test)]
+#[path = "producer_order_tests.rs"]
+mod tests;
