@@ -95,6 +95,18 @@ pub struct IsrChange {
     pub version: i32,
 }
 
+/// Whether a log is known to have every committed record. A log can lose its end without a trace, as on a
+/// restored snapshot. Its own offsets prove nothing: an empty log may have lost all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// Nothing has shown it since this process started. A leader takes no writes.
+    Awaited,
+    /// This leader has no replica left to wait for. It serves, but may still yield to a longer log.
+    Waived,
+    /// Another replica has shown it, or this one has committed records itself.
+    Done,
+}
+
 /// One replica's view of its partition.
 #[derive(Clone, Debug)]
 pub struct Replication {
@@ -118,9 +130,7 @@ pub struct Replication {
     inherited_end: Offset,
     /// The end of the last batch that a producer sent us with `acks=1`.
     leader_acknowledged: Offset,
-    /// Whether another replica has shown, since this process started, that our log has every committed
-    /// record.
-    is_compared: bool,
+    comparison: Comparison,
     /// Whether this replica has led since this process started.
     has_led: bool,
     /// When any follower fetched last.
@@ -152,7 +162,7 @@ impl Replication {
             led_since: Moment::new(0),
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
-            is_compared: false,
+            comparison: Comparison::Awaited,
             has_led: false,
             fetched_at: Moment::new(0),
             policy: Policy::default(),
@@ -175,13 +185,16 @@ impl Replication {
     /// Whether a new leader has reached its predecessor's high watermark; until then it must not report the
     /// log end (KIP-207).
     pub fn knows_high_watermark(&self) -> bool {
+        if self.leads() && self.comparison == Comparison::Awaited {
+            return false;
+        }
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
     }
 
     /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored
     /// snapshot.
     pub fn awaits_comparison(&self) -> bool {
-        !self.is_compared && self.leads() && !self.knows_high_watermark()
+        self.comparison != Comparison::Done && self.leads() && !self.knows_high_watermark()
     }
 
     /// Where our log ended when we took over from another leader.
@@ -194,7 +207,7 @@ impl Replication {
     /// them leads instead.
     pub fn yields_to(&mut self, by: Fetched) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
-        if self.is_compared || has_acknowledged || !self.leads() {
+        if self.comparison == Comparison::Done || has_acknowledged || !self.leads() {
             return false;
         }
         if !self.role.is_electable(by.broker) {
@@ -264,7 +277,11 @@ impl Replication {
             (self.led_since, self.fetched_at) = (now, now);
             if !(self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next())
             {
-                (self.inherited_end, self.leader_acknowledged) = (self.own_end, Offset::ZERO);
+                self.inherited_end = self.own_end;
+                self.leader_acknowledged = Offset::ZERO;
+                if self.comparison == Comparison::Waived {
+                    self.comparison = Comparison::Awaited;
+                }
             }
         }
         // A late view from before our change says nothing about it.
@@ -332,8 +349,10 @@ impl Replication {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
-        // Its log is a prefix of ours.
-        self.is_compared |= self.role.is_electable(by.broker);
+        if self.role.is_electable(by.broker) {
+            // The follower has every committed record, and its log is a prefix of ours.
+            self.comparison = Comparison::Done;
+        }
         let fresh = Follower {
             broker_epoch: by.broker_epoch,
             flushed: by.end,
@@ -457,7 +476,11 @@ impl Replication {
     /// Updates a follower's high watermark from its leader's.
     pub fn follow_high_watermark(&mut self, high_watermark: Offset) {
         if !self.leads() {
-            self.is_compared |= high_watermark > Offset::ZERO && self.own_end >= high_watermark;
+            // A later leader also announces 0 while it doesn't know the high watermark.
+            let is_known = high_watermark > Offset::ZERO || self.role.leader_epoch == FIRST_EPOCH;
+            if is_known && self.own_end >= high_watermark {
+                self.comparison = Comparison::Done;
+            }
             self.announced = self.announced.max(high_watermark.min(self.own_end));
             self.advance_high_watermark();
         }
@@ -505,6 +528,16 @@ impl Replication {
         self.role.elr.high_watermark >= Some(end) || (are_enough && self.in_sync_followers().all(has_flushed))
     }
 
+    /// Whether only a replica that has yet to fetch can show that this leader lacks committed records.
+    /// Nothing is committed before the first epoch, and a high watermark in the registry shows what is.
+    fn needs_comparison(&self) -> bool {
+        if self.role.leader_epoch == FIRST_EPOCH || self.role.elr.high_watermark.is_some() {
+            return false;
+        }
+        let mut candidates = self.role.isr.iter().chain(&self.role.elr.replicas);
+        candidates.any(|broker| *broker != self.me && !self.followers.contains_key(broker))
+    }
+
     fn advance_high_watermark(&mut self) {
         let before = self.high_watermark.max(Offset::ZERO);
         if self.leads() {
@@ -521,8 +554,12 @@ impl Replication {
                 least
             };
             self.high_watermark = self.high_watermark.max(committed);
-            // No other log can replace what we have committed ourselves.
-            self.is_compared |= self.high_watermark > self.inherited_end;
+            if self.high_watermark > self.inherited_end {
+                // No other log can replace what we have committed ourselves.
+                self.comparison = Comparison::Done;
+            } else if self.comparison == Comparison::Awaited && !self.needs_comparison() {
+                self.comparison = Comparison::Waived;
+            }
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
         }

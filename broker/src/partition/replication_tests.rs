@@ -111,6 +111,44 @@ fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it()
 }
 
 #[test]
+fn an_empty_log_is_compared_unless_it_is_the_first_or_the_only_one() {
+    let leading = |epoch, isr: &[i32]| {
+        let mut replica = replica(0, 0);
+        replica.set_role(role(1, epoch, isr, 0), AT);
+        replica
+    };
+    assert!(!leading(0, &[1, 2]).awaits_comparison());
+
+    let mut restored = leading(3, &[1, 2]);
+    assert!(restored.awaits_comparison() && !restored.knows_high_watermark());
+    fetched(&mut restored, TWO, 0, 1000);
+    assert!(!restored.awaits_comparison() && restored.knows_high_watermark());
+
+    let mut alone = leading(3, &[1]);
+    assert!(!alone.awaits_comparison());
+    alone.set_role(role(1, 4, &[1, 2], 1), AT);
+    assert!(!alone.awaits_comparison(), "a replica that joins has copied this log");
+}
+
+#[test]
+fn an_empty_log_records_no_high_watermark_before_its_comparison() {
+    let mut replica = replica(0, 0);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_role(role(1, 3, &[1, 2], 0), AT);
+    let alone = |broker| (broker == ME).then_some(BROKER_EPOCH);
+
+    let elr = replica.isr_change(AT, 500, alone).expect("the other replica is dead").elr;
+    assert_eq!(elr, Elr { replicas: vec![TWO], high_watermark: None });
+    replica.set_role(Role { elr, ..role(1, 3, &[1], 1) }, AT);
+    assert!(replica.awaits_comparison());
+
+    let later = Moment::new(9000);
+    let elr = replica.isr_change(later, 500, alone).expect("the wait is bounded").elr;
+    replica.set_role(Role { elr, ..role(1, 3, &[1], 2) }, later);
+    assert!(!replica.awaits_comparison());
+}
+
+#[test]
 fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
     let mut replica = replica(10, 10);
     replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
