@@ -80,10 +80,10 @@ fn describe_default(given: &BrokerOptions, bound: SocketAddr) -> String {
     let address = shown(&host, port);
     if given.advertise.is_some() {
         format!("are given {address}")
-    } else if bound.ip().is_unspecified() {
+    } else if bound.ip().is_unspecified() && !given.has_peer_servers() {
         let mapped = if in_container() { ": through a mapped port only that helps" } else { "" };
         format!(
-            "are given the address by which they reach this server, by other brokers {address} (see --advertise{mapped})"
+            "are given the address by which they reach this server, or in a cluster {address} (see --advertise{mapped})"
         )
     } else if bound.ip().is_loopback() {
         format!("are given {address}, which only this machine can dial (see --listen)")
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(line(None, "192.0.2.1:9000"), "are given 192.0.2.1:9000");
         assert!(
             line(None, "0.0.0.0:9000")
-                .contains("by which they reach this server, by other brokers 10.0.0.5:9000")
+                .contains("by which they reach this server, or in a cluster 10.0.0.5:9000")
         );
         assert!(line(None, "[::1]:9000").contains("[::1]:9000, which only this machine"));
     }

@@ -333,6 +333,7 @@ impl Wiring {
             offsets_topic: Arc::new(offsets_topic),
             transactions: transactions.clone(),
             listeners,
+            is_clustered: options.has_peer_servers().into(),
             dialer: dialer.clone(),
             log_levels: options.log_levels,
         });

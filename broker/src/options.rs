@@ -23,8 +23,8 @@ pub struct BrokerOptions {
     pub data_dir: PathBuf,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// The address advertised to clients. `None` is the listen address or, on a wildcard, the address that
-    /// each client connected to.
+    /// The address advertised to clients. `None` is the listen address or, on a wildcard, `host`. A lone
+    /// server on a wildcard gives each client the address that it connected to.
     pub advertise: Option<(String, u16)>,
     /// This machine's name or address, which is registered if the broker listens on a wildcard address.
     pub host: Option<String>,
@@ -119,6 +119,11 @@ impl BrokerOptions {
             return Err(ListenerError::ReplicationAdvertise);
         }
         Ok(all)
+    }
+
+    /// Whether the coordinator in this process is one of several.
+    pub fn has_peer_servers(&self) -> bool {
+        self.local_coordinator.as_ref().is_some_and(|local| local.address != self.coordinator)
     }
 
     /// The address to register for a bound listener.

@@ -1,9 +1,14 @@
 //! The broker addresses that responses advertise.
 //!
-//! By default they are those registered for the client's listener. If that listens on all interfaces and has
-//! no advertised address, the client gets the address that it connected to, which it is known to reach.
+//! A broker has one address per listener: the one that it has registered. All brokers must report the same,
+//! because librdkafka closes its connection to a broker whose address changes, and resends what was in
+//! flight.
+//!
+//! Nobody can contradict a lone server. If it listens on all interfaces and has no advertised address, each
+//! client gets the address that it connected to, which it is known to reach.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::{StrBytes, messages};
@@ -28,12 +33,28 @@ pub(super) struct Advertised {
 }
 
 impl Context {
-    /// This broker's address for this client, if it overrides the registered one.
+    /// Whether this broker has never known of another server. The answer changes at most once, so that its
+    /// address doesn't change whenever the others stop and start.
+    fn is_alone(&self) -> bool {
+        if self.is_clustered.load(Ordering::Relaxed) {
+            return false;
+        }
+        let view = self.metadata.view();
+        let is_alone = view.brokers.keys().chain(view.replica_counts.keys()).all(|id| *id == self.me);
+        if !is_alone {
+            self.is_clustered.store(true, Ordering::Relaxed);
+        }
+        is_alone
+    }
+
+    /// A lone server's address for this client, if it overrides the registered one.
     fn local_address(&self, client: LocalEndpoint) -> Option<(String, u16)> {
         let listener = self.listeners.get(client.listener)?;
-        let local = client
-            .address
-            .filter(|_| listener.advertise.is_none() && listener.listen.ip().is_unspecified())?;
+        if listener.advertise.is_some() || !listener.listen.ip().is_unspecified() || !self.is_alone() {
+            return None;
+        }
+
+        let local = client.address?;
         // An IPv4 client of an IPv6 socket needs an IPv4 address.
         Some((local.ip().to_canonical().to_string(), local.port()))
     }

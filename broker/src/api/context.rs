@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -54,6 +55,8 @@ pub struct Context {
     pub transactions: Arc<Transactions>,
     pub(crate) validation: Arc<super::Validation>,
     pub listeners: Vec<ListenerSpec>,
+    /// Whether this broker has known of another server since it started.
+    pub(crate) is_clustered: AtomicBool,
     pub dialer: Dialer,
     pub log_levels: Option<super::LogLevels>,
 }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use loggos_harness::wire::Client;
 use loggos_harness::{Addresses, DEADLINE, Server, eventually, wrapped};
-use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest};
+use loggos_protocol::kafka::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
 use tempfile::TempDir;
 
 use crate::support::network::Network;
@@ -21,8 +21,8 @@ fn server(network: &Network, host: usize, dir: &TempDir, ports: [u16; 2], extra:
     server
 }
 
-/// The addresses that the broker at `address` advertises to a client.
-fn advertised(address: SocketAddr) -> Vec<String> {
+/// The addresses that the broker at `address` advertises to a client, in each response that names brokers.
+pub(super) fn advertised(address: SocketAddr) -> Vec<String> {
     let mut client = Client::try_connect(address, DEADLINE).expect("the broker listens");
     let metadata = client.try_call(4, &MetadataRequest::default().with_topics(None)).expect("a response");
     let requested = FindCoordinatorRequest::default().with_key("group".into());
@@ -33,6 +33,10 @@ fn advertised(address: SocketAddr) -> Vec<String> {
         advertised.contains(&format!("{}:{}", found.host.as_str(), found.port)),
         "one response says the other"
     );
+    let cluster = client.call(1, &DescribeClusterRequest::default());
+    let described = cluster.brokers.iter().map(|broker| format!("{}:{}", broker.host.as_str(), broker.port));
+    assert_eq!(described.collect::<Vec<_>>(), advertised);
+
     advertised.sort();
     advertised
 }
@@ -45,10 +49,10 @@ fn run(network: &Network, host: usize, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_wildcard_listener_advertises_a_reachable_address_to_each_client() {
+fn a_wildcard_listener_goes_by_the_clients_address_only_until_it_has_a_peer() {
     let Some(network) = Network::make(7, 2) else { return };
     let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
-    let first = server(&network, 0, &dir, [9092, 2181], &[]);
+    let mut first = server(&network, 0, &dir, [9092, 2181], &[]);
     let outside = SocketAddr::new(network.hosts[0].parse().expect("an address"), 9092);
     assert_eq!(advertised(outside), [outside.to_string()]);
     let inside = run(&network, 0, &["broker", "list", "--bootstrap", "127.0.0.1:9092"]);
@@ -56,7 +60,7 @@ fn a_wildcard_listener_advertises_a_reachable_address_to_each_client() {
 
     // Another broker and its clients get the first one's address as seen from their host.
     let ensemble = format!("{}:2181", network.hosts[0]);
-    let second = server(&network, 1, &dir, [9092, 2181], &["--coordinator", &ensemble]);
+    let mut second = server(&network, 1, &dir, [9092, 2181], &["--coordinator", &ensemble]);
     let elsewhere = SocketAddr::new(network.hosts[1].parse().expect("an address"), 9092);
     let both = [outside.to_string(), elsewhere.to_string()];
     assert_eq!(advertised(elsewhere), both);
@@ -72,7 +76,14 @@ fn a_wildcard_listener_advertises_a_reachable_address_to_each_client() {
             .and_then(|row| row.split_whitespace().nth(4));
         isr.is_some_and(|isr| isr.split(',').count() == 2)
     });
-    drop((first, second));
+
+    second.stop();
+    let inside = run(&network, 0, &["broker", "list", "--bootstrap", "127.0.0.1:9092"]);
+    assert!(inside.contains(&format!(" {outside} ")), "the address outlasts the peer: {inside}");
+
+    first.stop();
+    first.restart_with(&["--advertise", "localhost:9092"]);
+    assert_eq!(advertised(outside), ["localhost:9092"]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
 mod heartbeats;
+mod named_hosts;
 mod newer_formats;
 #[cfg(feature = "librdkafka-tests")]
 mod on_zookeeper;
@@ -30,4 +31,3 @@ mod partition_requests;
 mod reconnect;
 mod restart;
 mod scrubber;
-mod wildcard_listener;

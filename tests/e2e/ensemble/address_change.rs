@@ -48,8 +48,7 @@ impl NamedHosts {
         let at = |port: u16| SocketAddr::new(self.network.hosts[host].parse().expect("an address"), port);
         let anywhere = |port: u16| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let addresses = Addresses { kafka: at(9092), coordinator: Some(anywhere(2181)), http: at(9644) };
-        let with_names = format!("mount --bind {} /etc/hosts && exec \"$0\" \"$@\"", self.names.display());
-        let wrapper = [self.network.wrapper(host), vec!["sh".into(), "-c".into(), with_names]].concat();
+        let wrapper = self.network.wrapper_with_names(host, &self.names);
         let (id, advertise) = ((name + 1).to_string(), format!("{}:9092", NAMES[name]));
         let common = ["--broker-id", &id, "--advertise", &advertise, "--session-timeout-ms", "3000"];
         let ensemble = format!("{}:2181", NAMES[MOVES]);

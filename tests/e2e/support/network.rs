@@ -1,6 +1,7 @@
 //! A host for each server: network namespaces on one bridge that this process can reach, with packet filters
 //! that partition them. Without root, the test is skipped.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use loggos_harness::{have, is_root, skip};
@@ -93,6 +94,13 @@ impl Network {
     /// The command prefix that runs a program on a host.
     pub fn wrapper(&self, at: usize) -> Vec<String> {
         ["ip", "netns", "exec", &self.namespaces[at]].map(str::to_owned).to_vec()
+    }
+
+    /// The command prefix that runs a program on a host, with the file `names` in place of /etc/hosts.
+    pub fn wrapper_with_names(&self, at: usize, names: &Path) -> Vec<String> {
+        // `ip netns exec` gives the program a mount namespace of its own.
+        let script = format!("mount --bind {} /etc/hosts && exec \"$0\" \"$@\"", names.display());
+        [self.wrapper(at), vec!["sh".into(), "-c".into(), script]].concat()
     }
 
     fn filter(&self, at: usize, rule: &str) -> bool {
