@@ -247,6 +247,7 @@ impl Wiring {
         let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
         tasks.spawn("leader-changes", follow(metadata.clone(), table.clone()));
         tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone()));
+        tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("retention", expire(table.clone(), registry.clone()));
         tasks.spawn("producer-expiry", expire_producers(table.clone()));
         tasks.spawn("scrubber", crate::scrubber::run(table.clone()));

@@ -128,7 +128,9 @@ fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) 
     let offline: Vec<String> = offline.into_iter().collect();
     let (noun, verb) = if count == 1 { ("partition", "has") } else { ("partitions", "have") };
     let remedy = match offline.as_slice() {
-        [] => "they get one as soon as the controller can write to the registry".to_owned(),
+        [] => "they get one as soon as the controller can write to the registry, and a broker can \
+               open their logs"
+            .to_owned(),
         [one] => format!("start broker {one} again, on the data directory that has their records"),
         several => format!(
             "start brokers {} again, on the data directories that have their records",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -69,8 +69,11 @@ pub(super) fn handle(
         let mut rest =
             topic.partitions.range(PartitionId::new(if *name == first_topic { first_index } else { 0 })..);
         if remaining > 0 {
-            let page: Vec<_> =
-                rest.by_ref().take(remaining).map(|(id, found)| partition(*id, found, &view)).collect();
+            let page: Vec<_> = rest
+                .by_ref()
+                .take(remaining)
+                .map(|(id, found)| partition(topic.id, *id, found, &view))
+                .collect();
             remaining -= page.len();
             response
                 .topics
@@ -96,11 +99,12 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
 /// A partition without a leader is no error here. As in Kafka, its last ISR is shown as eligible. The last
 /// known eligible replicas are that ISR and those whose data directory is awaited.
 fn partition(
+    topic: TopicId,
     id: PartitionId,
     found: &PartitionView,
     view: &View,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let mut described = metadata::partition(id, found, view);
+    let mut described = metadata::partition(topic, id, found, view);
     let is_offline = found.leader == BrokerId::NONE;
     let last_isr = if is_offline { std::mem::take(&mut described.isr_nodes) } else { Vec::new() };
     let eligible = found.elr.replicas.iter().copied().map(names::broker).chain(last_isr.clone());

@@ -258,7 +258,7 @@ fn unknown(name: &TopicName) -> MetadataResponseTopic {
 }
 
 fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
-    let partitions = topic.partitions.iter().map(|(id, found)| partition(*id, found, view));
+    let partitions = topic.partitions.iter().map(|(id, found)| partition(topic.id, *id, found, view));
     MetadataResponseTopic::default()
         .with_name(Some(names::wire_topic(&topic.name)))
         .with_topic_id(topic.id.raw())
@@ -266,17 +266,18 @@ fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
         .with_partitions(partitions.collect())
 }
 
-/// A partition's leader and replicas. Those on unregistered brokers count as offline.
+/// A partition's leader and replicas.
 pub(super) fn partition(
+    topic: TopicId,
     id: PartitionId,
     partition: &PartitionView,
     view: &View,
 ) -> MetadataResponsePartition {
-    let has_leader = view.brokers.contains_key(&partition.leader);
+    let has_leader = view.is_online(partition.leader, topic, id);
     let code = if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE };
     let leader = if has_leader { partition.leader } else { BrokerId::NONE };
     let offline: Vec<BrokerId> =
-        partition.replicas.iter().copied().filter(|broker| !view.brokers.contains_key(broker)).collect();
+        partition.replicas.iter().copied().filter(|broker| !view.is_online(*broker, topic, id)).collect();
     MetadataResponsePartition::default()
         .with_error_code(code.raw())
         .with_partition_index(id.raw())

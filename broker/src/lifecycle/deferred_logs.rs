@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use crate::log::{LogDir, LogError};
 use crate::metadata::{PartitionView, View};
@@ -25,12 +25,17 @@ fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
 
 /// Waits for the disk.
 pub fn recover_contested(dir: &LogDir, view: &View, me: BrokerId) -> Result<(), LogError> {
+    dir.recover(&contested(dir, view, me))
+}
+
+/// The deferred logs that could be elected in place of another replica.
+pub(super) fn contested(dir: &LogDir, view: &View, me: BrokerId) -> Vec<(TopicId, PartitionId)> {
     let mut due = dir.deferred();
     due.retain(|(topic, id)| {
         let partition = view.topic_by_id(*topic).and_then(|topic| topic.partitions.get(id));
         partition.is_some_and(|partition| is_contested(partition, me))
     });
-    dir.recover(&due)
+    due
 }
 
 /// Returns when no log is deferred any more.
@@ -42,7 +47,7 @@ pub async fn run(table: Arc<Table>) {
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table).await {
         let logs = table.dir().deferred_count();
-        tracing::error!(%error, logs, "can't recover some logs, which are not served; retrying");
+        tracing::error!(%error, logs, "can't recover some logs, which are offline; retrying");
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     tracing::info!(logs, elapsed_ms = began.elapsed().as_millis() as u64, "the remaining logs are recovered");

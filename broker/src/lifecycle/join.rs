@@ -151,9 +151,17 @@ async fn try_join(
     if start.dir.deferred_count() > 0 {
         let (dir, view) = (Arc::clone(start.dir), early.insert(read_metadata().await?).view());
         let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
-        renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)??;
+        if let Err(error) = renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)? {
+            tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
+        }
     }
-    let corrupt = Distrusted::at_start(start.dir);
+    let mut corrupt = Distrusted::at_start(start.dir);
+    if let Some(view) = early.as_ref().map(Metadata::view) {
+        // A log that is still deferred may prove corrupt, and must not be a candidate by then.
+        for (topic, partition) in deferred_logs::contested(start.dir, &view, id) {
+            corrupt.insert(view.names[&topic].clone(), topic, partition);
+        }
+    }
     if early.is_some()
         && !(corrupt.is_empty() && identity.incarnations.contains(&registry.number(id).await?.life))
     {

@@ -44,6 +44,10 @@ impl Distrusted {
         Self { is_all: false, partitions }
     }
 
+    pub(super) fn insert(&mut self, name: TopicName, topic: TopicId, partition: PartitionId) {
+        self.partitions.entry(name).or_default().insert((topic, partition));
+    }
+
     pub fn is_empty(&self) -> bool {
         !self.is_all && self.partitions.is_empty()
     }

@@ -11,12 +11,13 @@ use crate::log::{Log, LogDir, LogError};
 const CREATED_AT_ONCE: usize = 1000;
 
 type MissingLog = (TopicId, TopicName, PartitionId);
+type Uncreated = Vec<(TopicId, PartitionId)>;
 
-/// The logs of these partitions, and the topics with one that could not be created. Waits for the disk.
+/// The logs of these partitions, and the partitions whose logs could not be created. Waits for the disk.
 pub(super) fn open_or_create(
     dir: &LogDir,
     missing: Vec<MissingLog>,
-) -> Result<(Vec<Arc<Log>>, Vec<TopicId>), LogError> {
+) -> Result<(Vec<Arc<Log>>, Uncreated), LogError> {
     let (mut logs, absent) = find_logs(dir, missing);
     let mut failed = Vec::new();
     for chunk in absent.chunks(CREATED_AT_ONCE) {
@@ -26,7 +27,7 @@ pub(super) fn open_or_create(
             Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
                 let (made, uncreated) = find_logs(dir, chunk.to_vec());
                 logs.extend(made);
-                failed.extend(uncreated.into_iter().map(|(topic, ..)| topic));
+                failed.extend(uncreated.into_iter().map(|(topic, _, partition)| (topic, partition)));
             }
             Err(error) => return Err(error),
         }

@@ -3,13 +3,62 @@
 use std::fs;
 
 use loggos_harness::brokers::{Brokers, batch_of};
-use loggos_harness::wire::Client;
+use loggos_harness::wire::{Client, name};
 use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
+use loggos_protocol::kafka::messages::MetadataRequest;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+
+use crate::support::doctor::failed_checks;
 
 const PARTITIONS: i32 = 2000;
 
 fn is_in_sync(server: &Server) -> bool {
     http_get(server.addresses().http, "/readyz/in-sync").0 == 200
+}
+
+/// The leader and the offline replicas of a topic's first partition, in this server's Metadata response.
+fn leader_and_offline(server: &Server, topic: &str) -> (i32, Vec<i32>) {
+    let topics = vec![MetadataRequestTopic::default().with_name(Some(name(topic)))];
+    let response = Client::connect(server).call(12, &MetadataRequest::default().with_topics(Some(topics)));
+    let partition = &response.topics[0].partitions[0];
+    (partition.leader_id.0, partition.offline_replicas.iter().map(|broker| broker.0).collect())
+}
+
+#[test]
+fn a_log_that_stays_deferred_is_offline_and_another_replica_leads() {
+    let (mut first, mut second) = Server::pair(&STEADY);
+    let brokers = Brokers::new(&first.bootstrap());
+    for (topic, replicas) in [("single", &[1][..]), ("copied", &[1, 2])] {
+        Client::connect(&first).create(topic, replicas, &[("min.insync.replicas", "2")]);
+        brokers.produce(topic, 0, &batch_of(["before"]));
+    }
+    // Broker 1 gets all of the wide topic, and stays in the ISR of `copied`, where broker 2 is eligible.
+    second.stop();
+    brokers.create("wide", PARTITIONS, 1, &[]);
+    first.stop();
+    let data = first.data_dir().to_owned();
+    let logs = ["single-0", "copied-0"].map(|log| (data.join("broker").join(log), data.join(log)));
+    for (log, away) in &logs {
+        fs::rename(log, away).expect("a replica's directory");
+        fs::write(log, "not a directory").expect("a file");
+    }
+
+    first.restart();
+    second.restart();
+    for server in [&first, &second] {
+        eventually("nobody leads", || leader_and_offline(server, "single") == (-1, vec![1]));
+        eventually("the other replica leads", || leader_and_offline(server, "copied") == (2, vec![1]));
+    }
+    let (_, failed) = failed_checks(&second, "name");
+    assert!(failed.iter().any(|check| check == "no_leader"), "{failed:?}");
+
+    for (log, away) in &logs {
+        fs::remove_file(log).and_then(|()| fs::rename(away, log)).expect("the directory returns");
+    }
+    for topic in ["single", "copied"] {
+        eventually("the replica is online", || leader_and_offline(&second, topic).1.is_empty());
+        assert_eq!(brokers.produce(topic, 0, &batch_of(["after"])), 1);
+    }
 }
 
 #[test]

@@ -15,7 +15,6 @@ type Due = (TopicName, PartitionId, Elected);
 /// others.
 pub fn due(view: &View, percentage: i64) -> Vec<Due> {
     let mut preferred: BTreeMap<BrokerId, (i64, Vec<Due>)> = BTreeMap::new();
-    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
     let topics = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
     for (topic, id, partition) in
         topics.flat_map(|topic| topic.partitions.iter().map(move |(id, partition)| (topic, id, partition)))
@@ -24,7 +23,7 @@ pub fn due(view: &View, percentage: i64) -> Vec<Due> {
         let (count, able) = preferred.entry(*first).or_default();
         *count += 1;
         // A reassignment elects its own leader when it completes.
-        if let Ok(elected) = election::prefer(partition, is_alive)
+        if let Ok(elected) = election::prefer(partition, |broker| view.is_online(broker, topic.id, *id))
             && !partition.is_reassigning()
         {
             able.push((topic.name.clone(), *id, elected));

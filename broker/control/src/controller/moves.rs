@@ -276,10 +276,10 @@ fn election_of(
     unclean: bool,
     fence: &Fence,
 ) -> Result<NewState, AdminError> {
-    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
     let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
     let found = topic.and_then(|topic| topic.partitions.get(id).map(|partition| (topic, partition)));
     let (topic, partition) = found.ok_or_else(unknown)?;
+    let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
     let elected: Result<Elected, NotElected> = if unclean {
         election::elect_unclean(partition, is_alive)
     } else {

@@ -1,6 +1,6 @@
 //! Turns elections into the partition states that are written to the registry. Pure.
 
-use loggos_protocol::ids::{BrokerId, PartitionId};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
 
@@ -36,15 +36,19 @@ pub fn new_state(
 /// The topics that may need the controller, each with only those partitions that may. `settled` is an earlier
 /// view in which none did.
 pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
-    let settled = settled
-        .filter(|settled| settled.brokers == view.brokers && settled.broker_configs == view.broker_configs);
+    let settled = settled.filter(|settled| {
+        settled.brokers == view.brokers
+            && settled.offline == view.offline
+            && settled.broker_configs == view.broker_configs
+    });
     let empty = View::default();
     let unsettled = view.unmarked_topic_changes(settled.unwrap_or(&empty)).filter_map(|change| {
         let topic = change.after?;
         match change.before {
             Some(known) if known.id == topic.id && known.configs == topic.configs => {
                 let changed = topic.partitions_unlike(known).into_iter();
-                let changed = changed.filter(|(_, one)| one.is_reassigning() || needs_election(view, one));
+                let changed = changed
+                    .filter(|(id, one)| one.is_reassigning() || needs_election(view, topic.id, **id, one));
                 let partitions = changed.map(|(id, partition)| (*id, partition.clone())).collect();
                 Some(TopicView { partitions, ..TopicView::clone(topic) })
             }
@@ -62,25 +66,36 @@ pub fn due_elections(
     controller_epoch: i32,
 ) -> Vec<Due> {
     // Most need nothing, so the configs are resolved only if some do.
-    let due: Vec<_> =
-        topic.partitions.iter().filter(|(_, partition)| needs_election(view, partition)).collect();
+    let due: Vec<_> = topic
+        .partitions
+        .iter()
+        .filter(|(id, partition)| needs_election(view, topic.id, **id, partition))
+        .collect();
     if due.is_empty() {
         return Vec::new();
     }
     let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable;
     let elected = due.into_iter().filter_map(|(id, partition)| {
-        let (elected, checks) = elect(view, partition, unclean)?;
+        let (elected, checks) = elect(view, topic.id, *id, partition, unclean)?;
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
 }
 
-fn needs_election(view: &View, partition: &PartitionView) -> bool {
-    view.brokers.get(&partition.leader).is_none_or(|leader| partition.is_older_than(leader.epoch))
+fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
+    !view.is_online(partition.leader, topic, id)
+        || view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.epoch))
 }
 
-fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elected, Vec<Op>)> {
-    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
+fn elect(
+    view: &View,
+    topic: TopicId,
+    id: PartitionId,
+    partition: &PartitionView,
+    unclean: bool,
+) -> Option<(Elected, Vec<Op>)> {
+    // An offline replica neither appends nor fetches, so it is treated exactly like one on a dead broker.
+    let is_alive = |broker: BrokerId| view.is_online(broker, topic, id);
     let leader = view.brokers.get(&partition.leader);
     let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
     let holds = |broker: BrokerId, incarnation: &str| {
@@ -108,7 +123,7 @@ fn elect(view: &View, partition: &PartitionView, unclean: bool) -> Option<(Elect
 mod tests {
     use std::sync::Arc;
 
-    use loggos_protocol::ids::{TopicId, TopicName};
+    use loggos_protocol::ids::TopicName;
 
     use super::*;
 

@@ -1,6 +1,7 @@
 //! This broker's view of the cluster, read from the registry and kept current by watches. Brokers don't push
 //! metadata to each other.
 
+mod offline;
 mod view;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use loggos_protocol::registry::path::{self, Subject};
 use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
+pub use offline::OfflineReplicas;
 pub use view::{BrokerView, PartitionView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
 use view::{min_in_sync_of, topic_view};
 
@@ -189,6 +191,8 @@ async fn read(
                     (id, broker)
                 });
                 view.brokers = brokers.collect();
+                let live = view.brokers.keys().copied().collect();
+                view.offline = offline::read(registry, live).await?;
             }
             Subject::Topics => {
                 let names: BTreeSet<TopicName> = registry.topic_names().await?.into_iter().collect();
@@ -254,6 +258,7 @@ impl Watcher {
             let (mut subjects, mut groups) = (BTreeSet::new(), BTreeSet::new());
             let mut note = |path: String| match path::group_of_config(&path) {
                 Some(group) => groups.insert(group),
+                None if path.starts_with(offline::ROOT) => subjects.insert(Subject::Brokers),
                 None => subjects.insert(path::subject(&path)),
             };
             tokio::select! {

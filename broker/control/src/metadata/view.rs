@@ -13,6 +13,8 @@ use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::{StoredState, StoredTopic};
 
+use super::OfflineReplicas;
+
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 
 /// A live broker.
@@ -97,6 +99,8 @@ pub struct View {
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, BrokerView>,
+    /// The replicas that live brokers can't serve; see [`View::is_online`].
+    pub offline: BTreeMap<BrokerId, Arc<OfflineReplicas>>,
     pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
     pub names: imbl::OrdMap<TopicId, TopicName>,
     /// The brokers that hold replicas, live or not.
@@ -174,6 +178,12 @@ impl TopicView {
 impl View {
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
+    }
+
+    /// Whether a broker is live, and has not reported its replica of this topic partition as offline.
+    pub fn is_online(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
+        let Some(live) = self.brokers.get(&broker) else { return false };
+        self.offline.get(&broker).is_none_or(|offline| !offline.contains(live.epoch, topic, partition))
     }
 
     /// A broker's dynamic configs, or with `None` the cluster default.

@@ -1,5 +1,7 @@
-//! All partitions of this broker. `views` keeps them in line with the metadata.
+//! All partitions of this broker. `views` keeps them in line with the metadata, and `offline` reports those
+//! without a log.
 
+mod offline;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -51,6 +53,8 @@ pub struct Table {
     uncreated: Mutex<BTreeSet<TopicId>>,
     /// The logs of deleted replicas, until the journal has had room for their deletion.
     undeleted: Mutex<Vec<Arc<Log>>>,
+    /// The assigned replicas whose logs could not be created or recovered.
+    offline: watch::Sender<BTreeSet<(TopicId, PartitionId)>>,
     /// Stray replicas that could not be set aside yet.
     strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
@@ -80,6 +84,7 @@ impl Table {
             log_starts: Notify::new(),
             uncreated: Mutex::default(),
             undeleted: Mutex::default(),
+            offline: watch::Sender::default(),
             strays: Mutex::default(),
             applied: watch::Sender::new(0),
             is_interrupted: AtomicBool::new(false),

@@ -46,6 +46,7 @@ impl Table {
         self.delete(unassigned, &last, view)?;
         self.dir.set_aside(&mut self.strays.lock())?;
         self.create_missing(changed)?;
+        self.update_offline(&[]);
         *last = Arc::clone(view);
         self.is_interrupted.store(false, Ordering::Release);
         drop(last);
@@ -86,7 +87,8 @@ impl Table {
         }
     }
 
-    /// Adds replicas whose logs were deferred, or sets them aside if they are unassigned. Waits for the disk.
+    /// Adds replicas whose logs were deferred, or sets them aside if they are unassigned. Those that are
+    /// still deferred become offline. Waits for the disk.
     pub fn add_recovered(&self, recovered: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
         let _applying = self.applying.lock();
         let (view, mut topics, mut unassigned) = (self.view(), Vec::new(), Vec::new());
@@ -99,6 +101,7 @@ impl Table {
             }));
         }
         self.create_missing(topics)?;
+        self.update_offline(recovered);
         self.delete(unassigned, &view, &view)?;
         self.dir.set_aside(&mut self.strays.lock())
     }
@@ -132,7 +135,7 @@ impl Table {
         partition.replicas.contains(&self.me)
     }
 
-    fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
+    pub(super) fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
         let found = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&partition));
         found.is_some_and(|found| self.is_mine(found))
     }
@@ -153,7 +156,7 @@ impl Table {
             return Ok(());
         }
         let (logs, failed) = open_or_create(&self.dir, missing)?;
-        self.uncreated.lock().extend(failed);
+        self.uncreated.lock().extend(failed.iter().map(|(topic, _)| *topic));
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
             .iter()
@@ -168,6 +171,7 @@ impl Table {
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
         }
         self.update(&topics);
+        self.update_offline(&failed);
         Ok(())
     }
 
@@ -357,7 +361,9 @@ mod tests {
         assert!(!dir.path().join("a-0").exists());
         table.retry();
         assert_eq!(table.uncreated.lock().len(), 1);
+        assert_eq!(table.offline.borrow().len(), 1);
         table.apply(&view(3, &[("b", 4)])).expect("given up");
+        assert!(table.offline.borrow().is_empty());
         table.retry();
         assert!(has(&table, "b"));
     }

@@ -116,6 +116,8 @@ pub struct PartitionLag {
 pub struct Outage {
     /// The replicas whose brokers are down.
     pub down: Vec<BrokerId>,
+    /// The in-sync replicas that can't lead although their brokers are up.
+    pub offline: Vec<BrokerId>,
     /// Whether a replica that is out of sync could take over.
     pub has_live_replica: bool,
     pub since: Option<Timestamp>,

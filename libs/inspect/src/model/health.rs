@@ -93,11 +93,14 @@ pub fn outages(
     since: &BTreeMap<TopicPartition, Timestamp>,
 ) -> BTreeMap<TopicPartition, Outage> {
     let outage = |(id, partition): (TopicPartition, &PartitionMetadata)| {
-        let (live, mut down): (Vec<_>, Vec<_>) =
+        let (live, mut down): (Vec<BrokerId>, Vec<_>) =
             partition.replicas.iter().partition(|broker| metadata.brokers.contains_key(broker));
         down.sort();
         let since = since.get(&id).copied();
-        (id, Outage { down, has_live_replica: !live.is_empty(), since })
+        // With a dead broker in the ISR, the live ones may only be waiting for their election.
+        let is_isr_live = partition.isr.iter().all(|broker| live.contains(broker));
+        let offline = if is_isr_live { partition.isr.clone() } else { Vec::new() };
+        (id, Outage { down, has_live_replica: live.len() > offline.len(), offline, since })
     };
     partitions(metadata).filter(|(_, partition)| partition.leader.is_none()).map(outage).collect()
 }
@@ -119,6 +122,10 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Fi
         .map_or("no leader".to_owned(), |since| format!("had no leader for {}", elapsed(since, now)));
     let replica = if outage.has_live_replica { "in-sync replica" } else { "replica" };
     let (cause, mut remedy) = match &outage.down[..] {
+        _ if !outage.offline.is_empty() => (
+            format!("{its} {replica} on broker {} is offline", some_of(&outage.offline)),
+            "That broker's log names the directory that it can't open, and it retries by itself.".to_owned(),
+        ),
         [] => ("no live replica is in sync".to_owned(), "See the controller's log.".to_owned()),
         [one] => (
             format!("broker {one} held {its} only {replica} and is down"),

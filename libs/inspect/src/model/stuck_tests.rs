@@ -108,7 +108,7 @@ fn a_partition_is_explained_by_its_first_cause() {
     );
     check(group(|_, row, _| (row.committed, row.commit) = (None, None)), &[], "has never committed");
     check(group(|_, row, _| row.member = None), &[], "No member is assigned orders-0");
-    let outage = Outage { down: vec![BrokerId::new(2)], has_live_replica: false, since: Some(ago(45)) };
+    let outage = Outage { down: vec![BrokerId::new(2)], since: Some(ago(45)), ..Outage::default() };
     check(
         group(|_, row, _| row.outage = Some(outage)),
         &["no_leader"],

@@ -1,0 +1,57 @@
+//! Tracks the replicas whose logs could not be created or recovered, and lists them in the registry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::{PartitionId, TopicId};
+use loggos_registry::Registry;
+
+use super::Table;
+use crate::metadata::{Metadata, OfflineReplicas};
+
+/// The pause after a write, in which it reaches the view. Every broker reads each new list.
+const WRITE_PAUSE: Duration = Duration::from_millis(200);
+
+impl Table {
+    /// Notes an attempt to open these replicas. Each is offline until it is in the table or unassigned.
+    pub(super) fn update_offline(&self, attempted: &[(TopicId, PartitionId)]) {
+        let view = self.view();
+        let is_offline = |&(topic, partition): &(TopicId, PartitionId)| {
+            self.get_by_id(topic, partition).is_none() && self.is_assigned(&view, topic, partition)
+        };
+
+        // The callers hold `applying`, so no other update comes in between.
+        let before = self.offline.borrow().clone();
+        let offline = before.iter().chain(attempted).copied().filter(is_offline).collect();
+        if before != offline {
+            self.offline.send_replace(offline);
+        }
+    }
+
+    /// Keeps this broker's list in the registry current, until the broker stops.
+    pub(crate) async fn report_offline(self: Arc<Self>, registry: Registry, metadata: Metadata) {
+        // This signals each new view, and each new broker epoch.
+        let mut applied = self.applied();
+        let mut offline = self.offline.subscribe();
+        loop {
+            let view = metadata.view();
+            let epoch = *self.epoch.lock();
+            let list = OfflineReplicas::new(epoch, &offline.borrow_and_update());
+            // In another broker epoch, the id and its list may be another process's.
+            let is_registered = view.brokers.get(&self.me).is_some_and(|me| me.epoch == epoch);
+
+            if is_registered && view.offline.get(&self.me).map(Arc::as_ref) != list.as_ref() {
+                if let Err(error) = OfflineReplicas::write(&registry, self.me, list.as_ref()).await {
+                    tracing::debug!(%error, "can't report the offline replicas; retrying");
+                }
+                tokio::time::sleep(WRITE_PAUSE).await;
+                continue;
+            }
+
+            tokio::select! {
+                _ = applied.changed() => {}
+                _ = offline.changed() => {}
+            }
+        }
+    }
+}
