@@ -6,6 +6,8 @@ pub const COMPACTION: &str = "loggos.compaction";
 /// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
 /// directory.
 pub const ELR: &str = "loggos.elr";
+/// Named only by a broker whose log directory is on a file system that ignores case.
+pub const IGNORES_CASE: &str = "loggos.ignores.case";
 /// Members of groups that are stored in several nodes.
 pub const LARGE_MEMBERS: &str = "loggos.large.members";
 /// Validating payloads without another config, and by JSON Schemas.

@@ -164,6 +164,12 @@ impl IdentityFiles {
         written.map_err(|error| BrokerError::Identity { path: next, source: error.into() })
     }
 
+    /// Whether the directory's file system ignores case, as the file of a [prepared](Self::prepare) identity
+    /// shows. That needs no further write, for which a full disk would have no room.
+    pub fn ignores_case(&self) -> bool {
+        self.dir.join(NEXT.to_ascii_uppercase()).exists()
+    }
+
     /// Overwrites the file in place, which needs no free space.
     fn write(&self, name: &str, identity: &Identity) -> io::Result<()> {
         let path = self.dir.join(name);

@@ -143,9 +143,10 @@ async fn try_join(
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
     let identity = Identity::new(id, cluster_id.clone(), incarnations);
-    let registration = registration(start, identity.clone());
+    let mut registration = registration(start, identity.clone());
     registration.end_previous(registry).await?;
     files.prepare(&identity)?;
+    registration.ignores_case = files.ignores_case();
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
     let mut early = None;
     if start.dir.deferred_count() > 0 {
@@ -279,6 +280,7 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
     Registration {
         has_tier_store: options.tier.is_some(),
+        ignores_case: false,
         identity,
         endpoints,
         trust: start.trust.clone(),

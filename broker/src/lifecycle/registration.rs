@@ -41,6 +41,8 @@ pub struct Registration {
     pub rack: Option<String>,
     /// Whether it was started with `--tier`.
     pub has_tier_store: bool,
+    /// Whether the file system of its log directory ignores case.
+    pub ignores_case: bool,
     /// The file that records the session for the next start, if its lock could be taken.
     pub session_file: Option<Arc<Mutex<PreviousSession>>>,
     /// The id of the coordinator in this process, if there is one.
@@ -114,6 +116,7 @@ impl Registration {
         let record = BrokerRecord::listening(&self.endpoints, self.rack.clone(), clock::now().raw())
             .with_features(crate::features::SUPPORTED)
             .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
+            .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
             .with_lives(self.identity.incarnations.names());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),

@@ -31,3 +31,4 @@ mod partition_requests;
 mod reconnect;
 mod restart;
 mod scrubber;
+mod topic_case;

@@ -45,6 +45,7 @@ use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::features::IGNORES_CASE;
 use crate::group::offsets_topic;
 use crate::metadata::{Metadata, TopicView, View};
 use loggos_config::change::{Change, ConfigResourceType};
@@ -188,6 +189,9 @@ impl Admin {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
+        if !spec.is_internal {
+            self.check_case(&view, name).await?;
+        }
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
@@ -201,6 +205,24 @@ impl Admin {
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
+    }
+
+    /// Refuses a name whose directories would be another topic's on some broker. Any broker counts, because a
+    /// reassignment can bring the two topics together there.
+    async fn check_case(&self, view: &View, name: &str) -> Result<(), AdminError> {
+        let ignoring = view.brokers.iter().find(|(_, broker)| broker.features.contains(IGNORES_CASE));
+        let Some((broker, _)) = ignoring else { return Ok(()) };
+
+        // The view may lack a topic that the same request has just created.
+        let topics = self.registry.topic_names().await?;
+        let collides =
+            |other: &&TopicName| other.as_str() != name && other.as_str().eq_ignore_ascii_case(name);
+        let Some(other) = topics.iter().find(collides) else { return Ok(()) };
+
+        let message = format!(
+            "Topic '{name}' collides with existing topic: {other}. The file system of broker {broker} ignores case."
+        );
+        Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
     }
 
     /// Creates a validated topic. It checks the outcome of an attempt whose response was lost, and removes
