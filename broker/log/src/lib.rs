@@ -87,7 +87,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
@@ -347,23 +347,8 @@ impl Log {
     ///
     /// # Errors
     /// `Sequence`, `OffsetNotGiven`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
-    #[inline]
     pub fn append_as_leader(
         &self,
-        batch: Batch,
-        epoch: LeaderEpoch,
-        now: Timestamp,
-    ) -> Result<Appended, LogError> {
-        self.append_after(None, batch, epoch, now)
-    }
-
-    /// The same, provided that the log has the producer's batch that begins at `predecessor`.
-    ///
-    /// # Errors
-    /// As [`Log::append_as_leader`]; [`SequenceError::Overtaking`] when it hasn't.
-    pub fn append_after(
-        &self,
-        predecessor: Option<Sequence>,
         batch: Batch,
         epoch: LeaderEpoch,
         now: Timestamp,
@@ -371,9 +356,6 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
-        if let Some(missing) = predecessor.filter(|first| !self.producers.lock().has(&batch.header, *first)) {
-            return Err(SequenceError::Overtaking { missing }.into());
-        }
         if let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)? {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });

@@ -40,9 +40,7 @@ pub fn code_of(error: &LogError) -> ErrorCode {
         }
         LogError::Corrupt { .. } | LogError::Missing { .. } => ErrorCode::CORRUPT_MESSAGE,
         LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
-        LogError::Sequence(SequenceError::OutOfOrder { .. } | SequenceError::Overtaking { .. }) => {
-            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-        }
+        LogError::Sequence(SequenceError::OutOfOrder { .. }) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         LogError::Sequence(SequenceError::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
         LogError::Sequence(SequenceError::TransactionOpen { .. }) => ErrorCode::INVALID_TXN_STATE,
         LogError::Sequence(SequenceError::CoordinatorFenced { .. }) => {

@@ -401,9 +401,7 @@ mod tests {
     use super::*;
     use crate::{LogId, TopicConfig};
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
-    use loggos_protocol::ids::{
-        LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName,
-    };
+    use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
     use loggos_storage::disk::FsDisk;
     use loggos_storage::disk_sim::{Faults, SimDisk};
     use loggos_storage::journal::{Claim, Order, Replayed};
@@ -476,25 +474,6 @@ mod tests {
         ends.sort();
         assert_eq!(ends, [("a-0".to_owned(), 1), ("b-0".to_owned(), 2), ("c-0".to_owned(), 3)]);
         assert!(dir.logs().iter().all(|log| !log.core.dir.ends_with("a-0.copy")));
-    }
-
-    #[test]
-    fn a_batch_waits_for_its_predecessor_only_while_the_log_lacks_it() {
-        let (_disk, _dir, log) = with_a_log();
-        let append = |predecessor: Option<i32>, first| {
-            let mut batch = records(10);
-            batch.restamp_producer(ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(first));
-            let done = log.append_after(
-                predecessor.map(Sequence::new),
-                batch,
-                LeaderEpoch::new(0),
-                Timestamp::new(1),
-            );
-            done.map(|appended| appended.end.raw())
-                .map_err(|error| error.to_string().contains("still to come"))
-        };
-        assert_eq!([append(Some(0), 10), append(None, 0)], [Err(true), Ok(10)]);
-        assert_eq!([append(Some(10), 20), append(Some(0), 10)], [Err(true), Ok(20)]);
     }
 
     #[test]

@@ -93,15 +93,6 @@ impl Producers {
         state.is_some_and(|state| precedes(sequence, state.expected(header.producer_epoch)))
     }
 
-    /// Whether the log lacks records that the batch's producer has numbered before it.
-    #[inline]
-    pub fn has_gap_before(&self, header: &BatchHeader) -> bool {
-        let state = self.state(header.producer_id);
-        let expected = state.map_or(Sequence::new(0), |state| state.expected(header.producer_epoch));
-        let is_fenced = state.is_some_and(|state| header.producer_epoch < state.epoch);
-        header.has_producer() && !is_fenced && precedes(expected, header.base_sequence)
-    }
-
     /// Replaces the states by those that another log had at offset `end`.
     pub(super) fn adopt(&mut self, states: BTreeMap<ProducerId, ProducerState>, end: Offset) {
         self.unstable = states.values().filter_map(ProducerState::first_offset).collect();

@@ -86,12 +86,6 @@ pub enum SequenceError {
     /// A batch before it is missing: the producer is to send that first.
     #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
     OutOfOrder { producer: ProducerId, expected: Sequence, found: Sequence },
-    /// A batch before it was rejected, and its retry hasn't arrived yet.
-    #[error("the batch of sequence {missing} is still to come")]
-    Overtaking {
-        /// The first sequence of that batch.
-        missing: Sequence,
-    },
     /// The producer has appended with a newer epoch.
     #[error("epoch {found} of producer {producer} is older than {current}")]
     Fenced { producer: ProducerId, current: ProducerEpoch, found: ProducerEpoch },
