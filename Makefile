@@ -137,6 +137,7 @@ interop: setup
 	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --lib --test schemas
 	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
+	LOGGOS_RELEASED_BINARY_42BA16D=$${LOGGOS_RELEASED_BINARY_42BA16D:-$$(tests/released/build 42ba16d)} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
 
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.

@@ -86,7 +86,7 @@ fn upgrade_under_traffic(release: Release) {
         assert_eq!(std::fs::read(servers[upgraded].ca_file()).expect("its authority"), authority);
         if upgraded == 0 {
             match release {
-                Release::Last => scratch.ok("secret replace --yes --data-dir 0"),
+                Release::Last | Release::V0_2 => scratch.ok("secret replace --yes --data-dir 0"),
                 Release::E2f3fbe => scratch.run(
                     "secret replace --yes --data-dir 0",
                     1,
@@ -131,7 +131,7 @@ fn hand_each_other_the_secret(release: Release) {
         servers.iter_mut().for_each(Server::restart);
         wait_until_ready(&scratch.path("a"), 4);
         match release {
-            Release::Last => scratch.ok("security required --yes --data-dir a"),
+            Release::Last | Release::V0_2 => scratch.ok("security required --yes --data-dir a"),
             Release::E2f3fbe => {
                 scratch.run("security required --yes --data-dir a", 1, &["older version"]);
                 scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);
