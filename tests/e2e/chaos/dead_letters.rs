@@ -47,5 +47,5 @@ fn no_letter_is_lost_in_many_kills() {
         });
     }
     producers.end();
-    consumers.end(false);
+    consumers.end();
 }

@@ -48,8 +48,6 @@ fn survive(
         Target { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
     let addresses: Vec<_> = world.servers.iter().map(|server| server.addresses().kafka).collect();
     let transactions = (workload >= Workload::Transactions).then(|| CompactedTransactions::start(&mut world));
-    // Release 0.2.0 repeats dead letters after a failover.
-    let is_upgrade = world.servers.iter().any(|server| server.binary != binary());
     let mut queues = Vec::new();
     if workload == Workload::Queues {
         for (topic, target) in [(TOPIC, "dlq.chaos"), (compacted_transactions::TOPIC, "dlq.ledger")] {
@@ -72,7 +70,7 @@ fn survive(
     let ends = failures.step("the records", || producers.end());
     failures.step("the transactions", || transactions.map(CompactedTransactions::end));
     failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));
-    failures.step("the share groups", || queues.into_iter().for_each(|queue| queue.end(is_upgrade)));
+    failures.step("the share groups", || queues.into_iter().for_each(ShareConsumers::end));
     failures.step("the metadata", || truth.end());
     failures.step("the replicas", || {
         world.wait_in_sync();

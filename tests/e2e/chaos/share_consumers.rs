@@ -162,7 +162,7 @@ impl Group {
     }
 
     /// The offsets with a letter. Only rejected and exhausted records may have one.
-    fn letters(&self, may_repeat: bool) -> HashSet<(i32, i64)> {
+    fn letters(&self) -> HashSet<(i32, i64)> {
         let all = (0..PARTITIONS).flat_map(|partition| self.brokers.read(self.target, partition));
         let sources = all.map(|letter| {
             let [partition, offset] = ["partition", "offset"]
@@ -173,9 +173,7 @@ impl Group {
             (partition as i32, offset)
         });
         let mut unique = HashSet::new();
-        sources.for_each(|source| {
-            assert!(unique.insert(source) || may_repeat, "{source:?} has a second letter")
-        });
+        sources.for_each(|source| assert!(unique.insert(source), "{source:?} has a second letter"));
         unique
     }
 }
@@ -225,7 +223,7 @@ impl ShareConsumers {
     }
 
     /// Once the producers have ended: all records finish, none is lost, and none was aborted.
-    pub fn end(mut self, letters_may_repeat: bool) {
+    pub fn end(mut self) {
         let (group, topic) = (Arc::clone(&self.group), self.group.topic);
         let deadline = Instant::now() + TIMEOUT;
         for partition in 0..PARTITIONS {
@@ -241,7 +239,7 @@ impl ShareConsumers {
         }
         group.is_over.store(true, SeqCst);
         self.members.drain(..).for_each(|member| member.join().expect("every delivery was right"));
-        let (committed, letters) = (group.committed(), group.letters(letters_may_repeat));
+        let (committed, letters) = (group.committed(), group.letters());
         let delivered = group.delivered.lock().expect("no panic");
         for (key, value) in &committed {
             let known = delivered.get(key);
