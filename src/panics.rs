@@ -1,6 +1,6 @@
 //! What a panic does to a server. Each is logged. One in a background task or a dedicated thread ends the
 //! process; one in a client's connection or request ends only that, because a client could repeat it on every
-//! server.
+//! server. The broker's tasks catch a panic in the state of one group, transactional id or share partition.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;

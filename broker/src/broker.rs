@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_control::quarantine::Quarantine;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_registry::{Registry, clock};
@@ -272,14 +273,17 @@ impl Wiring {
         let lease = table.lease().clone();
         let holds = Box::new(move || lease.holds(clock::moment()));
         let configs = Box::new(move || table.configs());
-        let groups = Arc::new(Groups::new(me, registry.groups(), metadata, configs, holds).with_admin(admin));
+        let groups = Groups::new(me, registry.groups(), metadata, configs, holds)
+            .with_admin(admin)
+            .with_quarantine(Quarantine::catching(tasks::fail_points()));
+        let groups = Arc::new(groups);
         tasks.spawn("groups", groups.clone().run());
         groups
     }
 
     fn start_shares(&self, tasks: &mut Tasks, tier: &Tier, groups: Arc<Groups>) -> Arc<Shares> {
         let Self { registry, admin, table, .. } = self.clone();
-        let (shares, inbox) = Shares::new(table, tier.cold().clone());
+        let (shares, inbox) = Shares::new(table, tier.cold().clone(), groups.quarantine.clone());
         let services = Services { registry, admin, groups, peers: self.peers() };
         tasks.spawn("share-groups", shares.clone().run(inbox, services));
         shares
@@ -350,7 +354,7 @@ fn start_monitoring(tasks: &mut Tasks, context: &Context) -> watch::Receiver<Rep
     let Context { me, metadata, admin, dialer, security, table, facts, .. } = context;
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.spawn("audit-log", auditing.run(security.clone()));
-    tasks.spawn("gauges", crate::gauges::run(table.clone()));
+    tasks.spawn("gauges", crate::gauges::run(table.clone(), context.groups.quarantine.clone()));
     let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
     tasks.spawn("health", health::run(*me, metadata.clone(), table.clone(), facts.clone(), sync));
     replica_sync

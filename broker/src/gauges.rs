@@ -1,8 +1,9 @@
-//! The gauges that need a visit of every partition.
+//! The gauges that are sampled, because they need a visit of every partition or change with time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_control::quarantine::Quarantine;
 use loggos_storage::disk::direct_write_fallbacks;
 
 use crate::partition::Table;
@@ -26,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval per partition while no log and no role changes, and its limit.
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
-pub(crate) async fn run(table: Arc<Table>) {
+pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
     let (mut seen, mut due) = (None, Instant::now());
     loop {
         let state = (table.dir().disk_status().journal_end, *table.applied().borrow());
@@ -36,6 +37,7 @@ pub(crate) async fn run(table: Arc<Table>) {
             due = Instant::now()
                 + tasks::spawn_in_background(move || set_gauges(&table)).await.unwrap_or_default();
         }
+        quarantine.set_metrics(Instant::now());
         tokio::time::sleep(INTERVAL).await;
     }
 }

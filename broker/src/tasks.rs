@@ -2,13 +2,15 @@
 //! look healthy, so the end of any is reported as a failure.
 //!
 //! A panic in work that a task starts through this module is the task's failure. The same work on behalf of a
-//! client's request fails only that request, so that no client can end the server.
+//! client's request fails only that request, so that no client can end the server. For the same reason, tasks
+//! catch the panics of one group, transactional id or share partition: see [`loggos_control::quarantine`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_control::quarantine::FailPoints;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
@@ -160,6 +162,17 @@ impl Drop for Tasks {
     fn drop(&mut self) {
         *self.supervisor.phase.lock() = Phase::Stopped;
     }
+}
+
+/// In a debug build, each file in the directory `LOGGOS_FAIL_POINTS` makes the fail point of its name panic
+/// once.
+pub(crate) fn fail_points() -> Option<FailPoints> {
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+
+    let directory = std::path::PathBuf::from(std::env::var_os("LOGGOS_FAIL_POINTS")?);
+    Some(Box::new(move |name| std::fs::remove_file(directory.join(name)).is_ok()))
 }
 
 /// Makes the task that `LOGGOS_PLANTED_PANIC` names panic at SIGUSR1.

@@ -37,6 +37,12 @@ groups:
         annotations:
           summary: '{{ $value }} partitions have a replica that is out of sync.'
           console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosQuarantined
+        expr: sum by (job) (max_over_time(loggos_quarantined[5m])) > 0
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $value }} groups, transactional ids or share partitions are not served after repeated panics. Run loggos doctor.'
+          console: 'http://127.0.0.1:9644/ui/'
       - alert: LoggosGroupStuck
         expr: max by (job, group, reason) (loggos_group_stuck) > 0
         for: 5m

@@ -110,6 +110,10 @@ pub struct ExtraFacts {
     /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_offsets: Option<(usize, usize)>,
+    /// The groups, transactional ids and share partitions that it doesn't serve after repeated panics, each
+    /// in words such as `group billing`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub quarantined: Vec<String>,
 }
 
 impl ExtraFacts {

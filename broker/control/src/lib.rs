@@ -12,6 +12,7 @@
 //! | [`client_metrics`] | the metrics that clients push |
 //! | [`features`] | what this broker supports and older ones lack |
 //! | [`deadlines`], [`timers`] | the deadline queue of groups, share partitions and transactions; waiting for it |
+//! | [`quarantine`] | confines a panic to one group, transactional id or share partition |
 //! | [`rejection_log`] | rate-limited logging of rejected clients |
 //! | [`client_text`] | bounds text that clients chose |
 
@@ -25,6 +26,7 @@ pub mod features;
 pub mod group;
 pub mod listeners;
 pub mod metadata;
+pub mod quarantine;
 pub mod rejection_log;
 pub mod security;
 pub mod timers;

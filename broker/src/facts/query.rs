@@ -2,6 +2,7 @@
 //! client may describe that resource.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use loggos_protocol::acl::Resource;
 use loggos_protocol::facts::{
@@ -37,6 +38,11 @@ impl Collector {
         (extra.lacks_quorum, extra.lacks_rates) = (!self.has_quorum(), !self.meter.lock().has_rates);
         extra.has_unconfirmed_clock = clock::confirmed().is_none();
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
+
+        let mut quarantined = self.groups.quarantine.subjects(Instant::now());
+        quarantined.retain(|subject| subject.is_visible(may));
+        extra.quarantined = quarantined.iter().map(ToString::to_string).collect();
+
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
             if let Some(mut paces) = self.groups.paces(id).await {
                 paces.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));

@@ -1,12 +1,14 @@
 //! One group's state of one partition, while this broker leads that. Every change goes through
-//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches.
+//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches. A panic ends the claim, and
+//! the next fetch or sweep begins a new one from the registry.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use loggos_control::quarantine::{Panicked, Quarantine, Subject};
 use loggos_control::timers::Timers;
-use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, ProducerId, Sequence};
+use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, ProducerId, Sequence, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{
     AcknowledgeError, Acknowledgements, MemberId, Now, OFFSET_MAX, SharePartition, Tally, Uptime, Write,
@@ -72,6 +74,11 @@ pub(super) struct Queues {
     pub writes: mpsc::UnboundedSender<Arc<Claim>>,
     pub timers: Timers<ClaimKey>,
     pub memory: Memory,
+    pub quarantine: Arc<Quarantine>,
+}
+
+pub(super) fn subject(group: &GroupId, partition: &Partition) -> Subject {
+    Subject::SharePartition(group.clone(), TopicPartition::new(partition.topic().clone(), partition.id()))
 }
 
 /// A session's use of a claim. Some time after the last one, an idle claim is removed.
@@ -146,6 +153,33 @@ impl Claim {
         })
     }
 
+    /// Runs `work` under the claim's lock. A panic ends the claim before the lock is released, so a
+    /// half-changed state is never written or delivered from.
+    fn step<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> Result<T, ErrorCode> {
+        let inner = &mut *self.inner.lock();
+        match self.queues.quarantine.catch(|| work(inner)) {
+            Ok(result) => Ok(result),
+            Err(Panicked) => {
+                self.end_after_panic(inner);
+                Err(LOST)
+            }
+        }
+    }
+
+    /// Runs a background task's `work` for this claim, without its lock. A panic ends the claim.
+    pub(super) fn contain(&self, work: impl FnOnce()) {
+        if self.queues.quarantine.catch(work).is_err() {
+            self.end_after_panic(&mut self.inner.lock());
+        }
+    }
+
+    fn end_after_panic(&self, inner: &mut Inner) {
+        self.queues
+            .quarantine
+            .record_panic(&subject(&self.group, &self.partition), Instant::now().into_std());
+        self.drop_state(inner, LOST);
+    }
+
     /// Runs `change` on the state, which must not wait for the disk.
     ///
     /// # Errors
@@ -154,7 +188,14 @@ impl Claim {
         self: &Arc<Self>,
         change: impl FnOnce(&mut SharePartition) -> T,
     ) -> Result<T, ErrorCode> {
-        let inner = &mut *self.inner.lock();
+        self.step(|inner| self.change_locked(inner, change))?
+    }
+
+    fn change_locked<T>(
+        self: &Arc<Self>,
+        inner: &mut Inner,
+        change: impl FnOnce(&mut SharePartition) -> T,
+    ) -> Result<T, ErrorCode> {
         let Some((state, _)) = &mut inner.loaded else {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
@@ -238,7 +279,9 @@ impl Claim {
         self.touch(now);
         let applied = self.change(|state| {
             state.advance(now);
-            state.acknowledge(member, acknowledgements, now)
+            let sequence = state.acknowledge(member, acknowledgements, now);
+            self.queues.quarantine.fail_point("share-acknowledge");
+            sequence
         });
         Ok(applied??)
     }
@@ -282,11 +325,16 @@ impl Claim {
         let watch = Arc::downgrade(watch);
         inner.watches.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&watch));
         inner.watches.push(watch);
-        let sequence = inner.loaded.as_mut().map_or(1, |(state, _)| state.recheck());
-        inner.awaited = inner.awaited.max(sequence);
         drop(inner);
+
+        let rechecked = self.step(|inner| {
+            let sequence = inner.loaded.as_mut().map_or(1, |(state, _)| state.recheck());
+            inner.awaited = inner.awaited.max(sequence);
+            sequence
+        });
         let _ = self.change(|_| ());
-        Attachment { claim: self, sequence }
+        // Nothing becomes durable in a claim that has ended.
+        Attachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
     }
 
     pub(super) fn activate(self: &Arc<Self>, state: SharePartition, path: String) {
@@ -302,18 +350,24 @@ impl Claim {
 
     /// The next write, and the path of its node. Its losses are reported first, so that no crash hides one.
     pub fn take_write(&self) -> Option<(Write, String)> {
-        let mut inner = self.inner.lock();
-        inner.is_queued = false;
-        let (state, path) = inner.loaded.as_mut()?;
-        if state.tally.lost() > 0 {
-            self.account.record(&self.partition, &std::mem::take(&mut state.tally));
-        }
-        Some((state.take_write()?, path.clone()))
+        let taken = self.step(|inner| {
+            inner.is_queued = false;
+            let (state, path) = inner.loaded.as_mut()?;
+            if state.tally.lost() > 0 {
+                self.account.record(&self.partition, &std::mem::take(&mut state.tally));
+            }
+            Some((state.take_write()?, path.clone()))
+        });
+        taken.ok().flatten()
     }
 
     pub fn written(self: &Arc<Self>, sequence: u64) {
-        if self.change(|state| state.written(sequence)).is_ok() {
+        let confirmed = self.change(|state| {
+            state.written(sequence);
+            // Under the lock, or this could overwrite the error of a claim that has just ended.
             let _ = self.durable.send_replace(Ok(sequence));
+        });
+        if confirmed.is_ok() {
             let mut inner = self.inner.lock();
             if sequence <= inner.awaited {
                 inner.wake();
@@ -324,7 +378,10 @@ impl Claim {
     /// Drops the state, and fails the acknowledgements that wait.
     pub fn end(self: &Arc<Self>, code: ErrorCode) {
         self.report();
-        let mut inner = self.inner.lock();
+        self.drop_state(&mut self.inner.lock(), code);
+    }
+
+    fn drop_state(&self, inner: &mut Inner, code: ErrorCode) {
         let _ = self.durable.send_replace(Err(code));
         inner.loaded = None;
         inner.wake();

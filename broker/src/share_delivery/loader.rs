@@ -103,6 +103,11 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
 impl Shares {
     /// Gives a claim the state of its `node`. Waits for the disk.
     pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
+        claim.contain(|| self.restore(claim, stored, node, path));
+    }
+
+    fn restore(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
+        self.queues.quarantine.fail_point("share-load");
         let fitted = match stored {
             Some(stored) => fit(&self.cold, claim, stored),
             None => {

@@ -32,8 +32,9 @@ mod sweep;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use loggos_control::quarantine::Quarantine;
 use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
@@ -108,7 +109,7 @@ fn now() -> Now {
 }
 
 impl Shares {
-    pub fn new(table: Arc<Table>, cold: Arc<ColdReads>) -> (Arc<Self>, Inbox) {
+    pub fn new(table: Arc<Table>, cold: Arc<ColdReads>, quarantine: Arc<Quarantine>) -> (Arc<Self>, Inbox) {
         let ((loads, to_load), (writes, to_write)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let shares = Arc::new(Self {
             table,
@@ -121,6 +122,7 @@ impl Shares {
                 writes,
                 timers: Timers::default(),
                 memory: account::Memory::default(),
+                quarantine,
             }),
             sessions: Mutex::default(),
             excerpts: excerpts::Excerpts::default(),
@@ -191,6 +193,11 @@ impl Shares {
         if let Some(claim) = claims.get(&key).filter(|claim| claim.is_current()) {
             return Ok(Arc::clone(claim));
         }
+        if self.queues.quarantine.contains(&claim::subject(group, partition), Instant::now()) {
+            // Clients retry this, as for an offline partition.
+            return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+        }
+
         let claim = Claim::new(self.account(group), Arc::clone(partition), epoch, Arc::clone(&self.queues));
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
             replaced.report();
@@ -265,10 +272,12 @@ impl Shares {
     /// Does a claim's timed work, and passes it to `write_letters`.
     pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<Claim>)) {
         if let Some(claim) = self.retain_claim(key) {
-            claim.on_timer(|| {
-                self.configure(&claim);
-                claim.advance();
-                write_letters(&claim);
+            claim.contain(|| {
+                claim.on_timer(|| {
+                    self.configure(&claim);
+                    claim.advance();
+                    write_letters(&claim);
+                });
             });
         }
     }

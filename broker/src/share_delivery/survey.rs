@@ -25,7 +25,9 @@ pub(super) async fn run(table: &Table, services: &Services) {
         let (mut logs, mut partitions) = (BTreeMap::new(), 0);
         loop {
             tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
-            partitions = find_backlogs(table, services, &mut logs).await;
+            // A group that panics again is quarantined, so it can't cut every survey short.
+            let survey = find_backlogs(table, services, &mut logs);
+            partitions = services.groups.quarantine.catch_async(survey).await.unwrap_or(0);
         }
     };
     let expire = async {
@@ -36,7 +38,8 @@ pub(super) async fn run(table: &Table, services: &Services) {
             for chunk in groups.chunks(EXPIRIES_PER_PRUNING) {
                 let mut has_expired = false;
                 for group in chunk {
-                    has_expired |= expire_if_abandoned(table, services, group, oldest).await.is_some();
+                    let expiry = expire_if_abandoned(table, services, group, oldest);
+                    has_expired |= services.groups.quarantine.catch_async(expiry).await == Ok(Some(()));
                 }
                 if has_expired && let Err(error) = services.groups.prune_share_tombstones().await {
                     tracing::debug!(%error, "can't prune the tombstones of share groups; the next expiry does");

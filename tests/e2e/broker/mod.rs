@@ -28,6 +28,8 @@ mod open_files;
 mod overload;
 mod panics;
 mod partition_requests;
+#[cfg(debug_assertions)]
+mod quarantine;
 mod reconnect;
 mod restart;
 mod scrubber;

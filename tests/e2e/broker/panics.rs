@@ -9,7 +9,7 @@ use loggos_harness::Process;
 use crate::support::scratch::Scratch;
 
 /// The message with which the harness fails a test that does this.
-fn failure_of(action: impl FnOnce()) -> String {
+pub fn failure_of(action: impl FnOnce()) -> String {
     let panic = catch_unwind(AssertUnwindSafe(action)).expect_err("the harness fails the test");
     *panic.downcast::<String>().expect("a formatted message")
 }

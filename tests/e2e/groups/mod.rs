@@ -2,7 +2,7 @@
 
 #[cfg(feature = "librdkafka-tests")]
 mod broker_run;
-mod error_codes;
+pub mod error_codes;
 mod large;
 mod many;
 #[cfg(feature = "librdkafka-tests")]

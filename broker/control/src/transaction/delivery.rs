@@ -29,6 +29,8 @@ const VERSION: i16 = 2;
 const TRANSACTION_VERSION: i8 = 1;
 /// How long one group may delay the response for the others.
 const GROUP_DEADLINE: Duration = Duration::from_secs(1);
+/// Keeps markers whose handler panics at every retry from flooding the log.
+const PANIC_BACKOFF: Duration = Duration::from_secs(1);
 
 /// This broker's own handler of WriteTxnMarkers.
 pub type LocalMarkers =
@@ -53,7 +55,12 @@ impl Transactions {
         };
         let request = request(deliveries);
         let response = if broker == self.me {
-            local(request).await
+            // As on another broker, a panic of the handler fails only this request.
+            let Ok(response) = self.groups.quarantine.catch_async(local(request)).await else {
+                tokio::time::sleep(PANIC_BACKOFF).await;
+                return Vec::new();
+            };
+            response
         } else {
             self.peers.call(broker, &request, VERSION).await.unwrap_or_default()
         };

@@ -60,7 +60,7 @@ impl Transactions {
         let driver = Driver {
             shared: Arc::clone(&self),
             local,
-            machine: Coordinator::default(),
+            machine: Coordinator::new(Arc::clone(&self.groups.quarantine)),
             replies: HashMap::new(),
             next_ticket: 0,
             in_flight: JoinSet::new(),

@@ -54,7 +54,7 @@ impl Server {
     pub fn new(process: &Process) -> Self {
         let cold =
             ColdReads::new(Arc::new(History::new(Arc::new(MemoryStore::default()))), process.table.dir());
-        let (shares, inbox) = Shares::new(Arc::clone(&process.table), cold);
+        let (shares, inbox) = Shares::new(Arc::clone(&process.table), cold, Arc::default());
         Self { address: process.address, shares, inbox, members: [None, None], letters: Vec::new() }
     }
 }

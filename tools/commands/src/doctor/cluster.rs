@@ -49,6 +49,8 @@ pub struct Survey {
     tier: Option<StoreFacts>,
     /// The offsets of each broker's groups, and its limit.
     group_offsets: BTreeMap<BrokerId, (usize, usize)>,
+    /// What each broker doesn't serve after repeated panics.
+    quarantined: Vec<(BrokerId, String)>,
 }
 
 #[derive(Serialize)]
@@ -70,9 +72,13 @@ impl Survey {
             let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
             let (mut missing, mut unsecured) = (Vec::new(), Vec::new());
             let mut unconfirmed_clocks = Vec::new();
+            let mut quarantined = Vec::new();
             for &id in inspector.metadata.brokers.keys() {
-                let facts = inspector.extra_facts(id, &Query::default()).await;
-                unconfirmed_clocks.extend(facts.filter(|facts| facts.has_unconfirmed_clock).map(|_| id));
+                let facts = inspector.extra_facts(id, &Query::default()).await.unwrap_or_default();
+                if facts.has_unconfirmed_clock {
+                    unconfirmed_clocks.push(id);
+                }
+                quarantined.extend(facts.quarantined.into_iter().map(|subject| (id, subject)));
                 missing
                     .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
                 unsecured.extend(is_unsecured(inspector, id).await.then_some(id));
@@ -92,6 +98,7 @@ impl Survey {
                 unsecured,
                 tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
                 group_offsets: inspector.group_offsets(),
+                quarantined,
             })
         };
         Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
@@ -114,6 +121,7 @@ impl Survey {
             .chain(self.server_checks())
             .chain(self.topic_checks())
             .chain(self.corruption_checks())
+            .chain(self.quarantine_checks())
             .chain(self.offset_checks())
             .chain(self.tier.as_ref().map(tier_check))
             .collect()
@@ -128,6 +136,17 @@ impl Survey {
                 "group_offsets",
                 format!("the groups of broker {broker} have {offsets} offsets; at {limit}, those that have been empty longest are evicted"),
                 "delete unused groups, lower offsets.retention.minutes, or raise loggos.group.offsets.max",
+            )
+        })
+    }
+
+    fn quarantine_checks(&self) -> impl Iterator<Item = Check> {
+        self.quarantined.iter().map(|(broker, subject)| {
+            Check::error(
+                "quarantine",
+                format!("broker {broker} doesn't serve {subject} after repeated panics"),
+                "report the log lines with 'panicked at', and stop its clients; the broker tries again within \
+                 five minutes; if that fails, see Panics in OPERATIONS.md",
             )
         })
     }

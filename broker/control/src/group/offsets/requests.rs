@@ -278,12 +278,16 @@ impl Groups {
         Ok(outcomes.collect())
     }
 
-    /// Removes a group that has no members, with its offsets.
+    /// Removes a group that has no members or is quarantined, with its offsets.
     ///
     /// # Errors
     /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; the registry's.
     #[boxed]
     pub async fn delete(&self, id: &GroupId) -> Result<(), ErrorCode> {
+        if self.delete_if_quarantined(id).await? {
+            return Ok(());
+        }
+
         match self.remove(id, |_| true).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let deleted = self.store.delete_member_run_group(id).await;

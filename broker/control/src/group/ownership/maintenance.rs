@@ -104,20 +104,24 @@ impl Groups {
     /// Loads groups and brings them in line with the topics. Returns false if it must be retried.
     async fn refresh(&self, ids: Vec<GroupId>) -> bool {
         let loads = ids.into_iter().map(|id| async move {
-            match self.lock_group(&id).await {
-                Ok(group) if group.machine.kind() == Kind::Share => {
-                    self.follow_topics(&id, group).await != Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
-                }
-                Ok(group) => {
-                    let is_purged = self.purge(&id, &group, &self.metadata.view()).await;
-                    self.inventory.lock().by_usage.set(&id, group.usage(&id));
-                    self.perform(&id, group, Event::Topics(self.topics())).await;
-                    is_purged
-                }
-                Err(code) => code != ErrorCode::COORDINATOR_NOT_AVAILABLE,
-            }
+            self.quarantine.catch_async(self.refresh_group(&id)).await.unwrap_or(false)
         });
         futures::stream::iter(loads).buffer_unordered(CONCURRENT_GROUPS).all(std::future::ready).await
+    }
+
+    async fn refresh_group(&self, id: &GroupId) -> bool {
+        match self.lock_group(id).await {
+            Ok(group) if group.machine.kind() == Kind::Share => {
+                self.follow_topics(id, group).await != Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+            }
+            Ok(group) => {
+                let is_purged = self.purge(id, &group, &self.metadata.view()).await;
+                self.inventory.lock().by_usage.set(id, group.usage(id));
+                self.perform(id, group, Event::Topics(self.topics())).await;
+                is_purged
+            }
+            Err(code) => code != ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        }
     }
 
     /// Removes the offsets of deleted topics. The view may be older than a topic, so the registry must
@@ -159,7 +163,10 @@ impl Groups {
             let Some(oldest) = self.retention_start() else { continue };
             let mut ids = self.inventory.lock().expired(oldest);
             ids.extend(self.slots.lock().keys().cloned());
-            let expire = |id| async move { self.expire_group(&id, oldest).await };
+            let expire = |id| async move {
+                // After a panic, the next pass tries again.
+                let _ = self.quarantine.catch_async(self.expire_group(&id, oldest)).await;
+            };
             futures::stream::iter(ids).for_each_concurrent(CONCURRENT_GROUPS, expire).await;
         }
     }

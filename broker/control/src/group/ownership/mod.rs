@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `routing` | rendezvous hashing of groups over the live brokers |
 //! | `table` | claims groups, steps their machines and replies |
+//! | `slot` | a group's lock, which drops the group after a panic |
 //! | `persistence` | writes their changes to the registry |
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
@@ -23,5 +24,6 @@ mod maintenance;
 mod persistence;
 pub mod routing;
 mod share_groups;
+mod slot;
 pub mod table;
 mod timer;

@@ -16,11 +16,12 @@ use loggos_protocol::registry::record::{Record, RecordError};
 use loggos_registry::clock;
 use loggos_registry::{Claim, GroupNodes, GroupStore, RegistryError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::inventory::{Inventory, Summary};
 use super::liveness::{HasLease, Liveness};
 use super::routing::coordinator_of;
+use super::slot::{Slot, SlotGuard};
 use crate::controller::Admin;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
@@ -35,6 +36,7 @@ use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share_membership::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
 use crate::metadata::{Metadata, View};
+use crate::quarantine::{Quarantine, Subject};
 use crate::timers::Timers;
 use loggos_config::BrokerConfig;
 
@@ -102,13 +104,9 @@ impl Drop for Group {
     }
 }
 
-/// A group's slot: empty until the group is claimed, and again once it is unloaded. It stays in the table
-/// while any task holds it, so a broker never claims a group twice at a time.
-pub type Slot = Arc<tokio::sync::Mutex<Option<Group>>>;
-
 /// A loaded group, with its lock held.
 pub(crate) struct LockedGroup {
-    guard: OwnedMutexGuard<Option<Group>>,
+    guard: SlotGuard,
 }
 
 impl std::ops::Deref for LockedGroup {
@@ -137,6 +135,8 @@ pub struct Groups {
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
+    /// Shared with the transaction coordinator and the delivery to share groups.
+    pub quarantine: Arc<Quarantine>,
     /// Gates features. A simulation has none, and all its brokers are of this version.
     pub(super) admin: Option<Admin>,
     /// The loaded groups. It is locked before `inventory`.
@@ -182,6 +182,7 @@ impl Groups {
             store,
             metadata,
             configs,
+            quarantine: Arc::default(),
             admin: None,
             slots: Mutex::default(),
             topics: Mutex::default(),
@@ -197,6 +198,10 @@ impl Groups {
     /// Makes new formats wait until all brokers can read them.
     pub fn with_admin(self, admin: Admin) -> Self {
         Self { admin: Some(admin), ..self }
+    }
+
+    pub fn with_quarantine(self, quarantine: Quarantine) -> Self {
+        Self { quarantine: Arc::new(quarantine), ..self }
     }
 
     /// Whether this broker coordinates the group.
@@ -254,30 +259,29 @@ impl Groups {
     fn slot(&self, id: &GroupId) -> Slot {
         let new = || {
             self.timers.schedule(id, VISIT_DELAY);
-            Slot::default()
+            Slot::new(id.clone(), Arc::clone(&self.quarantine))
         };
-        Arc::clone(self.slots.lock().entry(id.clone()).or_insert_with(new))
+        self.slots.lock().entry(id.clone()).or_insert_with(new).clone()
     }
 
-    /// Locks the group, loading it if necessary. Fails as [`Groups::check_coordinator`].
+    /// Locks the group, loading it if necessary. Fails as [`Groups::check_coordinator`], and with
+    /// `COORDINATOR_LOAD_IN_PROGRESS` while it is quarantined.
     pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
         self.check_coordinator(id).await?;
-        self.load(id, self.slot(id).lock_owned().await).await
+        let guard = self.slot(id).lock().await;
+        self.quarantine.catch_async(self.load(id, guard)).await?
     }
 
-    /// As [`Groups::lock_group`]; `None` if it is locked.
+    /// As [`Groups::lock_group`]; `None` if it is locked, or loading it panics.
     pub(super) async fn try_lock_group(&self, id: &GroupId) -> Option<Result<LockedGroup, ErrorCode>> {
         if let Err(code) = self.check_coordinator(id).await {
             return Some(Err(code));
         }
-        Some(self.load(id, self.slot(id).try_lock_owned().ok()?).await)
+        let guard = self.slot(id).try_lock().ok()?;
+        self.quarantine.catch_async(self.load(id, guard)).await.ok()
     }
 
-    async fn load(
-        &self,
-        id: &GroupId,
-        mut guard: OwnedMutexGuard<Option<Group>>,
-    ) -> Result<LockedGroup, ErrorCode> {
+    async fn load(&self, id: &GroupId, mut guard: SlotGuard) -> Result<LockedGroup, ErrorCode> {
         if guard.as_mut().is_none_or(|group| !std::mem::replace(&mut group.is_visit_due, true)) {
             self.timers.schedule(id, VISIT_DELAY);
         }
@@ -286,6 +290,10 @@ impl Groups {
             *guard = None;
         }
         if guard.is_none() {
+            if self.quarantine.contains(&Subject::Group(id.clone()), Instant::now()) {
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            }
+
             let connection = self.store.session().connection();
             // Boxed, so that the future of every request doesn't carry its state.
             *guard = Some(Box::pin(self.claim(id, session, connection)).await?);
@@ -371,6 +379,7 @@ impl Groups {
         head: &HeadRecord,
         nodes: &mut GroupNodes,
     ) -> Result<Machine, ErrorCode> {
+        self.quarantine.fail_point("group-load");
         let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
         let members = members.collect::<Result<Vec<_>, _>>().map_err(|error| corrupt(id, &error))?;
         if head.kind == Kind::Streams
@@ -388,7 +397,7 @@ impl Groups {
     ///
     /// # Errors
     /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
-    /// for a member-run group.
+    /// for a member-run group; `COORDINATOR_LOAD_IN_PROGRESS` for a quarantined one.
     pub async fn request(
         &self,
         id: &GroupId,
@@ -401,7 +410,7 @@ impl Groups {
         let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         group.responders.insert(request, sender);
-        self.perform(id, group, event(request)).await;
+        self.quarantine.catch_async(self.perform(id, group, event(request))).await?;
         match tokio::time::timeout(MAX_WAIT, receiver).await {
             Ok(Ok(reply)) => reply,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -416,6 +425,7 @@ impl Groups {
         let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
         activity.before(machine, &event, now, clock::now());
         machine.step(now, &config, event, &mut actions);
+        self.quarantine.fail_point("group-step");
         if let Some(soon) = group.machine.new_members_due() {
             self.timers.schedule(id, soon - now);
         }
@@ -451,6 +461,28 @@ impl Groups {
         self.inventory.lock().remove(id);
         group.unload();
         deleted.map_err(|error| code_of(&error))
+    }
+
+    /// Deletes a group if it is quarantined, without loading it, and returns whether it did. It may have
+    /// members: they can neither leave nor expire, so the group would never become empty.
+    pub(crate) async fn delete_if_quarantined(&self, id: &GroupId) -> Result<bool, ErrorCode> {
+        self.check_coordinator(id).await?;
+        // Held to the end, so that the group isn't loaded if its quarantine ends meanwhile.
+        let _guard = self.slot(id).lock().await;
+        let subject = Subject::Group(id.clone());
+        if !self.quarantine.contains(&subject, Instant::now()) {
+            return Ok(false);
+        }
+
+        // The claim fences any write that the dropped group still has in flight.
+        let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
+        let (Claim::New(mut nodes) | Claim::Ours { mut nodes, .. }) = claim else { return Ok(false) };
+        self.store.delete_group(&mut nodes).await.map_err(|error| code_of(&error))?;
+
+        self.inventory.lock().remove(id);
+        self.quarantine.release(&subject);
+        tracing::warn!(group = %id, "deleted a quarantined group, with its members and offsets");
+        Ok(true)
     }
 }
 

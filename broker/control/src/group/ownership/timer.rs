@@ -2,7 +2,6 @@
 //! members, to load it again after a failure, or to unload it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -13,7 +12,8 @@ use loggos_registry::clock;
 use parking_lot::Mutex;
 
 use super::inventory::Summary;
-use super::table::{Group, Groups, Slot, VISIT_DELAY};
+use super::slot::{Slot, SlotGuard};
+use super::table::{Group, Groups, VISIT_DELAY};
 use crate::group::event::Event;
 use crate::group::record::Kind;
 
@@ -52,10 +52,14 @@ impl Groups {
         let lines = &Mutex::default();
         loop {
             let visit = |id| async move {
-                let delay = match self.visit(&id, lines) {
-                    Next::Wait(delay) => delay,
-                    Next::Tick => self.tick(&id).await,
+                let work = async {
+                    match self.visit(&id, lines) {
+                        Next::Wait(delay) => delay,
+                        Next::Tick => self.tick(&id).await,
+                    }
                 };
+                // After a panic, the next visit loads the group again.
+                let delay = self.quarantine.catch_async(work).await.unwrap_or(Some(RETRY_BACKOFF));
                 delay.inspect(|delay| self.timers.schedule(&id, *delay));
                 tokio::task::consume_budget().await;
             };
@@ -76,12 +80,12 @@ impl Groups {
     }
 
     fn visit(&self, id: &GroupId, lines: &Mutex<LineBudget>) -> Next {
-        let Some(slot) = self.slots.lock().get(id).cloned() else { return Next::Wait(None) };
-        let Ok(mut guard) = slot.try_lock() else { return Next::Wait(Some(VISIT_DELAY)) };
+        let Some(locked) = self.slots.lock().get(id).map(Slot::try_lock) else { return Next::Wait(None) };
+        let Ok(mut guard) = locked else { return Next::Wait(Some(VISIT_DELAY)) };
         if !self.coordinates(id) {
             // This fails its waiting requests, whose clients then look for the coordinator again.
             *guard = None;
-            return Next::Wait(self.release(id, &slot, &mut guard));
+            return Next::Wait(self.release(id, &mut guard));
         }
         let Some(group) = guard.as_mut() else { return Next::Tick };
         group.is_visit_due = false;
@@ -103,7 +107,7 @@ impl Groups {
         let ends = [Some(group.in_use_until), is_kept.then(|| group.in_use_until + KEEP_LOADED)];
         Next::Wait(match ends.into_iter().flatten().find(|end| *end > now) {
             Some(end) => Some(end - now),
-            None => self.release(id, &slot, &mut guard),
+            None => self.release(id, &mut guard),
         })
     }
 
@@ -128,27 +132,26 @@ impl Groups {
         None
     }
 
-    /// Forgets a group that is member-run or can't be read, until the next request for it.
+    /// Forgets a group that is member-run, quarantined or unreadable, until the next request for it.
     fn release_failed(&self, id: &GroupId) -> Option<Duration> {
-        let slot = self.slots.lock().get(id).cloned()?;
-        let Ok(mut guard) = slot.try_lock() else { return Some(VISIT_DELAY) };
+        let locked = self.slots.lock().get(id)?.try_lock();
+        let Ok(mut guard) = locked else { return Some(VISIT_DELAY) };
         guard.take_if(|group| group.committed.is_invalid());
-        if guard.is_none() { self.release(id, &slot, &mut guard) } else { Some(VISIT_DELAY) }
+        if guard.is_none() { self.release(id, &mut guard) } else { Some(VISIT_DELAY) }
     }
 
     /// Removes a locked slot from the table, and keeps a summary of its group if that is stored. Returns when
     /// to try again if a request still uses it.
-    fn release(&self, id: &GroupId, slot: &Slot, group: &mut Option<Group>) -> Option<Duration> {
+    fn release(&self, id: &GroupId, group: &mut SlotGuard) -> Option<Duration> {
         let summary = group.as_ref().and_then(summarize);
         let mut slots = self.slots.lock();
-        // The table's reference and ours.
-        if Arc::strong_count(slot) > 2 || group.as_ref().is_some_and(Group::is_busy) {
+        if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {
             return Some(VISIT_DELAY);
         }
         slots.remove(id);
         let mut inventory = self.inventory.lock();
         // Under that lock, so that its offsets count once at all times.
-        *group = None;
+        **group = None;
         match summary {
             Some(summary) => inventory.insert(id, summary),
             None => inventory.remove(id),

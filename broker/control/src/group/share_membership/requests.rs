@@ -41,6 +41,15 @@ impl Groups {
         id: &GroupId,
         beat: ShareHeartbeat,
     ) -> Result<HeartbeatReply, Rejection> {
+        let outcome = self.quarantine.catch_async(self.apply_share_heartbeat(id, beat)).await;
+        outcome.map_err(|panicked| (ErrorCode::from(panicked), "The group is being reloaded.".to_owned()))?
+    }
+
+    async fn apply_share_heartbeat(
+        &self,
+        id: &GroupId,
+        beat: ShareHeartbeat,
+    ) -> Result<HeartbeatReply, Rejection> {
         let mut group = self.lock_share_group(id, beat.epoch == JOINING).await?;
         let config = self.config(id);
         let mut nodes = self.take_nodes(id, &mut group).await?;

@@ -13,10 +13,9 @@ use loggos_protocol::registry::transaction::{Marker, Participant, TransactionRec
 use loggos_registry::{StoredTransaction, TransactionWrite};
 
 use super::event::{Action, Delivery, Now, ReadResult, Reply, Report, Request, Ticket, WriteResult};
-use super::markers::MarkerQueues;
 use super::ongoing::{Admission, OngoingTransaction};
-use super::rounds::Rounds;
 use super::transition::{Denied, Transition};
+use crate::quarantine::Panicked;
 
 /// Requests that may wait for one id.
 const WAITERS_MAX: usize = 4096;
@@ -32,9 +31,19 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Where entries put the work that they need done.
 #[derive(Default)]
 pub(super) struct Outbox {
-    pub rounds: Rounds,
-    pub markers: MarkerQueues,
+    pub reads: Vec<TransactionalId>,
+    pub writes: Vec<TransactionWrite>,
+    pub markers: Vec<Delivery>,
     pub actions: Vec<Action>,
+}
+
+impl Outbox {
+    pub(super) fn append(&mut self, other: Self) {
+        self.reads.extend(other.reads);
+        self.writes.extend(other.writes);
+        self.markers.extend(other.markers);
+        self.actions.extend(other.actions);
+    }
 }
 
 struct Waiter {
@@ -86,6 +95,18 @@ impl Entry {
             stuck_at: None,
             evict_at: now,
         }
+    }
+
+    /// After a panic: fails the waiting requests, and forgets everything. The node is read at `reload_at` even
+    /// if no request comes, because its transaction may need markers or a timeout.
+    pub(super) fn reset(&mut self, reload_at: Instant, out: &mut Outbox) {
+        self.fail(Panicked.into(), out);
+        *self = Self::new(self.id.clone(), reload_at);
+        self.pending = Some(Pending::Retry(reload_at));
+    }
+
+    pub(super) const fn has_access_in_flight(&self) -> bool {
+        matches!(self.pending, Some(Pending::Read | Pending::Write { .. } | Pending::ProducerId))
     }
 
     pub(super) fn record(&self) -> Option<&TransactionRecord> {
@@ -288,7 +309,7 @@ impl Entry {
 
     fn read(&mut self, out: &mut Outbox) {
         self.must_read = false;
-        out.rounds.read(self.id.clone());
+        out.reads.push(self.id.clone());
         self.begin(Pending::Read);
     }
 
@@ -300,7 +321,7 @@ impl Entry {
             self.id
         );
         let expected = self.stored.as_ref().map(|stored| stored.version);
-        out.rounds.write(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
+        out.writes.push(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
         self.begin(Pending::Write { record: Box::new(record), timed_out });
     }
 

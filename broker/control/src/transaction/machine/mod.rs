@@ -5,6 +5,7 @@
 //! | `event` | requests, events and actions |
 //! | `transition` | the protocol's rules, on one record |
 //! | `entry` | one id's cached record and waiting requests |
+//! | `entries` | all ids in memory: their deadlines, and what a panic does to one |
 //! | `ongoing` | a transaction's deadline; the defence against late EndTxn requests |
 //! | `rounds` | batches of reads and writes |
 //! | `markers` | queues of markers |
@@ -12,6 +13,7 @@
 //! Any number of coordinators may serve one id at the same time without harm, so none needs a lease or a
 //! loading phase.
 
+mod entries;
 mod entry;
 mod event;
 mod markers;
@@ -19,54 +21,62 @@ mod ongoing;
 mod rounds;
 mod transition;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
 
-use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::registry::transaction::TransactionRecord;
 
-use crate::deadlines::Deadlines;
-use entry::{Entry, Outbox};
+use crate::quarantine::Quarantine;
+use entries::Entries;
 pub use event::{
     Action, Delivery, Destination, Event, Granted, Init, Now, Operation, Protocol, ReadResult, Reply, Report,
     Request, Ticket, WriteResult,
 };
+use markers::MarkerQueues;
 pub use markers::Route;
+use rounds::Rounds;
 pub use transition::verify;
 
 #[derive(Default)]
 pub struct Coordinator {
     entries: Entries,
-    outbox: Outbox,
+    rounds: Rounds,
+    markers: MarkerQueues,
 }
 
 impl Coordinator {
+    pub fn new(quarantine: Arc<Quarantine>) -> Self {
+        Self { entries: Entries::new(quarantine), ..Self::default() }
+    }
+
     /// Takes an event. Its effects come out of the next [`Coordinator::poll`], so that events in a row share
     /// their writes.
     pub fn handle(&mut self, now: Now, event: Event) {
-        let Self { entries, outbox } = self;
+        let Self { entries, rounds, markers } = self;
         let at = now.instant;
         match event {
-            Event::Request(ticket, request) => {
-                entries.touch(&request.id, at).enqueue(at, ticket, request, outbox)
+            Event::Request(ticket, request) => entries.on_request(at, ticket, request),
+            Event::Found(id) => entries.on_event(&id, at, |entry, _| entry.invalidate()),
+            Event::Allocated(id, producer) => {
+                entries.on_result(&id, at, |entry, out| entry.on_allocated(at, producer, out))
             }
-            Event::Found(id) => entries.touch(&id, at).invalidate(),
-            Event::Allocated(id, producer) => entries.touch(&id, at).on_allocated(at, producer, outbox),
             Event::Read(results) => {
-                outbox.rounds.on_read();
+                rounds.on_read();
                 for (id, result) in results {
-                    entries.touch(&id, at).on_read(now, result, outbox);
+                    entries.on_result(&id, at, |entry, out| entry.on_read(now, result, out));
                 }
             }
             Event::Written(ids, result) => {
-                outbox.rounds.on_written();
+                rounds.on_written();
                 for id in ids {
-                    entries.touch(&id, at).on_written(now, result, outbox);
+                    entries.on_result(&id, at, |entry, out| entry.on_written(now, result, out));
                 }
             }
             Event::Delivered(destination, acknowledged) => {
-                for done in outbox.markers.on_delivered(destination, &acknowledged) {
-                    entries.touch(&done.id, at).on_delivered(done.marker, &done.participant);
+                for done in markers.on_delivered(destination, &acknowledged) {
+                    entries.on_event(&done.id, at, |entry, _| {
+                        entry.on_delivered(done.marker, &done.participant)
+                    });
                 }
             }
         }
@@ -74,49 +84,23 @@ impl Coordinator {
 
     /// Acts on the events since the last call and on the deadlines that have passed.
     pub fn poll(&mut self, now: Now, route: Route<'_>, actions: &mut Vec<Action>) {
-        self.entries.advance(now, &mut self.outbox);
-        actions.append(&mut self.outbox.actions);
-        self.outbox.rounds.poll(actions);
-        self.outbox.markers.poll(now.instant, route, actions);
+        let outbox = self.entries.advance(now);
+        actions.extend(outbox.actions);
+        outbox.reads.into_iter().for_each(|id| self.rounds.read(id));
+        outbox.writes.into_iter().for_each(|write| self.rounds.write(write));
+        outbox.markers.into_iter().for_each(|delivery| self.markers.push(delivery));
+
+        self.rounds.poll(actions);
+        self.markers.poll(now.instant, route, actions);
     }
 
     /// When to poll even if no event comes.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let first = self.entries.timers.first();
-        first.into_iter().chain(self.outbox.markers.next_deadline()).min()
+        let first = self.entries.next_deadline();
+        first.into_iter().chain(self.markers.next_deadline()).min()
     }
 
     pub fn records(&self) -> impl Iterator<Item = &TransactionRecord> {
-        self.entries.by_id.values().filter_map(|entry| entry.record())
-    }
-}
-
-/// The ids in use, and when each needs attention.
-#[derive(Default)]
-struct Entries {
-    by_id: BTreeMap<TransactionalId, Box<Entry>>,
-    timers: Deadlines<TransactionalId>,
-    due: BTreeSet<TransactionalId>,
-}
-
-impl Entries {
-    /// The entry of an id, which the next `advance` will visit.
-    fn touch(&mut self, id: &TransactionalId, now: Instant) -> &mut Entry {
-        self.due.insert(id.clone());
-        self.by_id.entry(id.clone()).or_insert_with(|| Box::new(Entry::new(id.clone(), now)))
-    }
-
-    fn advance(&mut self, now: Now, outbox: &mut Outbox) {
-        self.due.extend(self.timers.take_due(now.instant));
-        while let Some(id) = self.due.pop_first() {
-            let Some(entry) = self.by_id.get_mut(&id) else { continue };
-            entry.advance(now, outbox);
-            if entry.is_expired(now.instant) {
-                self.by_id.remove(&id);
-                self.timers.set(&id, None);
-            } else {
-                self.timers.set(&id, entry.next_deadline());
-            }
-        }
+        self.entries.records()
     }
 }

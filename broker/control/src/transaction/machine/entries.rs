@@ -1,0 +1,139 @@
+//! The transactional ids in memory, and when each needs attention. Each step of an id has all its effects,
+//! or none if it panics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use loggos_protocol::ids::TransactionalId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::TransactionRecord;
+
+use super::entry::{Entry, Outbox};
+use super::event::{Action, Now, Request, Ticket};
+use crate::deadlines::Deadlines;
+use crate::quarantine::{Panicked, Quarantine, Subject};
+
+#[derive(Default)]
+pub(super) struct Entries {
+    by_id: BTreeMap<TransactionalId, Box<Entry>>,
+    timers: Deadlines<TransactionalId>,
+    /// The ids that the next `advance` visits.
+    due: BTreeSet<TransactionalId>,
+    /// The ids whose access to the registry was begun by an entry that has panicked since. The new entry
+    /// doesn't advance until that result has arrived, so that it can't take it for the result of its own.
+    abandoned: BTreeSet<TransactionalId>,
+    /// The effects of the steps that have succeeded.
+    outbox: Outbox,
+    quarantine: Arc<Quarantine>,
+}
+
+impl Entries {
+    pub(super) fn new(quarantine: Arc<Quarantine>) -> Self {
+        Self { quarantine, ..Self::default() }
+    }
+
+    pub(super) fn on_request(&mut self, now: Instant, ticket: Ticket, request: Request) {
+        let id = request.id.clone();
+        if self.quarantine.contains(&Subject::Transaction(id.clone()), now) {
+            self.outbox.actions.push(Action::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
+            return;
+        }
+
+        self.on_event(&id, now, |entry, out| entry.enqueue(now, ticket, request, out));
+    }
+
+    /// Lets an id's entry handle the result of its access to the registry.
+    pub(super) fn on_result(
+        &mut self,
+        id: &TransactionalId,
+        now: Instant,
+        handle: impl FnOnce(&mut Entry, &mut Outbox),
+    ) {
+        if !self.abandoned.contains(id) {
+            self.step(id, now, handle);
+        }
+
+        // Nothing is in flight any more, even if this very step has panicked.
+        self.abandoned.remove(id);
+        self.due.insert(id.clone());
+    }
+
+    /// Lets an id's entry handle any other event.
+    pub(super) fn on_event(
+        &mut self,
+        id: &TransactionalId,
+        now: Instant,
+        handle: impl FnOnce(&mut Entry, &mut Outbox),
+    ) {
+        self.step(id, now, handle);
+        self.due.insert(id.clone());
+    }
+
+    /// Advances the entries that had an event or whose deadline has passed. Returns all effects since the
+    /// last call.
+    pub(super) fn advance(&mut self, now: Now) -> Outbox {
+        self.due.extend(self.timers.take_due(now.instant));
+        while let Some(id) = self.due.pop_first() {
+            if self.abandoned.contains(&id) {
+                continue;
+            }
+
+            let entry = self.step(&id, now.instant, |entry, out| entry.advance(now, out));
+            if entry.is_expired(now.instant) {
+                self.by_id.remove(&id);
+                self.timers.set(&id, None);
+            } else {
+                let deadline = entry.next_deadline();
+                self.timers.set(&id, deadline);
+            }
+        }
+
+        std::mem::take(&mut self.outbox)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first()
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &TransactionRecord> {
+        self.by_id.values().filter_map(|entry| entry.record())
+    }
+
+    fn step(
+        &mut self,
+        id: &TransactionalId,
+        now: Instant,
+        work: impl FnOnce(&mut Entry, &mut Outbox),
+    ) -> &Entry {
+        let entry: &mut Entry =
+            self.by_id.entry(id.clone()).or_insert_with(|| Box::new(Entry::new(id.clone(), now)));
+        let had_access_in_flight = entry.has_access_in_flight();
+        let mut effects = Outbox::default();
+        let outcome = self.quarantine.catch(|| {
+            work(entry, &mut effects);
+            self.quarantine.fail_point("transaction-step");
+        });
+        if outcome.is_ok() {
+            self.outbox.append(effects);
+            return entry;
+        }
+
+        // No write, marker or response of this step leaves. The writes and markers of earlier steps may still
+        // take effect, which is as harmless as those of a second coordinator.
+        for action in effects.actions {
+            if let Action::Reply(ticket, _) = action {
+                self.outbox.actions.push(Action::Reply(ticket, Err(Panicked.into())));
+            }
+        }
+        if had_access_in_flight {
+            self.abandoned.insert(id.clone());
+        }
+
+        let subject = Subject::Transaction(id.clone());
+        self.quarantine.record_panic(&subject, now);
+        let reload_at = self.quarantine.until(&subject, now).unwrap_or(now);
+        entry.reset(reload_at, &mut self.outbox);
+        entry
+    }
+}
