@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use loggos_protocol::ids::{Generation, MemberId};
+use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::record::Record;
@@ -37,6 +37,8 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
         for ((topic, partition), _) in stored.owners.iter().filter(|(_, owner)| is_member(owner)) {
             owned.entry(topic.clone()).or_default().push(*partition);
         }
+        // Clients name these nodes, and an assignment can't hold a name of any length.
+        owned.retain(|topic, _| TopicName::is_valid(topic.as_str()));
         member(id, bytes, &owned)
     });
     (head, members.collect())
@@ -62,4 +64,21 @@ fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {
 pub(super) fn offsets(stored: &SeenGroup) -> Offsets {
     let read = stored.offsets.iter();
     read.filter_map(|(partition, bytes)| Some((partition.clone(), OffsetRecord::read(bytes)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::PartitionId;
+
+    use super::*;
+
+    #[test]
+    fn an_owner_node_with_an_overlong_topic_name_is_left_out() {
+        let mut stored = SeenGroup::default();
+        stored.members.insert(MemberId::new("m"), Vec::new());
+        stored.owners.insert((TopicName::new("t".repeat(40_000)), PartitionId::new(0)), b"m-0".to_vec());
+
+        let (_, members) = records(&stored);
+        assert_eq!(consumer_protocol::assignment(&members[0].assignment), Some(Partitions::new()));
+    }
 }
