@@ -31,7 +31,7 @@ loggos_metrics::declare! {
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
 /// How long a quarantine lasts. It ends by itself, because the client that triggered the bug may be gone.
 const QUARANTINE_TIME: Duration = Duration::from_secs(300);
-/// The most subjects whose panics are remembered. Beyond that, the one that panicked longest ago is forgotten.
+/// The most subjects whose panics are remembered. Beyond that, the oldest panic is forgotten.
 const SUBJECTS_MAX: usize = 1000;
 
 /// State that is stored, loaded and dropped as a whole.

@@ -1,6 +1,6 @@
 //! One group's state of one partition, while this broker leads that. Every change goes through
-//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches. A panic ends the claim, and
-//! the next fetch or sweep begins a new one from the registry.
+//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches. A panic ends the claim,
+//! and the next fetch or sweep begins a new one from the registry.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

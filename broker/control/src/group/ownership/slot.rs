@@ -8,58 +8,62 @@ use std::time::Instant;
 use loggos_protocol::ids::GroupId;
 use tokio::sync::{Mutex, OwnedMutexGuard, TryLockError};
 
-use super::table::Group;
 use crate::quarantine::{Quarantine, Subject};
 
 /// A group's slot: empty until the group is claimed, and again once it is unloaded. It stays in the table
 /// while any task holds it, so a broker never claims a group twice at a time.
-#[derive(Clone)]
-pub(super) struct Slot(Arc<Mutex<Contents>>);
+pub(super) struct Slot<G>(Arc<Mutex<Contents<G>>>);
 
-struct Contents {
+impl<G> Clone for Slot<G> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+struct Contents<G> {
     id: GroupId,
-    group: Option<Group>,
+    group: Option<G>,
     quarantine: Arc<Quarantine>,
 }
 
-impl Slot {
+impl<G> Slot<G> {
     pub fn new(id: GroupId, quarantine: Arc<Quarantine>) -> Self {
         Self(Arc::new(Mutex::new(Contents { id, group: None, quarantine })))
     }
 
-    pub async fn lock(self) -> SlotGuard {
+    pub async fn lock(self) -> SlotGuard<G> {
         SlotGuard(self.0.lock_owned().await)
     }
 
-    pub fn try_lock(&self) -> Result<SlotGuard, TryLockError> {
+    pub fn try_lock(&self) -> Result<SlotGuard<G>, TryLockError> {
         Arc::clone(&self.0).try_lock_owned().map(SlotGuard)
     }
 }
 
-pub(super) struct SlotGuard(OwnedMutexGuard<Contents>);
+pub(super) struct SlotGuard<G>(OwnedMutexGuard<Contents<G>>);
 
-impl SlotGuard {
+impl<G> SlotGuard<G> {
     /// Whether anything but the table and this guard holds the slot.
     pub fn is_contended(&self) -> bool {
         Arc::strong_count(OwnedMutexGuard::mutex(&self.0)) > 2
     }
 }
 
-impl Deref for SlotGuard {
-    type Target = Option<Group>;
+impl<G> Deref for SlotGuard<G> {
+    type Target = Option<G>;
 
-    fn deref(&self) -> &Option<Group> {
+    fn deref(&self) -> &Option<G> {
         &self.0.group
     }
 }
 
-impl DerefMut for SlotGuard {
-    fn deref_mut(&mut self) -> &mut Option<Group> {
+impl<G> DerefMut for SlotGuard<G> {
+    fn deref_mut(&mut self) -> &mut Option<G> {
         &mut self.0.group
     }
 }
 
-impl Drop for SlotGuard {
+impl<G> Drop for SlotGuard<G> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Contents { id, group, quarantine } = &mut *self.0;

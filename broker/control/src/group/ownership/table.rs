@@ -106,7 +106,7 @@ impl Drop for Group {
 
 /// A loaded group, with its lock held.
 pub(crate) struct LockedGroup {
-    guard: SlotGuard,
+    guard: SlotGuard<Group>,
 }
 
 impl std::ops::Deref for LockedGroup {
@@ -140,7 +140,7 @@ pub struct Groups {
     /// Gates features. A simulation has none, and all its brokers are of this version.
     pub(super) admin: Option<Admin>,
     /// The loaded groups. It is locked before `inventory`.
-    pub(super) slots: Mutex<HashMap<GroupId, Slot>>,
+    pub(super) slots: Mutex<HashMap<GroupId, Slot<Group>>>,
     pub(super) inventory: Mutex<Inventory>,
     /// When the registry was last listed for the lag sampler, and the groups that had no summary.
     pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
@@ -256,7 +256,7 @@ impl Groups {
         if self.coordinates(id) { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    fn slot(&self, id: &GroupId) -> Slot {
+    fn slot(&self, id: &GroupId) -> Slot<Group> {
         let new = || {
             self.timers.schedule(id, VISIT_DELAY);
             Slot::new(id.clone(), Arc::clone(&self.quarantine))
@@ -281,7 +281,7 @@ impl Groups {
         self.quarantine.catch_async(self.load(id, guard)).await.ok()
     }
 
-    async fn load(&self, id: &GroupId, mut guard: SlotGuard) -> Result<LockedGroup, ErrorCode> {
+    async fn load(&self, id: &GroupId, mut guard: SlotGuard<Group>) -> Result<LockedGroup, ErrorCode> {
         if guard.as_mut().is_none_or(|group| !std::mem::replace(&mut group.is_visit_due, true)) {
             self.timers.schedule(id, VISIT_DELAY);
         }

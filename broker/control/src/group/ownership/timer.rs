@@ -142,7 +142,7 @@ impl Groups {
 
     /// Removes a locked slot from the table, and keeps a summary of its group if that is stored. Returns when
     /// to try again if a request still uses it.
-    fn release(&self, id: &GroupId, group: &mut SlotGuard) -> Option<Duration> {
+    fn release(&self, id: &GroupId, group: &mut SlotGuard<Group>) -> Option<Duration> {
         let summary = group.as_ref().and_then(summarize);
         let mut slots = self.slots.lock();
         if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {

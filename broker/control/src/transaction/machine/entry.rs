@@ -97,8 +97,8 @@ impl Entry {
         }
     }
 
-    /// After a panic: fails the waiting requests, and forgets everything. The node is read at `reload_at` even
-    /// if no request comes, because its transaction may need markers or a timeout.
+    /// After a panic: fails the waiting requests, and forgets everything. The node is read at `reload_at`
+    /// even if no request comes, because its transaction may need markers or a timeout.
     pub(super) fn reset(&mut self, reload_at: Instant, out: &mut Outbox) {
         self.fail(Panicked.into(), out);
         *self = Self::new(self.id.clone(), reload_at);
