@@ -71,6 +71,8 @@ impl ConsumerState {
         let member = self.members.get_mut(&id).expect("inserted above");
         let mut profile = profile(&join.info, &subscription);
         profile.info.since = member.profile.info.since;
+        // A member keeps the instance id under which `static_members` has it.
+        profile.info.instance.clone_from(&member.profile.info.instance);
         let is_resubscribed = member.profile.names != profile.names;
         member.profile = profile;
         let sync_deadline = Some(now + member.profile.info.rebalance_timeout);

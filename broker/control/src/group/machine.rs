@@ -72,6 +72,7 @@ impl Machine {
                     && let Some(classic) = state.downgraded(now, &config.classic)
                 {
                     let mut classic = classic;
+                    state.reject_new_members(&mut replies);
                     actions.push(Action::Persist(classic.change()));
                     *self = Self::Classic(classic);
                 } else if state.members.has_changes() {
@@ -93,6 +94,7 @@ impl Machine {
                 }
             }
             (Self::Consumer(group), Event::Join(..)) if group.members.is_empty() => {
+                group.reject_new_members(actions);
                 let mut state = ClassicState::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
                 state.dirty.extend(group.members.dirty.iter().cloned());

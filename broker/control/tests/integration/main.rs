@@ -3,4 +3,5 @@
 mod group_events;
 mod group_ownership_sim;
 mod group_sim;
+mod inconsistent_requests;
 mod streams_groups;

@@ -1,6 +1,7 @@
 //! The share partition: single situations, and a seeded simulation.
 
 mod delivery_sim;
+mod inconsistent_requests;
 mod situations;
 
 use std::ops::Range;

@@ -58,7 +58,8 @@ impl ClassicState {
         request: RequestId,
         actions: &mut Vec<Action>,
     ) {
-        if self.pending.remove(&id).is_some() {
+        // Only dynamic members get a pending id. With an instance id, one could take a static member's.
+        if join.info.instance.is_none() && self.pending.remove(&id).is_some() {
             return self.add_member(now, id, join, request, actions);
         }
         let code = self.check_member(&id, join.info.instance.as_deref());
@@ -114,7 +115,8 @@ impl ClassicState {
                     Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
                 ));
             }
-            member.info = join.info;
+            // The request may omit the instance id. The member stays static, as `static_members` says.
+            member.info = MemberInfo { instance: member.info.instance.take(), ..join.info };
             member.touch(now);
         }
         self.begin_rebalance(now, actions);

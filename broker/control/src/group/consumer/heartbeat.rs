@@ -28,8 +28,17 @@ impl ConsumerState {
         let outcome = if beat.epoch == LEAVING || beat.epoch == LEAVING_STATIC {
             self.leave(now, &beat)
         } else {
+            let may_be_stored =
+                self.members.contains_key(&beat.member) || self.members.dirty.contains(&beat.member);
             match self.apply_heartbeat(now, &beat) {
-                Ok(true) => return self.delay_response(now, beat.member, request, replies),
+                Ok(true) => {
+                    // A new member is persisted only together with its response, unless the registry may
+                    // have an outdated record under its id.
+                    if !may_be_stored {
+                        self.members.dirty.remove(&beat.member);
+                    }
+                    return self.delay_response(now, beat.member, request, replies);
+                }
                 Ok(false) => Ok(self.respond(now, &beat.member, beat.owned.as_ref(), beat.is_full())),
                 Err(error) => Err(error),
             }
@@ -39,8 +48,6 @@ impl ConsumerState {
 
     /// Delays a new member's response.
     fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
-        // It is persisted only together with its response.
-        self.members.dirty.remove(&id);
         if let Some(earlier) = self.new_members.add(now, id, request) {
             let error =
                 (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has sent another request.".to_owned());
@@ -65,6 +72,14 @@ impl ConsumerState {
                 Err(unknown(&id))
             };
             replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
+        }
+    }
+
+    /// Fails the delayed heartbeats, before the group becomes a classic one. Their senders have left or have
+    /// changed their protocol, and a classic group would never respond.
+    pub(crate) fn reject_new_members(&mut self, replies: &mut Vec<Action>) {
+        for (id, request) in self.new_members.take_all() {
+            replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&id)))));
         }
     }
 
@@ -132,6 +147,10 @@ impl ConsumerState {
             {
                 let message = format!("Member {old} is still there under that instance id.");
                 return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
+            }
+            // The sender may be a member already. By joining, it has released that member's partitions.
+            if self.remove_member(&beat.member) {
+                self.bump_epoch();
             }
             self.replace(now, &old, &beat.member);
         }
@@ -276,6 +295,11 @@ impl ConsumerState {
         if !self.patterns.contains_key(pattern) {
             let found = matching(pattern, &self.topics)
                 .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;
+
+            // Otherwise a client could fill the memory with patterns that no member uses.
+            let used: BTreeSet<&String> =
+                self.members.values().filter_map(|member| member.profile.regex.as_ref()).collect();
+            self.patterns.retain(|cached, _| used.contains(cached));
             self.patterns.insert(pattern.to_owned(), found);
         }
         Ok(())

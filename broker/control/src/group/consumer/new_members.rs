@@ -34,7 +34,11 @@ impl NewMembers {
 
     /// Takes all of them, if their responses are due.
     pub fn take_due(&mut self, now: Instant) -> Option<BTreeMap<MemberId, RequestId>> {
-        self.due.take_if(|(due, _)| *due <= now).map(|_| std::mem::take(&mut self.waiting))
+        (self.due()? <= now).then(|| self.take_all())
+    }
+
+    pub fn take_all(&mut self) -> BTreeMap<MemberId, RequestId> {
+        std::mem::take(self).waiting
     }
 
     /// Adds a member. Returns its earlier request, if this one replaces it.

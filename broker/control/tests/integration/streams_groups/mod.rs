@@ -1,5 +1,5 @@
 //! The machine of streams groups in virtual time: single situations, and a seeded simulation.
 
-mod group;
+pub mod group;
 mod sim;
 mod situations;
