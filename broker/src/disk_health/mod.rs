@@ -58,9 +58,6 @@ pub fn departures(
     has_healthy_disk: impl Fn(BrokerId) -> bool,
 ) -> Vec<(TopicPartition, Elected)> {
     let is_hung = fault == DiskState::Hung;
-    let can_take_over = |broker: BrokerId| {
-        broker != me && view.brokers.contains_key(&broker) && (!is_hung || has_healthy_disk(broker))
-    };
     let mut due = Vec::new();
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
         let mut min_isr = None;
@@ -69,6 +66,9 @@ pub fn departures(
             if is_hung { (*min_isr.get_or_insert_with(read)).min(partition.replicas.len()) } else { 1 }
         };
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.isr.contains(&me)) {
+            let can_take_over = |broker: BrokerId| {
+                broker != me && view.is_online(broker, topic.id, *id) && (!is_hung || has_healthy_disk(broker))
+            };
             if partition.isr.iter().filter(|broker| can_take_over(**broker)).count() >= needed(partition) {
                 let elected = election::leave(partition, me, can_take_over);
                 due.extend(elected.map(|elected| ((topic.name.clone(), *id), elected)));

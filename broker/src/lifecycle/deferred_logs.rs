@@ -38,6 +38,19 @@ pub(super) fn contested(dir: &LogDir, view: &View, me: BrokerId) -> Vec<(TopicId
     due
 }
 
+/// Whether a contested log may hold acknowledged records that no live leader has. If it left the ISR, a rival
+/// that returns with a shorter log could lead, and make it truncate them.
+pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bool {
+    contested(dir, view, me).into_iter().any(|(topic, id)| {
+        let Some(partition) = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&id)) else {
+            return false;
+        };
+        let has_rival = partition.isr.iter().chain(&partition.elr.replicas).any(|other| *other != me);
+        let has_other_leader = partition.leader != me && view.is_online(partition.leader, topic, id);
+        has_rival && !has_other_leader
+    })
+}
+
 /// Returns when no log is deferred any more.
 pub async fn run(table: Arc<Table>) {
     let (began, logs) = (Instant::now(), table.dir().deferred_count());

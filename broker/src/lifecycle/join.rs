@@ -153,6 +153,10 @@ async fn try_join(
         let (dir, view) = (Arc::clone(start.dir), early.insert(read_metadata().await?).view());
         let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
         if let Err(error) = renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)? {
+            let view = early.as_ref().map(Metadata::view);
+            if view.is_some_and(|view| deferred_logs::must_stay_candidate(start.dir, &view, id)) {
+                return Err(error.into());
+            }
             tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
         }
     }

@@ -181,7 +181,11 @@ pub struct Due {
 
 /// The change that is due for a partition, if this broker leads it.
 pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
-    let broker_epoch_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
+    let broker_epoch_of = |broker: BrokerId| {
+        // An offline replica fetches no more than that of a dead broker.
+        let live = view.brokers.get(&broker)?;
+        view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
+    };
     let mut change = partition.leader.isr_change(lag_ms, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) {
         // An older leader would advance the high watermark past the eligible replicas.

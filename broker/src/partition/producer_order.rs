@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use super::replication::FIRST_EPOCH;
 use crate::log::{Producers, precedes};
 
-/// With more entries, the connection is closed.
+/// With more entries than these and one for each replica, the connection is closed.
 const ENTRIES_MAX: usize = 10_000;
 
 /// The refused batches of one connection, by topic partition, producer id and producer epoch.
@@ -63,8 +63,12 @@ impl ProducerOrder {
 
     /// Whether the connection must close before its next request. Dropping an entry instead could lose a
     /// batch, while a close makes the producers start again in order.
-    pub fn is_full(&self) -> bool {
-        self.refused.lock().len() > ENTRIES_MAX
+    ///
+    /// One producer may need an entry for each of the broker's `replicas`, and would need them again on its
+    /// next connection.
+    pub fn is_full(&self, replicas: impl FnOnce() -> usize) -> bool {
+        let entries = self.refused.lock().len();
+        entries > ENTRIES_MAX && entries > ENTRIES_MAX + replicas()
     }
 }
 

@@ -95,7 +95,7 @@ fn a_batch_that_no_client_retries_is_not_awaited() {
 #[test]
 fn a_full_table_forgets_nothing() {
     let mut leader = Leader::default();
-    while !leader.connection.is_full() {
+    while !leader.connection.is_full(|| 0) {
         leader.producer_epoch += 1;
         leader.refuse(0, DISK_FULL);
     }

@@ -221,10 +221,10 @@ impl Controller {
         topic: &TopicView,
         fence: &Fence,
     ) -> Result<bool, Interrupted> {
-        let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
         let (mut changed, mut states): (BTreeMap<PartitionId, Assignment>, Vec<NewState>) =
             Default::default();
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning()) {
+            let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
             let Some(step) = reassignment::complete(partition, is_alive) else { continue };
             changed.insert(*id, step.assignment);
             states.extend(step.state.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));

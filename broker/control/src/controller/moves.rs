@@ -144,9 +144,11 @@ impl Admin {
     #[boxed]
     pub async fn leave(&self, partitions: &[TopicPartition]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
-        let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
         let due = partitions.iter().filter_map(|topic_partition| {
-            let partition = view.topics.get(&topic_partition.0)?.partitions.get(&topic_partition.1)?;
+            let (name, id) = topic_partition;
+            let topic = view.topics.get(name)?;
+            let partition = topic.partitions.get(id)?;
+            let is_alive = |broker: BrokerId| broker != self.me && view.is_online(broker, topic.id, *id);
             let elected = election::leave(partition, self.me, is_alive)?;
             // Staying is better than an offline partition.
             (elected.leader != BrokerId::NONE).then(|| (topic_partition.clone(), elected))
@@ -255,10 +257,10 @@ impl Admin {
         fence: &Fence,
         is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,
     ) -> Vec<NewState> {
-        let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
         let mut due = Vec::new();
         for topic in view.topics.values() {
             for (id, partition) in &topic.partitions {
+                let is_alive = |broker: BrokerId| broker != self.me && view.is_online(broker, topic.id, *id);
                 let is_left = is_selected(&(topic.name.clone(), *id), partition);
                 let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
                 // Staying is better than an offline partition.
@@ -294,10 +296,10 @@ fn steps_of(
     name: &TopicName,
     targets: &BTreeMap<PartitionId, Target>,
 ) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
-    let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
     let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
     let (mut steps, mut rejected) = (BTreeMap::new(), BTreeMap::new());
     for (id, target) in targets {
+        let is_alive = |broker: BrokerId| topic.is_some_and(|topic| view.is_online(broker, topic.id, *id));
         let step = match topic.and_then(|topic| topic.partitions.get(id)) {
             None => Err(unknown()),
             Some(partition) => match target {

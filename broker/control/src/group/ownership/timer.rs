@@ -127,12 +127,14 @@ impl Groups {
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
                 return Some(RETRY_BACKOFF);
             }
+            // It is quarantined. Its members and offsets expire only if it is loaded again afterwards.
+            Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => return Some(RETRY_BACKOFF),
             Err(_) => return self.release_failed(id),
         }
         None
     }
 
-    /// Forgets a group that is member-run, quarantined or unreadable, until the next request for it.
+    /// Forgets a group that is member-run or unreadable, until the next request for it.
     fn release_failed(&self, id: &GroupId) -> Option<Duration> {
         let locked = self.slots.lock().get(id)?.try_lock();
         let Ok(mut guard) = locked else { return Some(VISIT_DELAY) };
