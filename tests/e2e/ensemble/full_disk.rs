@@ -49,6 +49,10 @@ async fn a_server_whose_disk_is_full_steps_down_and_resumes_when_there_is_space(
     writer.wait_for(50).await;
     let (_client, written) = writer.end().await;
     eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);
+    // A debug build takes many seconds to hash them.
+    for large in left + 1..=VALUES {
+        client.delete(&format!("/large-{large}"), None).await.expect("deleted");
+    }
     ensemble.wait_for_agreement();
     check(&ensemble, "/full", &written).await;
 }
