@@ -197,6 +197,10 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             Some(reply) = replies.recv() => driver.on_peer_reply(reply),
             _ = inbox.peers.recv_many(&mut events, TURN_PEER_EVENTS) => {
                 events.drain(..).for_each(|event| driver.on_peer_event(event));
+                // A steady stream of votes must not keep the leader from its heartbeats.
+                if driver.replica.view.leading && driver.replica.engine.next_deadline() <= clocks().at {
+                    driver.feed(Event::Tick);
+                }
             }
             () = &mut deadline => driver.feed(Event::Tick),
             _ = ticks.tick() => driver.tick(),
@@ -335,14 +339,14 @@ impl Driver {
     }
 
     fn on_peer_event(&mut self, event: PeerEvent) {
-        self.feed(match event {
-            PeerEvent::Frame(envelope) => Event::Received(envelope),
-            PeerEvent::Unreachable(peer) => Event::Unreachable(peer),
+        match event {
+            PeerEvent::Frame(envelope) => self.feed(Event::Received(envelope)),
+            PeerEvent::Connected(peer) => self.links.on_connected(peer),
+            PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
             PeerEvent::Superseded => {
-                return self
-                    .fail(LedgerError::Superseded { path: self.replica.options.data_dir.clone() }.into());
+                self.fail(LedgerError::Superseded { path: self.replica.options.data_dir.clone() }.into());
             }
-        });
+        }
     }
 
     fn on_peer_reply(&mut self, reply: PeerReply) {
@@ -378,7 +382,7 @@ impl Driver {
 
     fn tick(&mut self) {
         self.links.resume_panic();
-        self.clients.tick(&self.replica);
+        self.clients.tick(&self.replica, self.links.lossless_for(self.replica.view.leader));
         self.route_client_outputs();
         self.membership.tick(&self.replica);
         self.policy_feed.tick(&self.replica);

@@ -286,6 +286,8 @@ pub struct Options {
     pub clock_drift_ppm: u32,
     /// The most slots in flight.
     pub window: u64,
+    /// With this many bytes in flight, no further slot is proposed.
+    pub window_bytes: usize,
     /// A membership governs this many slots after the one in which it is chosen.
     pub alpha: u64,
     /// The most entries in a batch.
@@ -331,6 +333,7 @@ impl Default for Options {
             election_max: Duration::from_millis(500),
             clock_drift_ppm: 10_000,
             window: 32,
+            window_bytes: 4 * 1024 * 1024,
             alpha: 64,
             batch_entries: 512,
             batch_bytes: 256 * 1024,

@@ -36,6 +36,14 @@ pub enum Report {
     Chosen { value: Value },
 }
 
+impl Report {
+    /// Roughly the bytes of its value.
+    pub fn weight(&self) -> usize {
+        let (Self::Accepted { value, .. } | Self::Chosen { value }) = self;
+        value.weight()
+    }
+}
+
 /// An acceptor's promise: phase 1b for all slots from `from_slot` on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Promise {
@@ -246,6 +254,21 @@ impl Message {
                 | Self::SnapFetch { .. }
                 | Self::SnapChunk { .. }
         )
+    }
+
+    /// Roughly the bytes of a message.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Accept { value, .. } => 64 + value.weight(),
+            Self::Chosen { values, .. } => 64 + values.iter().map(|value| 8 + value.weight()).sum::<usize>(),
+            Self::SnapChunk { bytes, .. } => 64 + bytes.len(),
+            Self::Forward { entries } => 64 + entries.iter().map(|entry| 4 + entry.len()).sum::<usize>(),
+            Self::HeartbeatAck(ack) => 64 + ack.payload.len(),
+            Self::Promise(promise) => {
+                64 + promise.items.iter().map(|(_, report)| report.weight()).sum::<usize>()
+            }
+            _ => 64,
+        }
     }
 
     /// Its name, for dialogues and traces.

@@ -34,5 +34,6 @@ pub mod quorum;
 mod round_trip;
 pub mod stalls;
 pub mod succession;
+pub mod traffic;
 pub mod value;
 pub mod value_choice;

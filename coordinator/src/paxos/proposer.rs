@@ -23,6 +23,8 @@ use super::value_choice::{Finding, Promises};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct InFlight {
     value: Value,
+    /// The weight of the value.
+    bytes: usize,
     votes: Tally,
     sent: Moment,
 }
@@ -182,6 +184,9 @@ impl Proposer {
         if slot.since(view.learner.chosen_upto()) > view.options.window.min(view.options.alpha) {
             return None;
         }
+        if self.bytes_in_flight() >= view.options.window_bytes {
+            return None;
+        }
         assert!(slot >= self.promises.from(), "I4: phase 1 covers every proposed slot");
         let voters = view.configs.at(slot).voters();
         let value = match self.promises.find(slot, &voters) {
@@ -191,7 +196,8 @@ impl Proposer {
             Finding::Free => self.own_value(slot, now, view)?,
         };
         self.next = slot.next();
-        let proposal = InFlight { value: value.clone(), votes: Tally::new(), sent: now.at };
+        let proposal =
+            InFlight { value: value.clone(), bytes: value.weight(), votes: Tally::new(), sent: now.at };
         let earlier = self.in_flight.insert(slot, proposal);
         // Slot numbers saturate, so the last one may repeat.
         assert!(earlier.is_none() || slot == Slot::MAX, "I3: a ballot proposes once per slot");
@@ -235,6 +241,11 @@ impl Proposer {
     /// How many entries are in proposals that aren't chosen yet.
     fn entries_in_flight(&self) -> u64 {
         self.in_flight.values().map(|proposal| proposal.value.entry_count()).sum()
+    }
+
+    /// The bytes of the proposals that aren't chosen yet.
+    fn bytes_in_flight(&self) -> usize {
+        self.in_flight.values().map(|proposal| proposal.bytes).sum()
     }
 
     /// Whether proposals wait for more promises about the next slot.

@@ -23,6 +23,7 @@ use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Change;
+use crate::paxos::message::Envelope;
 use crate::tls;
 
 /// The most incoming connections: two per member, and requests.
@@ -191,8 +192,14 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     if hello.ensemble != identity.ensemble {
         return Err(io::Error::other("a server of another ensemble"));
     }
+
+    let mut envelope = next_envelope(&mut socket).await?;
+    // Only its first frame shows that the peer has stopped dropping messages for lack of a connection.
+    if hello.channel == Channel::Agreement && frames.send(PeerEvent::Connected(hello.from)).await.is_err() {
+        return Ok(());
+    }
+
     loop {
-        let envelope = decode_envelope(socket.frame().await?).map_err(io::Error::other)?;
         let fits = envelope.ensemble == identity.ensemble
             && envelope.to == identity.server
             && envelope.from == hello.from
@@ -200,7 +207,12 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         if fits && frames.send(PeerEvent::Frame(envelope)).await.is_err() {
             return Ok(());
         }
+        envelope = next_envelope(&mut socket).await?;
     }
+}
+
+async fn next_envelope(socket: &mut FramedSocket) -> io::Result<Envelope> {
+    decode_envelope(socket.frame().await?).map_err(io::Error::other)
 }
 
 async fn handle(request: PeerRequest, shared: &Shared) -> PeerResponse {

@@ -11,7 +11,7 @@
 //!
 //! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
 //! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
-//! resolved at every connect.
+//! resolved at every connect. [`crate::paxos::traffic`] has the rules for narrow links.
 
 pub(crate) mod exchange;
 mod framing;
@@ -47,6 +47,8 @@ use send_queue::SendQueue;
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
 /// A peer that reads nothing for this long is dialled again.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
+/// The bytes that must be written within that deadline.
+const WRITE_BYTES: usize = 256 << 10;
 /// The first backoff between two dials. It doubles.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -58,6 +60,8 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) enum PeerEvent {
     /// A frame of our ensemble.
     Frame(Envelope),
+    /// A peer has a new agreement connection to this server. Its earlier messages may have been lost.
+    Connected(ServerId),
     /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
     /// A member's address belongs to an ensemble that was recovered from this one.
@@ -114,7 +118,7 @@ impl Links {
         // The membership's bulk port may be outdated; the peer's welcome has the current one.
         let port = Arc::new(AtomicU16::new(bulk_port));
         let start = |channel| {
-            let queue = Arc::new(SendQueue::default());
+            let queue = Arc::new(SendQueue::new());
             let dialler = Dialler {
                 trust: self.trust.clone(),
                 to,
@@ -150,10 +154,27 @@ impl Links {
 
     /// Queues a message for the next [`Links::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
-        if let Some(link) = self.links.get(&envelope.to) {
-            let queue = if envelope.message.is_bulk() { &link.bulk } else { &link.agreement };
-            queue.send(envelope);
+        let Some(link) = self.links.get(&envelope.to) else { return };
+        if envelope.message.is_bulk() {
+            link.bulk.send(envelope);
+        } else if let Some(copy) = link.agreement.send(envelope) {
+            link.bulk.send(&copy);
         }
+    }
+
+    /// Handles [`PeerEvent::Connected`].
+    pub fn on_connected(&self, peer: ServerId) {
+        if let Some(link) = self.links.get(&peer) {
+            link.agreement.on_responses_lost();
+        }
+    }
+
+    /// For how long no command can have been lost on its way to `leader`, which may be this server.
+    pub fn lossless_for(&self, leader: ServerId) -> Duration {
+        if leader == self.identity.server {
+            return Duration::MAX;
+        }
+        self.links.get(&leader).map_or(Duration::ZERO, |link| link.agreement.lossless_for())
     }
 
     /// Sends the queued messages. Never blocks.
@@ -265,12 +286,22 @@ impl Dialler {
                 rest = self.queue.rest() => rest,
                 end = send_queue::ended(&stream) => return end,
             };
-            match timeout(WRITE_DEADLINE, stream.send(&rest)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => return error,
-                Err(_) => return io::ErrorKind::TimedOut.into(),
+            if let Err(error) = write(&stream, &rest).await {
+                return error;
             }
         }
+    }
+}
+
+/// Writes `bytes`, for as long as the peer keeps reading. Even without any, it flushes what TLS has buffered.
+async fn write(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
+    loop {
+        let (piece, rest) = bytes.split_at(bytes.len().min(WRITE_BYTES));
+        timeout(WRITE_DEADLINE, stream.send(piece)).await??;
+        if rest.is_empty() {
+            return Ok(());
+        }
+        bytes = rest;
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
 use loggos_protocol::frame::PREFIX_LEN;
@@ -13,14 +14,18 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::paxos::codec::encode_envelope;
-use crate::paxos::message::Envelope;
+use crate::paxos::message::{Envelope, Message};
+use crate::paxos::moment::Moment;
+use crate::paxos::traffic::Traffic;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
 
 /// The queue for one peer. It drops all frames while there is no connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SendQueue {
+    /// The zero of the clock for [`Traffic`].
+    created: Instant,
     state: Mutex<LinkBuffer>,
     /// Wakes the link's task.
     rest: Notify,
@@ -32,26 +37,63 @@ struct LinkBuffer {
     waiting: BytesMut,
     /// Whether the link's task is writing. The caller must not write then, or frames would interleave.
     is_taken: bool,
+    traffic: Traffic,
+    /// The last time that forwarded commands may have been lost.
+    lost_commands_at: Option<Instant>,
+}
+
+impl LinkBuffer {
+    fn has_room(&self) -> bool {
+        self.stream.is_some() && self.waiting.len() <= WAITING_MAX
+    }
+
+    fn push(&mut self, envelope: &Envelope) {
+        let start = self.waiting.len();
+        self.waiting.put_bytes(0, PREFIX_LEN);
+        encode_envelope(envelope, &mut self.waiting);
+
+        let length = self.waiting.len() - start - PREFIX_LEN;
+        let length = u32::try_from(length).expect("a frame is shorter than what may wait");
+        self.waiting[start..start + PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
+    }
 }
 
 impl SendQueue {
-    /// Sets the socket for later frames; `None` while disconnected.
-    pub fn set_stream(&self, stream: Option<Arc<Stream>>) {
-        *self.state.lock() = LinkBuffer { stream, ..LinkBuffer::default() };
+    pub fn new() -> Self {
+        Self { created: Instant::now(), state: Mutex::default(), rest: Notify::new() }
     }
 
-    /// Queues a frame for the next [`SendQueue::flush`], or drops it.
-    pub fn send(&self, envelope: &Envelope) {
+    /// Sets the socket for later frames; `None` while disconnected.
+    pub fn set_stream(&self, stream: Option<Arc<Stream>>) {
+        let mut state = self.state.lock();
+        let lost_commands_at =
+            if state.stream.is_some() { Some(Instant::now()) } else { state.lost_commands_at };
+        *state = LinkBuffer { stream, lost_commands_at, ..LinkBuffer::default() };
+    }
+
+    /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its
+    /// [overtaking copy](Traffic::overtaking_copy), if it needs one.
+    pub fn send(&self, envelope: &Envelope) -> Option<Envelope> {
+        let now = Moment::ZERO.after(self.created.elapsed());
         let state = &mut *self.state.lock();
-        if state.stream.is_none() || state.waiting.len() > WAITING_MAX {
-            return;
+        let copy = state.traffic.overtaking_copy(envelope, now);
+
+        if state.has_room() && state.traffic.admit(envelope, now) {
+            state.push(envelope);
+        } else if matches!(envelope.message, Message::Forward { .. }) {
+            state.lost_commands_at = Some(Instant::now());
         }
-        let start = state.waiting.len();
-        state.waiting.put_bytes(0, PREFIX_LEN);
-        encode_envelope(envelope, &mut state.waiting);
-        let length = state.waiting.len() - start - PREFIX_LEN;
-        let length = u32::try_from(length).expect("a frame is shorter than what may wait");
-        state.waiting[start..start + PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
+        copy
+    }
+
+    /// See [`Traffic::on_responses_lost`].
+    pub fn on_responses_lost(&self) {
+        self.state.lock().traffic.on_responses_lost();
+    }
+
+    /// For how long no forwarded command can have been lost.
+    pub fn lossless_for(&self) -> Duration {
+        self.state.lock().lost_commands_at.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Writes as much of the queue as the socket takes.

@@ -393,3 +393,16 @@ fn the_chosen_prefix_survives_the_loss_of_all_power() {
     }
     ensemble.check();
 }
+
+#[test]
+fn a_leader_with_late_heartbeats_stays_while_a_majority_votes() {
+    let mut ensemble = Ensemble::of(3);
+    let leader = ensemble.elect();
+    ensemble.lost.insert("HeartbeatAck");
+    for _ in 0..10 {
+        ensemble.propose(leader, "a");
+        ensemble.run(Duration::from_millis(100));
+        assert_eq!(ensemble.leader(), Some(leader));
+    }
+    assert!(ensemble.status(leader).lease_until < Some(ensemble.at), "votes extend no lease");
+}

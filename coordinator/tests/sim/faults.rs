@@ -146,6 +146,10 @@ impl World {
                 return self.run_server_if_awake(leader, Event::Transfer(to));
             }
             Fault::Reconfigure => return self.reconfigure(),
+            Fault::Burst => {
+                let bytes = self.rng.random_range(5_000..300_000);
+                return self.burst(victim, 5, bytes);
+            }
             Fault::Spare => {
                 if self.operator.spares_left > 0 {
                     self.operator.spares_left -= 1;

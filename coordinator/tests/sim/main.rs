@@ -7,6 +7,7 @@
 //! | `plan` | the parameters drawn from a seed: shape, options, rates |
 //! | `world` | the queue of events; servers, disks and links |
 //! | `server`, `disk`, `clocks`, `network` | one server, its disk, its clocks, the links |
+//! | `bandwidth`, `narrow_links` | the queues of links with a bandwidth; bursts of large entries on them |
 //! | `replica`, `host` | the state machine with its seals; connections, watches, touches, session clocks |
 //! | `faults` | fault injection, and the operator |
 //! | `workload` | clients and their history |
@@ -21,6 +22,7 @@
 
 #![allow(clippy::print_stderr, reason = "failures and traces are printed")]
 
+mod bandwidth;
 mod clocks;
 mod coverage;
 mod disk;
@@ -34,6 +36,7 @@ mod linearizability;
 mod liveness;
 #[cfg(any(debug_assertions, feature = "mutants"))]
 mod mutants;
+mod narrow_links;
 mod network;
 mod plan;
 mod reference;
@@ -53,13 +56,15 @@ use rand::rngs::SmallRng;
 
 use coverage::Coverage;
 use invariants::Broken;
-use plan::Plan;
+use plan::{Fault, Plan};
 use world::World;
 
 /// The seeds of `make test`.
 const SLICE: u64 = 8;
 /// From this seed on, round trips are 80, 150 or 300 ms. The last outlasts a lease.
 const DISTANT: u64 = 1 << 32;
+/// From this seed on, servers are near, and links carry 10, 30 or 100 Mbit/s and bursts of large entries.
+const NARROW: u64 = 1 << 33;
 /// Seeds that once found a bug. They always run.
 const KEPT: &[u64] = &[
     67, 81, 169, 324, 463, 513, 800, 1028, 1133, 2226, 2418, 2648, 4377, 4703, 7182, 9457, 10725, 12230,
@@ -75,7 +80,11 @@ fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Res
 /// Runs one seed to its end.
 fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
-    if seed >= DISTANT {
+    if seed >= NARROW {
+        plan.conditions.megabits = Some([10, 30, 100][seed as usize % 3]);
+        plan.options.window_bytes = 500_000;
+        plan.faults.push((Fault::Burst, 15));
+    } else if seed >= DISTANT {
         plan.conditions.distance = [40_000, 75_000, 150_000][seed as usize % 3];
         // Elections take longer, and something must happen between them.
         (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
@@ -148,6 +157,11 @@ fn every_invariant_holds_and_every_fault_occurs_with_many_seeds() {
 #[test]
 fn every_invariant_holds_between_distant_servers_with_many_seeds() {
     simulate(distant_seeds(seeds().after_slice(SLICE)));
+}
+
+#[test]
+fn every_invariant_holds_on_narrow_links_with_many_seeds() {
+    simulate(distant_seeds(seeds().after_slice(SLICE)).step_by(4).map(|seed| seed - DISTANT + NARROW));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use loggos_coordinator::paxos::ballot::ServerId;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::bandwidth::Queues;
 use crate::clocks::True;
 use crate::coverage::{Coverage, Seen};
 
@@ -24,6 +25,8 @@ pub struct Conditions {
     pub jitter: u64,
     /// Share of messages that are delayed by up to [`LONG`].
     pub long: f64,
+    /// The bandwidth of each link and direction in Mbit/s, if it is limited. Healing does not change it.
+    pub megabits: Option<u64>,
 }
 
 /// The longest delay, in microseconds. It outlasts elections, so that messages of former leaders arrive.
@@ -38,12 +41,14 @@ pub struct Network {
     blocked: BTreeMap<(ServerId, ServerId), True>,
     /// The number of coming proposals that are lost, and whose links are then blocked.
     pub proposals_to_drop: u32,
+    /// The messages that wait for bandwidth.
+    pub queues: Queues,
 }
 
 impl Network {
     /// A network without partitions.
     pub fn new(conditions: Conditions) -> Self {
-        Self { conditions, blocked: BTreeMap::new(), proposals_to_drop: 0 }
+        Self { conditions, ..Self::default() }
     }
 
     /// Blocks one direction until `until`.
@@ -77,6 +82,7 @@ impl Network {
             delay: 300,
             jitter: 500,
             distance: self.conditions.distance,
+            megabits: self.conditions.megabits,
             ..Conditions::default()
         };
     }

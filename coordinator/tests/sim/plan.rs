@@ -52,6 +52,8 @@ pub enum Fault {
     Reconfigure,
     /// A new machine joins.
     Spare,
+    /// A server proposes several large entries at once.
+    Burst,
 }
 
 /// Everything that is decided beforehand.
@@ -143,6 +145,7 @@ impl Plan {
                 duplication: rate(rng, 0.15),
                 delay: rng.random_range(50..5_000),
                 distance: 0,
+                megabits: None,
                 jitter: rng.random_range(0..20_000),
                 long: rate(rng, 0.01),
             },

@@ -35,6 +35,7 @@ use super::replica::Replica;
 use crate::client_log::ClientLog;
 use crate::metrics;
 use crate::paxos::event::ReadId;
+use crate::paxos::traffic::PAYLOAD_BYTES_MIN;
 use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{Applied, Command, Fence};
 use crate::watches::{ConnectionId, Watches};
@@ -47,6 +48,9 @@ use statistics::Statistics;
 const UNAPPLIED_MAX: usize = 32 << 10;
 /// A client's commands are proposed again after this long without progress: they may have been lost.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The timeout for large commands while the link to the leader loses nothing. They most likely wait in a
+/// queue, which copies would only lengthen.
+const RETRY_LARGE_AFTER: Duration = Duration::from_secs(15);
 /// The driver itself writes to at most this many sockets in a turn. A larger fan-out goes to the connections'
 /// tasks.
 const DIRECT_WRITES_MAX: usize = 64;
@@ -232,8 +236,8 @@ impl Clients {
         self.rejected_barriers.push(id);
     }
 
-    /// Handles timeouts and retries.
-    pub fn tick(&mut self, replica: &Replica) {
+    /// Handles timeouts and retries. The link to the leader has lost no command for `lossless_for`.
+    pub fn tick(&mut self, replica: &Replica, lossless_for: Duration) {
         if replica.is_isolated() {
             let clients = self.disconnect_if(|client| !client.is_read_only());
             if clients > 0 && self.logged_leaderless != replica.leaderless {
@@ -249,13 +253,13 @@ impl Clients {
         self.tick_reconfigs(replica);
         if !replica.view.leader.is_none() {
             self.outputs.extend(self.rejected_barriers.drain(..).map(Output::Barrier));
-            self.propose_again(RETRY_AFTER);
+            self.propose_again(|client| is_overdue(client, lossless_for));
         }
     }
 
     /// A new leader may have none of the unapplied commands.
     pub fn propose_all_again(&mut self) {
-        self.propose_again(Duration::ZERO);
+        self.propose_again(|_| true);
     }
 
     /// Ends the connections whose login is missing or no longer valid.
@@ -321,12 +325,12 @@ impl Clients {
         self.proposals.push(entry);
     }
 
-    fn propose_again(&mut self, stuck_for: Duration) {
+    fn propose_again(&mut self, is_due: impl Fn(&Client) -> bool) {
         if self.is_idle() {
             return;
         }
         for client in self.connections.values_mut() {
-            if !client.unapplied.is_empty() && client.progress.elapsed() >= stuck_for {
+            if !client.unapplied.is_empty() && is_due(client) {
                 client.progress = Instant::now();
                 self.proposals.extend(client.unapplied.iter().cloned());
             }
@@ -374,4 +378,15 @@ impl Clients {
         ids.iter().for_each(|id| self.disconnect(*id));
         ids.len()
     }
+}
+
+/// Whether a client's unapplied commands have waited for so long that they may have been lost.
+fn is_overdue(client: &Client, lossless_for: Duration) -> bool {
+    let waited = client.progress.elapsed();
+    if waited < RETRY_AFTER {
+        return false;
+    }
+
+    let bytes: usize = client.unapplied.iter().map(Bytes::len).sum();
+    bytes < PAYLOAD_BYTES_MIN || lossless_for < RETRY_LARGE_AFTER || waited >= RETRY_LARGE_AFTER
 }

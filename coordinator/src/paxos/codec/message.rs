@@ -18,7 +18,7 @@ const OVERHEAD: usize = 1 + 16 + 2 * (2 + 8) + 8 + 4;
 /// Appends the frame of an envelope, without a length in front.
 pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     let start = out.len();
-    out.reserve(OVERHEAD + weight(&envelope.message));
+    out.reserve(OVERHEAD + envelope.message.weight());
     out.put_u8(VERSION);
     out.put_u128(envelope.ensemble.raw());
     out.put_u16(envelope.from.raw());
@@ -51,18 +51,6 @@ pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
         message: take_message(&mut reader)?,
     };
     reader.end(envelope)
-}
-
-/// Roughly the bytes of a message.
-fn weight(message: &Message) -> usize {
-    match message {
-        Message::Accept { value, .. } => 64 + value.weight(),
-        Message::Chosen { values, .. } => 64 + values.iter().map(|value| 8 + value.weight()).sum::<usize>(),
-        Message::SnapChunk { bytes, .. } => 64 + bytes.len(),
-        Message::Forward { entries } => 64 + entries.iter().map(|entry| 4 + entry.len()).sum::<usize>(),
-        Message::HeartbeatAck(ack) => 64 + ack.payload.len(),
-        _ => 64,
-    }
 }
 
 fn put_message(out: &mut BytesMut, message: &Message) {

@@ -25,6 +25,8 @@ const DOUBLINGS_LIMIT: u32 = 6;
 
 /// An election waits for writes that take up to this long.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
+/// An election waits this long for the next part of a promise.
+const PART_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A phase 1 in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,7 +100,14 @@ impl Engine {
         self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
     }
 
-    /// Whether an election is waiting for slow disks. Another election would only add writes.
+    /// A part of a promise is sent or has arrived. If more follow, the election waits for them.
+    pub(super) fn await_parts(&mut self, now: Moment, promise: &Promise) {
+        if promise.part.saturating_add(1) < promise.parts {
+            self.promises_due = self.promises_due.max(now.after(PART_TIME_MAX));
+        }
+    }
+
+    /// Whether an election is waiting for slow disks or links. Another election would only add to their load.
     fn awaits_promises(&self, now: Moment) -> bool {
         let is_writing = self.outbox.oldest().is_some_and(|since| now < since.after(WRITE_TIME_MAX));
         self.view.leader.is_none() && (is_writing || now < self.promises_due)
@@ -258,6 +267,10 @@ impl Engine {
 
     /// Handles phase 1b. With a majority this server leads.
     pub(super) fn on_promise(&mut self, step: &mut Step<'_>, from: ServerId, promise: Promise) {
+        if from != self.identity.server && self.own_ballot() == Some(promise.ballot) {
+            self.await_parts(step.at(), &promise);
+        }
+
         match &mut self.state {
             Phase::Candidate(candidacy) if candidacy.promises.ballot() == promise.ballot => {
                 candidacy.promises.add(from, promise);

@@ -76,6 +76,8 @@ pub(super) struct Leadership {
     heartbeat_at: Moment,
     pub announcements: Announcements,
     prepare_at: Moment,
+    /// When a majority last voted for one of its proposals.
+    chosen_at: Moment,
 }
 
 impl Leadership {
@@ -102,6 +104,7 @@ impl Leadership {
             heartbeat_at: now.after(options.heartbeat),
             announcements: Announcements::new(),
             prepare_at: now,
+            chosen_at: now,
         }
     }
 
@@ -269,6 +272,7 @@ impl Engine {
         if chosen.is_empty() {
             return Ok(());
         }
+        leading.chosen_at = step.at();
         for (slot, value) in chosen {
             self.learner.learn(slot, value, ballot)?;
         }
@@ -298,7 +302,9 @@ impl Engine {
             leading.heartbeat_at = step.at().after(self.options.heartbeat);
             let confirmed = leading.leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()));
             let timeout = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
-            if confirmed.after(timeout) <= step.at() {
+            // Votes are a sign of life too: a leader that is busy with large values begins its rounds late.
+            // They extend no lease, and confirm no read.
+            if confirmed.max(leading.chosen_at).after(timeout) <= step.at() {
                 // Without a majority for this long, another server may be leading already.
                 self.step_down(step);
                 return Ok(());

@@ -138,7 +138,7 @@ pub struct Engine {
     announced: (Ballot, Slot),
     /// The election timer.
     election_at: Moment,
-    /// Until when an election waits for other servers' disks, if they are as slow as this one's.
+    /// Until when an election waits for long promises, or for disks that are as slow as this server's.
     promises_due: Moment,
     /// Whether the election was postponed once because of a stall.
     stall_postponed: bool,

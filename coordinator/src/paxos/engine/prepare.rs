@@ -14,6 +14,8 @@ use crate::paxos::outbox::Held;
 
 /// About how many bytes of values go into one part of a promise.
 const PART_BYTES: usize = 512 * 1024;
+/// On a narrow link, a longer promise takes a good share of an election timeout.
+const LONG_PROMISE_BYTES: usize = 64 * 1024;
 /// How many slots go into one part of a promise.
 const PART_ITEMS: usize = 4096;
 
@@ -94,6 +96,7 @@ impl Engine {
         assert_eq!(ballot, self.acceptor.promised(), "I1: only the current promise is reported");
         assert!(from_slot > self.learner.floor(), "I13: a released vote is never reported as none");
         for part in self.promise_parts(ballot, from_slot) {
+            self.await_parts(step.at(), &part);
             let envelope = self.addressing.envelope(from, Message::Promise(part));
             self.hold_promise(Held::Send(envelope));
         }
@@ -158,14 +161,19 @@ fn into_parts(items: Vec<(Slot, Report)>) -> Vec<Vec<(Slot, Report)>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for item in items {
-        let (Report::Accepted { value, .. } | Report::Chosen { value }) = &item.1;
+        let weight = item.1.weight();
         let last = parts.last_mut().expect("there is always a part");
-        if !last.is_empty() && (bytes + value.weight() > PART_BYTES || last.len() == PART_ITEMS) {
+        if !last.is_empty() && (bytes + weight > PART_BYTES || last.len() == PART_ITEMS) {
             bytes = 0;
             parts.push(Vec::new());
         }
-        bytes += value.weight();
+        bytes += weight;
         parts.last_mut().expect("there is always a part").push(item);
+    }
+
+    if parts.len() > 1 || bytes > LONG_PROMISE_BYTES {
+        // An empty part arrives at once, and tells the candidate that the others are worth waiting for.
+        parts.insert(0, Vec::new());
     }
     parts
 }
@@ -182,7 +190,7 @@ mod tests {
             (Slot::new(n), Report::Chosen { value })
         };
         let parts = into_parts((1..=7).map(big).collect());
-        assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), vec![2, 2, 2, 1]);
+        assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), vec![0, 2, 2, 2, 1]);
         assert_eq!(into_parts(Vec::new()), vec![Vec::new()]);
     }
 }

@@ -15,16 +15,32 @@ use crate::replica::{ClientId, Fence};
 
 impl World {
     pub(super) fn send(&mut self, envelope: Envelope) {
+        let Some(megabits) = self.network.conditions.megabits else {
+            return self.transmit(envelope, 0);
+        };
+
+        let now = self.now();
+        for (envelope, wait) in self.network.queues.send(envelope, now, megabits) {
+            self.transmit(envelope, wait);
+        }
+    }
+
+    /// Puts a message on the wire after `wait` microseconds.
+    fn transmit(&mut self, envelope: Envelope, wait: u64) {
         let now = self.now();
         let link = (envelope.from, envelope.to);
         if matches!(envelope.message, Message::Accept { .. }) {
             self.network.propose(link, now, &mut self.rng, &mut self.judge.coverage);
         }
         let delays = self.network.delays(link, now, &mut self.rng, &mut self.judge.coverage);
+        if delays.is_empty() {
+            self.network.queues.reconnect(envelope.from, envelope.to);
+        }
+
         self.order += 1;
         let number = self.order;
         for delay in delays {
-            self.after(delay, SimEvent::Deliver(Box::new(envelope.clone()), number));
+            self.after(wait + delay, SimEvent::Deliver(Box::new(envelope.clone()), number));
         }
     }
 

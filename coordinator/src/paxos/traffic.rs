@@ -1,0 +1,224 @@
+//! The traffic on one connection to a peer, which decides how a narrow link is spared.
+//!
+//! The engine assumes that any message may be lost, and resends on a timer. But a connection loses nothing
+//! until it breaks, so a second copy of a payload would only delay the first one's successors. And a
+//! heartbeat that waits behind payloads looks like a dead server. So the sender:
+//!
+//! - drops a payload that the connection already carries;
+//! - sends a copy of each heartbeat, acknowledgement and vote on the bulk channel during a backlog.
+//!
+//! Both are safe, because Paxos tolerates loss, duplication and reordering.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::ballot::{Ballot, Incarnation, Slot};
+use super::message::{Envelope, Heartbeat, Message};
+use super::moment::Moment;
+
+/// Fewer bytes than this are cheap enough to be resent on every timeout.
+pub const PAYLOAD_BYTES_MIN: usize = 4 << 10;
+/// The time for a byte on the narrowest link that is planned for, 8 Mbit/s. The real backlog is hidden in
+/// the buffers of kernels, routers and proxies, so it is estimated at this rate.
+const BYTE_TIME: Duration = Duration::from_micros(1);
+/// A shorter backlog endangers no timeout.
+const BACKLOG_HARMLESS: Duration = Duration::from_millis(50);
+/// The estimate's limit, about a full send queue. On a fast link it would otherwise grow without end.
+const BACKLOG_MAX: Duration = Duration::from_secs(32);
+/// The time for the recipient to store a payload and respond.
+const RESPONSE_TIME: Duration = Duration::from_secs(1);
+/// After this long a payload is always sent again, because its recipient may have had no room for it.
+const REPEAT_AFTER_MAX: Duration = Duration::from_secs(5);
+/// The most payloads that are remembered: twice the leader's window.
+const CARRIED_MAX: usize = 64;
+
+/// Identifies the content of a large message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Payload {
+    Proposal { ballot: Ballot, slot: Slot },
+    Promise { ballot: Ballot, from_slot: Slot, certain_below: Slot },
+    Chosen { first: Slot },
+    SnapshotChunk { slot: Slot, offset: u64 },
+}
+
+impl Payload {
+    fn of(message: &Message) -> Option<Self> {
+        let is_large = message.weight() >= PAYLOAD_BYTES_MIN;
+        match message {
+            // Even a small part of a second response would make the candidate discard the first one's parts.
+            Message::Promise(promise) if is_large || promise.parts > 1 => Some(Self::Promise {
+                ballot: promise.ballot,
+                from_slot: promise.from_slot,
+                certain_below: promise.certain_below,
+            }),
+            _ if !is_large => None,
+            Message::Accept { ballot, slot, .. } => Some(Self::Proposal { ballot: *ballot, slot: *slot }),
+            Message::Chosen { first, .. } => Some(Self::Chosen { first: *first }),
+            Message::SnapChunk { slot, offset, .. } => {
+                Some(Self::SnapshotChunk { slot: *slot, offset: *offset })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A payload that was sent on the connection.
+#[derive(Clone, Copy, Debug)]
+struct Carried {
+    payload: Payload,
+    recipient: Incarnation,
+    repeat_at: Moment,
+}
+
+/// What one connection has carried lately. A new connection begins with the default.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic {
+    carried: VecDeque<Carried>,
+    /// The response id of the last promise whose first part was sent.
+    promise: Option<u64>,
+    /// When the narrowest link would have delivered all that was sent.
+    drained_at: Moment,
+}
+
+impl Traffic {
+    /// Whether to send `envelope`. If so, it counts as sent.
+    pub fn admit(&mut self, envelope: &Envelope, now: Moment) -> bool {
+        let message = &envelope.message;
+        let bytes = u32::try_from(message.weight()).unwrap_or(u32::MAX);
+        let backlog = (self.drained_at.since(now) + BYTE_TIME * bytes).min(BACKLOG_MAX);
+
+        if let Some(payload) = Payload::of(message) {
+            if self.is_repetition(payload, envelope, now) {
+                return false;
+            }
+            let repeat_at = now.after((backlog + RESPONSE_TIME).min(REPEAT_AFTER_MAX));
+            self.remember(message, Carried { payload, recipient: envelope.to_incarnation, repeat_at });
+        }
+
+        self.drained_at = now.after(backlog);
+        true
+    }
+
+    /// A copy of `envelope` for the bulk channel, if it is urgent and may have to wait on this connection.
+    pub fn overtaking_copy(&self, envelope: &Envelope, now: Moment) -> Option<Envelope> {
+        if self.drained_at.since(now) <= BACKLOG_HARMLESS {
+            return None;
+        }
+
+        let message = match &envelope.message {
+            // With the commit index, the follower would fetch the very values that the copy has overtaken.
+            Message::Heartbeat(heartbeat) => {
+                Message::Heartbeat(Heartbeat { chosen_upto: Slot::ZERO, ..heartbeat.clone() })
+            }
+            Message::HeartbeatAck(_) | Message::Accepted { .. } => envelope.message.clone(),
+            _ => return None,
+        };
+        Some(Envelope { message, ..*envelope })
+    }
+
+    /// The peer's connection to this server was broken. Only a repeated proposal brings a lost vote again.
+    pub fn on_responses_lost(&mut self) {
+        self.carried.retain(|carried| !matches!(carried.payload, Payload::Proposal { .. }));
+    }
+
+    fn is_repetition(&self, payload: Payload, envelope: &Envelope, now: Moment) -> bool {
+        if let Message::Promise(promise) = &envelope.message
+            && promise.part > 0
+        {
+            // A promise counts only with all its parts, so the first part decides for the others.
+            return self.promise != Some(promise.response_id);
+        }
+
+        self.carried.iter().any(|carried| {
+            carried.payload == payload
+                && carried.recipient == envelope.to_incarnation
+                && now < carried.repeat_at
+        })
+    }
+
+    fn remember(&mut self, message: &Message, carried: Carried) {
+        if let Message::Promise(promise) = message {
+            self.promise = Some(promise.response_id);
+        }
+
+        if message.is_bulk() {
+            // A server fetches one piece at a time. If it requests an earlier one, it has started over.
+            self.carried.clear();
+        } else if self.carried.len() == CARRIED_MAX {
+            self.carried.pop_front();
+        }
+        self.carried.push_back(carried);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::paxos::ballot::{EnsembleId, ServerId};
+    use crate::paxos::value::Value;
+
+    fn envelope(message: Message) -> Envelope {
+        Envelope {
+            ensemble: EnsembleId::new(1),
+            from: ServerId::new(1),
+            from_incarnation: Incarnation::new(1),
+            to: ServerId::new(2),
+            to_incarnation: Incarnation::new(1),
+            config_slot: Slot::ZERO,
+            message,
+        }
+    }
+
+    fn proposal(slot: u64, bytes: usize) -> Envelope {
+        let value = Value::batch(Default::default(), vec![vec![0; bytes].into()]);
+        envelope(Message::Accept {
+            ballot: Ballot::NONE,
+            slot: Slot::new(slot),
+            value,
+            chosen_upto: Slot::ZERO,
+        })
+    }
+
+    #[test]
+    fn a_payload_is_repeated_if_its_vote_was_lost_or_its_recipient_has_restarted() {
+        let mut traffic = Traffic::default();
+        let large = proposal(1, PAYLOAD_BYTES_MIN);
+        assert!(traffic.admit(&large, Moment::ZERO));
+        assert!(!traffic.admit(&large, Moment::ZERO));
+
+        traffic.on_responses_lost();
+        assert!(traffic.admit(&large, Moment::ZERO));
+        assert!(traffic.admit(&Envelope { to_incarnation: Incarnation::new(2), ..large }, Moment::ZERO));
+    }
+
+    #[test]
+    fn a_vote_is_copied_only_behind_a_backlog() {
+        let mut traffic = Traffic::default();
+        let vote = envelope(Message::Accepted { ballot: Ballot::NONE, slots: Vec::new() });
+        assert_eq!(traffic.overtaking_copy(&vote, Moment::ZERO), None);
+
+        traffic.admit(&proposal(1, 900_000), Moment::ZERO);
+        assert_eq!(traffic.overtaking_copy(&vote, Moment::ZERO), Some(vote.clone()));
+        assert_eq!(traffic.overtaking_copy(&vote, Moment::from_millis(1000)), None);
+    }
+
+    proptest! {
+        #[test]
+        fn only_recent_payloads_are_dropped(sends in prop::collection::vec((0..100u64, 0..300u64), 0..200)) {
+            let mut traffic = Traffic::default();
+            let mut sent_at = std::collections::BTreeMap::new();
+            let mut now = Moment::ZERO;
+            for (slot, pause_ms) in sends {
+                now = now.after(Duration::from_millis(pause_ms));
+                if traffic.admit(&proposal(slot, slot as usize * 1000), now) {
+                    sent_at.insert(slot, now);
+                } else {
+                    prop_assert!(slot >= 4 && now.since(sent_at[&slot]) < REPEAT_AFTER_MAX);
+                }
+                prop_assert!(traffic.carried.len() <= CARRIED_MAX);
+            }
+        }
+    }
+}
