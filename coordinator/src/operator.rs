@@ -1,6 +1,8 @@
 //! Operators' requests to a running server: status, four-letter words, membership changes, leadership
 //! transfer.
 
+use std::io;
+
 use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
@@ -9,7 +11,7 @@ use crate::driver::{EnsembleStatus, Input};
 use crate::error::OperatorError;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
-use crate::paxos::membership::Change;
+use crate::paxos::membership::{Change, apply_change};
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
@@ -64,6 +66,39 @@ impl Operator {
     pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(PeerRequest::Change(Change::Voters(ids))).await
+    }
+
+    /// Gives the servers in `add` a vote, and removes the voters in `remove`.
+    #[boxed]
+    pub async fn amend_voters(&self, add: Vec<u16>, remove: Vec<u16>) -> Result<(), OperatorError> {
+        let change = Change::Amend {
+            add: add.into_iter().map(ServerId::new).collect(),
+            remove: remove.into_iter().map(ServerId::new).collect(),
+        };
+
+        match self.through_leader(PeerRequest::Change(change.clone())).await {
+            Err(OperatorError::LeaderUnreachable { leader, source })
+                if source.kind() == io::ErrorKind::UnexpectedEof =>
+            {
+                self.amend_at_older_leader(leader, &change).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// A leader that doesn't know [`Change::Amend`] closes the connection. It gets the whole set of voters,
+    /// computed from its own membership.
+    async fn amend_at_older_leader(&self, leader: String, change: &Change) -> Result<(), OperatorError> {
+        let result = send_request(&self.trust, &leader, Some(self.identity), &PeerRequest::Info).await;
+        let (response, _) = result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?;
+        let PeerResponse::ServerInfo(info) = response else { return Err(OperatorError::UnexpectedResponse) };
+        if info.leader != info.server {
+            return Err(OperatorError::NoLeader);
+        }
+
+        let next =
+            apply_change(&info.config, change).map_err(|error| OperatorError::Rejected(error.to_string()))?;
+        self.through_leader(PeerRequest::Change(Change::Voters(next.voters()))).await
     }
 
     /// Removes these servers from the ensemble.

@@ -11,6 +11,7 @@
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
 //! | `clock_survey`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
+//! | `health` | the leader's report on its members |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
@@ -23,6 +24,7 @@
 mod actions;
 mod clients;
 mod clock_survey;
+mod health;
 mod lock_delays;
 mod membership;
 mod policy_feed;
@@ -48,10 +50,11 @@ use crate::client_log::ClientLog;
 use crate::error::{DriverError, LedgerError};
 use crate::ledger::{IdentityFile, Ledger};
 use crate::metrics;
+use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::event::{Actions, Event, Ticket};
-use crate::paxos::membership::Config;
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::PendingRequest;
+use crate::peer::notice::Notice;
 use crate::peer::{Links, PeerEvent};
 use crate::session_expiry::TICK;
 use crate::watches::ConnectionId;
@@ -60,6 +63,7 @@ use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Transport};
 use clients::{Clients, Output};
 use clock_survey::ClockSurvey;
+use health::HealthReports;
 use lock_delays::LockDelays;
 pub(crate) use membership::config_text;
 use membership::{Membership, PeerReply};
@@ -144,6 +148,7 @@ struct Driver {
     clients: Clients,
     sessions: Sessions,
     clock_survey: ClockSurvey,
+    health: HealthReports,
     lock_delays: LockDelays,
     membership: Membership,
     storage: Storage,
@@ -248,6 +253,7 @@ impl Driver {
         let (durable, persisted) = watch::channel(Ok(Ticket(0)));
         let mut driver = Self {
             clock_survey: ClockSurvey::default(),
+            health: HealthReports::default(),
             lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
             replica: start.replica,
             clients: Clients::new(start.client_log),
@@ -341,10 +347,25 @@ impl Driver {
     fn on_peer_event(&mut self, event: PeerEvent) {
         match event {
             PeerEvent::Frame(envelope) => self.feed(Event::Received(envelope)),
-            PeerEvent::Connected(peer) => self.links.on_connected(peer),
+            PeerEvent::Connected { peer, connection } => self.links.on_connected(peer, connection),
+            PeerEvent::Notice { from, notice } => self.on_notice(from, notice),
             PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
             PeerEvent::Superseded => {
                 self.fail(LedgerError::Superseded { path: self.replica.options.data_dir.clone() }.into());
+            }
+        }
+    }
+
+    fn on_notice(&mut self, from: ServerId, notice: Notice) {
+        if self.membership.is_retired() {
+            return;
+        }
+
+        match notice {
+            Notice::Address(address) => self.links.on_address(from, address),
+            Notice::Health { ballot, health } => {
+                let ballot = Ballot::from_raw(ballot);
+                self.feed(health::silences(ballot, &health));
             }
         }
     }
@@ -357,7 +378,7 @@ impl Driver {
             PeerReply::Info(info) => {
                 if self.membership.retire_if_removed(&self.replica, &info) {
                     self.clients.stop_serving();
-                    self.links.set(&Config::default());
+                    self.links.close_all();
                 }
             }
         }
@@ -382,6 +403,10 @@ impl Driver {
 
     fn tick(&mut self) {
         self.links.resume_panic();
+        self.links.close_unused();
+        if let Some(report) = self.health.tick(&self.replica) {
+            self.links.broadcast(&report);
+        }
         self.clients.tick(&self.replica, self.links.lossless_for(self.replica.view.leader));
         self.route_client_outputs();
         self.membership.tick(&self.replica);

@@ -63,10 +63,11 @@ impl Driver {
     /// The server's mode, in ZooKeeper's terms.
     pub(super) fn mode(&self) -> &'static str {
         let replica = &self.replica;
+        let needs_former_voters = replica.leaderless.is_some() && replica.engine.is_changing();
         match replica.config().role(replica.identity.server) {
             _ if self.membership.is_removed() => "removed",
             Some(role) if !role.holds_state() && replica.leaderless.is_none() => "witness",
-            _ if replica.config().members.len() <= 1 => "standalone",
+            _ if replica.config().members.len() <= 1 && !needs_former_voters => "standalone",
             _ if replica.leaderless.is_some() && replica.options.read_only => "read-only",
             _ if replica.leaderless.is_some() => "looking",
             _ if replica.view.leading => "leader",

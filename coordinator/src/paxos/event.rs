@@ -4,6 +4,7 @@
 //! in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and the engine
 //! itself holds back what must wait for it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,6 +104,8 @@ pub enum Event {
     /// The connection to this peer was refused or reset. It is only a hint, which may start an election
     /// early.
     Unreachable(ServerId),
+    /// The leader at `ballot` reports for how long each member has not responded (see `silences`).
+    Silences { ballot: Ballot, silences: BTreeMap<ServerId, Duration> },
 }
 
 /// An output of the engine.
@@ -129,7 +132,7 @@ pub enum Action {
     },
     /// The leader has registered this server's touches up to this batch.
     TouchesRegistered { batch: u64 },
-    /// Outcome of `Reconfigure`. `Ok` once the new membership governs.
+    /// Outcome of `Reconfigure`. `Ok` once a majority of the new voters knows durably that they govern.
     Reconfigured { id: RequestId, outcome: Result<(), ChangeError> },
     /// The membership in force or pending changed: these are the peers to be connected with.
     Peers(Config),

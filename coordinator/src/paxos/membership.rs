@@ -107,6 +107,9 @@ pub enum Change {
     /// Makes these ids the voters; aspirants among them become witnesses. Members that lose their vote leave
     /// the ensemble.
     Voters(BTreeSet<ServerId>),
+    /// Gives `add` a vote, and removes the voters in `remove`. All other voters stay, whether the requester
+    /// knows them or not.
+    Amend { add: BTreeSet<ServerId>, remove: BTreeSet<ServerId> },
     /// These ids leave the ensemble.
     Remove(BTreeSet<ServerId>),
     /// A client's `reconfig`: the remaining members, with their roles.
@@ -253,6 +256,10 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             if !ids.iter().all(|id| next.is_voter(*id)) {
                 return Err(ChangeError::Invalid("a voter must be a member first"));
             }
+        }
+        Change::Amend { add, remove } => {
+            let voters = config.voters().union(add).filter(|id| !remove.contains(id)).copied().collect();
+            return apply_change(config, &Change::Voters(voters));
         }
         Change::Remove(ids) => next.members.retain(|m| !ids.contains(&m.id)),
         Change::Roles(roles) => {

@@ -32,6 +32,7 @@ mod outbox;
 mod proposer;
 pub mod quorum;
 mod round_trip;
+mod silences;
 pub mod stalls;
 pub mod succession;
 pub mod traffic;

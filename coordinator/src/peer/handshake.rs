@@ -122,7 +122,7 @@ pub(crate) struct ServerInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PeerResponse {
     ServerInfo(Box<ServerInfo>),
-    /// The change is in force.
+    /// The change is in force, and durable on a majority of the new voters.
     Done,
     /// The leader's peer address, to which the request must go; empty if none is known.
     Redirect(String),
@@ -275,6 +275,11 @@ fn put_change(out: &mut BytesMut, change: &Change) {
             out.put_u8(3);
             put_list(out, ids.iter(), |out, id| out.put_u16(id.raw()));
         }
+        Change::Amend { add, remove } => {
+            out.put_u8(5);
+            put_list(out, add.iter(), |out, id| out.put_u16(id.raw()));
+            put_list(out, remove.iter(), |out, id| out.put_u16(id.raw()));
+        }
         Change::Roles(roles) => {
             out.put_u8(4);
             put_list(out, roles.iter(), |out, (id, role)| {
@@ -291,6 +296,10 @@ fn take_change(reader: &mut Bytes) -> Result<Change, CodecError> {
         2 => Change::Voters(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
         3 => Change::Remove(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
         4 => Change::Roles(reader.list(MEMBERS_LIMIT, |reader| Ok((reader.server()?, take_role(reader)?)))?),
+        5 => Change::Amend {
+            add: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
+            remove: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
+        },
         _ => return Err(CodecError::Range("a change")),
     })
 }
@@ -412,6 +421,7 @@ mod tests {
         let changes = [
             Change::Join { member: member(4) },
             Change::Voters([1, 2, 4].map(ServerId::new).into()),
+            Change::Amend { add: [ServerId::new(4)].into(), remove: [server].into() },
             Change::Remove([3].map(ServerId::new).into()),
             Change::Roles(vec![(server, Role::Learner), (ServerId::new(1), Role::Witness)]),
         ];

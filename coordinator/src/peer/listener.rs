@@ -18,6 +18,7 @@ use super::PeerEvent;
 use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
 use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, SeedId, ServerInfo, Welcome};
+use super::notice::Notice;
 use crate::client_log::{ClientLog, Reason};
 use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
@@ -194,21 +195,36 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     }
 
     let mut envelope = next_envelope(&mut socket).await?;
+    let connection = Arc::new(());
+    let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
     // Only its first frame shows that the peer has stopped dropping messages for lack of a connection.
-    if hello.channel == Channel::Agreement && frames.send(PeerEvent::Connected(hello.from)).await.is_err() {
+    if hello.channel == Channel::Agreement && frames.send(connected).await.is_err() {
         return Ok(());
     }
 
     loop {
-        let fits = envelope.ensemble == identity.ensemble
-            && envelope.to == identity.server
-            && envelope.from == hello.from
-            && envelope.from_incarnation == hello.incarnation;
-        if fits && frames.send(PeerEvent::Frame(envelope)).await.is_err() {
+        if let Some(event) = event_of(envelope, hello, identity)
+            && frames.send(event).await.is_err()
+        {
             return Ok(());
         }
         envelope = next_envelope(&mut socket).await?;
     }
+}
+
+/// The event for an envelope, unless it is from or for another server.
+fn event_of(envelope: Envelope, hello: Hello, own: Identity) -> Option<PeerEvent> {
+    let is_from_caller = envelope.ensemble == own.ensemble
+        && envelope.from == hello.from
+        && envelope.from_incarnation == hello.incarnation;
+    if !is_from_caller {
+        return None;
+    }
+
+    if envelope.to == own.server {
+        return Some(PeerEvent::Frame(envelope));
+    }
+    Notice::from_envelope(&envelope).map(|notice| PeerEvent::Notice { from: hello.from, notice })
 }
 
 async fn next_envelope(socket: &mut FramedSocket) -> io::Result<Envelope> {

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `listener` | incoming connections |
 //! | `handshake` | the first frames, and requests |
+//! | `notice` | one-way messages outside of Paxos |
 //! | `exchange` | sharing the cluster secret, and changing to mutual TLS |
 //! | `send_queue` | the bounded queue of frames for one peer |
 //! | `framing` | frames on a socket, with deadlines |
@@ -12,18 +13,22 @@
 //! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
 //! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
 //! resolved at every connect. [`crate::paxos::traffic`] has the rules for narrow links.
+//!
+//! A server also keeps a link to every server of its ensemble that is connected to it. The caller may have
+//! joined while this server was down, or be a leader that is completing its own removal.
 
 pub(crate) mod exchange;
 mod framing;
 pub(crate) mod handshake;
 pub(crate) mod listener;
+pub(crate) mod notice;
 mod send_queue;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -36,11 +41,12 @@ use tokio::time::timeout;
 
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
-use crate::paxos::membership::Config;
+use crate::paxos::membership::{Config, MEMBERS_LIMIT};
 use crate::paxos::message::Envelope;
 use crate::tls;
 use framing::FramedSocket;
 use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
+use notice::{Notice, PeerAddress};
 use send_queue::SendQueue;
 
 /// The deadline for connecting and for the welcome. After it the peer is dialled again.
@@ -61,7 +67,15 @@ pub(crate) enum PeerEvent {
     /// A frame of our ensemble.
     Frame(Envelope),
     /// A peer has a new agreement connection to this server. Its earlier messages may have been lost.
-    Connected(ServerId),
+    Connected {
+        peer: ServerId,
+        /// Lives as long as the connection.
+        connection: Weak<()>,
+    },
+    Notice {
+        from: ServerId,
+        notice: Notice,
+    },
     /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
     /// A member's address belongs to an ensemble that was recovered from this one.
@@ -71,8 +85,7 @@ pub(crate) enum PeerEvent {
 /// The two connections to one peer.
 #[derive(Debug)]
 struct Link {
-    peer: String,
-    bulk_port: u16,
+    address: PeerAddress,
     agreement: Arc<SendQueue>,
     bulk: Arc<SendQueue>,
     tasks: [JoinHandle<()>; 2],
@@ -91,38 +104,75 @@ pub(crate) struct Links {
     identity: Identity,
     events: mpsc::Sender<PeerEvent>,
     links: BTreeMap<ServerId, Link>,
+    /// The other members.
+    members: BTreeMap<ServerId, PeerAddress>,
+    /// The servers that have connected to this one, each with its latest connection.
+    callers: BTreeMap<ServerId, Weak<()>>,
+    /// This server's address in the last membership that had it.
+    own_address: Option<PeerAddress>,
 }
 
 impl Links {
     pub fn new(trust: Trust, identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
-        Self { trust, identity, events, links: BTreeMap::new() }
+        Self {
+            trust,
+            identity,
+            events,
+            links: BTreeMap::new(),
+            members: BTreeMap::new(),
+            callers: BTreeMap::new(),
+            own_address: None,
+        }
     }
 
     /// Keeps links to all other members, at their current addresses.
     pub fn set(&mut self, config: &Config) {
-        let others: BTreeMap<ServerId, (&str, u16)> = config
-            .members
-            .iter()
-            .filter(|member| member.id != self.identity.server)
-            .map(|member| (member.id, (member.peer.as_str(), member.bulk_port)))
-            .collect();
-        self.links.retain(|id, link| others.get(id) == Some(&(link.peer.as_str(), link.bulk_port)));
-        for (id, (peer, bulk_port)) in others {
-            if !self.links.contains_key(&id) {
-                self.links.insert(id, self.link(id, peer, bulk_port));
+        self.members.clear();
+        for member in &config.members {
+            let address = PeerAddress { peer: member.peer.clone(), bulk_port: member.bulk_port };
+            if member.id == self.identity.server {
+                self.own_address = Some(address);
+            } else {
+                self.members.insert(member.id, address);
             }
+        }
+
+        for (id, address) in self.members.clone() {
+            self.connect(id, address);
+        }
+        self.close_unused();
+    }
+
+    /// Closes the links to servers that are neither members nor connected to this one.
+    pub fn close_unused(&mut self) {
+        self.callers.retain(|_, connection| connection.strong_count() > 0);
+        self.links.retain(|id, _| self.members.contains_key(id) || self.callers.contains_key(id));
+    }
+
+    /// Closes all links, upon which the peers close their links back.
+    pub fn close_all(&mut self) {
+        self.members.clear();
+        self.links.clear();
+    }
+
+    fn connect(&mut self, to: ServerId, address: PeerAddress) {
+        if self.links.get(&to).is_none_or(|link| link.address != address) {
+            self.links.insert(to, self.link(to, address));
         }
     }
 
-    fn link(&self, to: ServerId, peer: &str, bulk_port: u16) -> Link {
+    fn link(&self, to: ServerId, address: PeerAddress) -> Link {
+        let introduction =
+            self.own_address.clone().map(|own| Notice::Address(own).to_envelope(self.identity));
         // The membership's bulk port may be outdated; the peer's welcome has the current one.
-        let port = Arc::new(AtomicU16::new(bulk_port));
-        let start = |channel| {
+        let port = Arc::new(AtomicU16::new(address.bulk_port));
+        let start = |channel, introduction| {
             let queue = Arc::new(SendQueue::new());
             let dialler = Dialler {
                 trust: self.trust.clone(),
                 to,
-                peer: peer.to_owned(),
+                peer: address.peer.clone(),
+                introduction,
                 bulk_port: Arc::clone(&port),
                 hello: Hello {
                     channel,
@@ -135,9 +185,9 @@ impl Links {
             };
             (queue, tokio::spawn(dialler.run()))
         };
-        let (agreement, first) = start(Channel::Agreement);
-        let (bulk, second) = start(Channel::Bulk);
-        Link { peer: peer.to_owned(), bulk_port, agreement, bulk, tasks: [first, second] }
+        let (agreement, first) = start(Channel::Agreement, introduction);
+        let (bulk, second) = start(Channel::Bulk, None);
+        Link { address, agreement, bulk, tasks: [first, second] }
     }
 
     /// Continues the panic of a link's task, without which the peer would never hear from this server again.
@@ -163,9 +213,26 @@ impl Links {
     }
 
     /// Handles [`PeerEvent::Connected`].
-    pub fn on_connected(&self, peer: ServerId) {
+    pub fn on_connected(&mut self, peer: ServerId, connection: Weak<()>) {
+        self.callers.insert(peer, connection);
         if let Some(link) = self.links.get(&peer) {
             link.agreement.on_responses_lost();
+        }
+    }
+
+    /// Handles [`Notice::Address`]: links back to a caller that is no member here.
+    pub fn on_address(&mut self, peer: ServerId, address: PeerAddress) {
+        let is_known = peer == self.identity.server || self.members.contains_key(&peer);
+        if !is_known && self.links.len() < self.members.len() + MEMBERS_LIMIT {
+            self.connect(peer, address);
+        }
+    }
+
+    /// Queues a notice for all members, on the bulk channel, where no proposals delay it.
+    pub fn broadcast(&self, notice: &Notice) {
+        let envelope = notice.to_envelope(self.identity);
+        for link in self.members.keys().filter_map(|id| self.links.get(id)) {
+            link.bulk.send(&envelope);
         }
     }
 
@@ -193,6 +260,8 @@ struct Dialler {
     peer: String,
     bulk_port: Arc<AtomicU16>,
     hello: Hello,
+    /// The first frame after each handshake.
+    introduction: Option<Envelope>,
     queue: Arc<SendQueue>,
     events: mpsc::Sender<PeerEvent>,
 }
@@ -281,6 +350,11 @@ impl Dialler {
     /// Writes what did not fit into the socket, until the connection breaks. Returns the error.
     async fn pump(&self, stream: Arc<Stream>) -> io::Error {
         self.queue.set_stream(Some(Arc::clone(&stream)));
+        if let Some(introduction) = &self.introduction {
+            self.queue.send(introduction);
+            self.queue.flush();
+        }
+
         loop {
             let rest = tokio::select! {
                 rest = self.queue.rest() => rest,

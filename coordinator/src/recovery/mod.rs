@@ -26,8 +26,7 @@ use crate::ledger::{Identity, IdentityFile, Ledger, check_not_superseded};
 use crate::paxos::ballot::{EnsembleId, Slot};
 use crate::paxos::codec::encode_history;
 use crate::paxos::event::{Options, Record};
-use crate::paxos::membership::{Config, ConfigHistory, Member, Role};
-use crate::paxos::quorum::majority;
+use crate::paxos::membership::{Config, ConfigHistory, Member, Role, has_live_majority};
 use crate::paxos::value::Value;
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::send_request;
@@ -89,6 +88,8 @@ pub struct Survivor {
     ledger: Ledger,
     tree: Tree,
     config: Config,
+    /// The membership of its first open slot. It differs from `config` during a change.
+    governing: Config,
     preview: Preview,
 }
 
@@ -109,6 +110,7 @@ impl Survivor {
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
         let alpha = Options::default().alpha;
         let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
+        let chosen_upto = state.applied.max(memory.chosen_upto);
         // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new
         // leader.
         let records: BTreeMap<Slot, &Record> =
@@ -136,7 +138,8 @@ impl Survivor {
             partitions: partitions.len(),
             in_sync,
         };
-        Ok(Self { config: Config::clone(configs.latest().1), file, ledger, tree, preview })
+        let governing = Config::clone(configs.at(chosen_upto.next()));
+        Ok(Self { config: Config::clone(configs.latest().1), governing, file, ledger, tree, preview })
     }
 
     pub const fn preview(&self) -> &Preview {
@@ -151,7 +154,8 @@ impl Survivor {
     }
 
     fn others(&self) -> impl Iterator<Item = &Member> {
-        self.config.members.iter().filter(|member| member.id != self.file.get().server)
+        let leaving = self.governing.members.iter().filter(|member| self.config.member(member.id).is_none());
+        self.config.members.iter().chain(leaving).filter(|member| member.id != self.file.get().server)
     }
 
     /// Contacts the other members.
@@ -180,8 +184,10 @@ impl Survivor {
     pub fn has_majority(&self, peers: &[(Member, PeerState)]) -> bool {
         let running =
             peers.iter().filter(|(_, state)| *state == PeerState::Running).map(|(member, _)| member.id);
-        let voting = running.chain([self.file.get().server]).filter(|id| self.config.is_voter(*id));
-        !self.preview.has_lost_votes && voting.count() >= majority(self.config.voters().len())
+        let live = running.chain([self.file.get().server]).collect();
+        !self.preview.has_lost_votes
+            && has_live_majority(&self.config, &live)
+            && has_live_majority(&self.governing, &live)
     }
 
     /// Makes it the only member of a new ensemble, and returns that ensemble's id. Blocks on the disk.

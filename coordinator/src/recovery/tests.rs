@@ -130,3 +130,21 @@ fn corrupt_votes_are_reported_and_do_not_outlast_the_recovery() {
     before.recover().expect("a healthy disk");
     assert!(open(&disk).expect("an ensemble").is_standalone());
 }
+
+#[test]
+fn the_last_voter_needs_a_recovery_until_its_membership_governs() {
+    let disk = survivor();
+    let Survivor { ledger, mut config, preview, .. } = open(&disk).expect("a survivor");
+    config.members.retain(|member| member.id.raw() == preview.server);
+    let slot = Slot::new(preview.slot).next();
+    let value = Value::Config { config: Arc::new(config), time: Timestamp::new(1000) };
+    let records = vec![Record::Learned { slot, value }];
+    let write =
+        LedgerWrite { ticket: Ticket(1), promise: None, records, chosen_upto: slot, uncertain: false };
+    Arc::new(ledger).persist(write, Arc::new(|result| assert!(result.is_ok())));
+
+    let stuck = open(&disk).expect("a survivor");
+    assert!(!stuck.is_standalone() && !stuck.has_majority(&[]));
+    stuck.recover().expect("a healthy disk");
+    assert!(open(&disk).expect("an ensemble").is_standalone());
+}

@@ -13,6 +13,7 @@ mod java_clients;
 mod kazoo;
 mod malformed;
 mod membership;
+mod membership_changes;
 mod order;
 mod support;
 mod upkeep;

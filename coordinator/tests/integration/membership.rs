@@ -13,7 +13,7 @@ use crate::support::hand::{Ensemble, Node, entry, id, member};
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn voters(ensemble: &Ensemble, server: ServerId) -> Vec<u16> {
+pub fn voters(ensemble: &Ensemble, server: ServerId) -> Vec<u16> {
     ensemble.status(server).config.voters().iter().map(|voter| voter.raw()).collect()
 }
 
@@ -25,7 +25,7 @@ fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
 }
 
 /// Requests a change from the leader, and waits for the outcome.
-fn change(ensemble: &mut Ensemble, request: u64, change: Change) -> Result<(), ChangeError> {
+pub fn change(ensemble: &mut Ensemble, request: u64, change: Change) -> Result<(), ChangeError> {
     let leader = ensemble.elect();
     ensemble.feed(leader, Event::Reconfigure { id: RequestId(request), change });
     ensemble.until("an outcome", |ensemble| outcome(&ensemble.nodes[&leader], request).is_some());
@@ -33,7 +33,7 @@ fn change(ensemble: &mut Ensemble, request: u64, change: Change) -> Result<(), C
 }
 
 /// A new server joins as a learner, and is started under its assigned id.
-fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
+pub fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
     let mut new = member(host, Role::Learner);
     new.token = request + 1000;
     change(ensemble, request, Change::Join { member: new.clone() }).unwrap();
@@ -45,11 +45,11 @@ fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
     given
 }
 
-fn manual() -> Options {
+pub fn manual() -> Options {
     Options { auto_promote: false, ..Options::default() }
 }
 
-fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::Member> {
+pub fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::Member> {
     (1..=n).map(|n| member(n, Role::Voter)).collect()
 }
 

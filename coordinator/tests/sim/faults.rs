@@ -58,6 +58,11 @@ impl Operator {
         matches!(outcome, Err(ChangeError::Invalid(_) | ChangeError::NoQuorum | ChangeError::InProgress))
     }
 
+    /// Whether `id` is an operator's change without an outcome.
+    pub fn awaits(&self, id: RequestId) -> bool {
+        self.open.contains(&id)
+    }
+
     /// Whether a machine still waits to join.
     pub fn has_joining(&self) -> bool {
         !self.joining.is_empty()
@@ -370,7 +375,8 @@ impl World {
             while chosen.len() < size && !full.is_empty() {
                 chosen.insert(full.swap_remove(self.rng.random_range(0..full.len())));
             }
-            Change::Voters(chosen)
+            let voters = config.voters();
+            Change::Amend { add: &chosen - &voters, remove: &voters - &chosen }
         };
         // While the voters change, the new ones may need a server that would lose its disk.
         if self.operator.last_loss + BETWEEN_LOSSES > self.now() {

@@ -363,7 +363,14 @@ impl World {
             Action::ReadRejected(read) => process.host.read_rejected(read),
             Action::Touched { payload, .. } => process.host.touched(&payload, at),
             Action::TouchesRegistered { batch } => process.host.touches_registered(batch, &process.replica),
-            Action::Reconfigured { id, outcome } => self.reconfigured(id, outcome),
+            Action::Reconfigured { id: request, outcome } => {
+                let (slot, config) = process.engine.configs().latest();
+                let config = config.clone();
+                if outcome.is_ok() && self.operator.awaits(request) {
+                    self.check_change_is_durable(slot, &config)?;
+                }
+                self.reconfigured(request, outcome);
+            }
             Action::TakeSnapshot { slot, head } => {
                 let blob = Blob { head, state: process.replica.snapshot() };
                 let time = self.rng.random_range(1_000..200_000);
@@ -485,6 +492,7 @@ impl World {
         let process = server.process.as_mut().expect("it runs");
         process.host.tick(at, &process.status, &process.replica);
         self.after(HOST_TICK, SimEvent::Tick(id, incarnation));
+        self.report_silences(id)?;
         self.run_host(id)
     }
 

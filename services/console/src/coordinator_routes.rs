@@ -52,6 +52,15 @@ struct Servers {
     servers: String,
 }
 
+/// A change of the voters as a difference. It takes precedence over [`Servers`].
+#[derive(Deserialize)]
+struct Difference {
+    #[serde(default)]
+    add: String,
+    #[serde(default)]
+    remove: String,
+}
+
 pub fn router(operator: Operator) -> Router {
     Router::new()
         .route("/commands/{name}", get(query))
@@ -285,7 +294,18 @@ fn watch_summary(text: &str) -> Value {
     json!({ "num_connections": nth(0), "num_paths": nth(1), "num_total_watches": nth(2) })
 }
 
-async fn set_voters(State(operator): State<Operator>, Query(query): Query<Servers>) -> Response {
+async fn set_voters(
+    State(operator): State<Operator>,
+    Query(query): Query<Servers>,
+    Query(difference): Query<Difference>,
+) -> Response {
+    if !difference.add.is_empty() || !difference.remove.is_empty() {
+        return match (numbers(&difference.add), numbers(&difference.remove)) {
+            (Ok(add), Ok(remove)) => outcome("voters", operator.amend_voters(add, remove).await),
+            (Err(error), _) | (_, Err(error)) => bad_request("voters", &error.to_string()),
+        };
+    }
+
     match numbers(&query.servers) {
         Ok(ids) if !ids.is_empty() => outcome("voters", operator.set_voters(ids).await),
         Ok(_) => bad_request("voters", "name the servers that shall vote: ?servers=1,2,3"),

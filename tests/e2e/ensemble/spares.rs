@@ -87,3 +87,21 @@ async fn replace_swaps_a_voter_for_a_spare_that_works() {
     ensemble.nodes[2].kill();
     Writer::start(connect(&ensemble.nodes[0].client).await, "/replaced").wait_for(5).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_missed_a_replacement_responds_to_the_new_voter() {
+    let mut ensemble = Ensemble::form(&[]);
+    ensemble.nodes[2].kill();
+    let spare = ensemble.join(&[]);
+    eventually("the spare votes", || {
+        loggos(&["coordinator", "replace", "2", "4", "--http", &ensemble.nodes[0].http]);
+        role(&ensemble.nodes[spare], 4) == "voter"
+    });
+    ensemble.wait_for_membership();
+
+    ensemble.nodes[0].kill();
+    ensemble.nodes[1].kill();
+    ensemble.nodes[2].start();
+    ensemble.wait_for_leader();
+    Writer::start(connect(&ensemble.nodes[2].client).await, "/missed").wait_for(5).await;
+}

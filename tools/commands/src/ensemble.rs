@@ -76,13 +76,13 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Add(change) => {
             let status = call(&change.server, "GET", "status").await?;
-            let mut voters = voters(&status);
-            voters.extend(change.numbers.into_iter().map(u64::from));
-            request_change(&change.server, "voters", voters).await
+            let add: Vec<u64> = change.numbers.into_iter().map(u64::from).collect();
+            amend_voters(&change.server, &status, &add, &[]).await
         }
         Command::Replace(Swap { server, old, new }) => {
             let status = call(&server, "GET", "status").await?;
-            request_change(&server, "voters", swapped(&status, old.into(), new.into())?).await
+            check_swap(&status, old.into(), new.into())?;
+            amend_voters(&server, &status, &[new.into()], &[old.into()]).await
         }
         Command::Recover(options) => super::recover::run(options).await,
         Command::Remove(change) => {
@@ -109,9 +109,29 @@ async fn request_change(
     name: &str,
     numbers: impl IntoIterator<Item = u64>,
 ) -> Result<(), Failure> {
-    let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
-    call(server, "POST", &format!("{name}?servers={}", numbers.join(","))).await?;
+    call(server, "POST", &format!("{name}?servers={}", with_commas(numbers))).await?;
     print("done\n")
+}
+
+/// Sends a difference, because the server's `status` may lag behind the leader's. Older servers read only
+/// `servers`, the whole set.
+async fn amend_voters(server: &Server, status: &Value, add: &[u64], remove: &[u64]) -> Result<(), Failure> {
+    let mut voters = voters(status);
+    voters.retain(|voter| !remove.contains(voter));
+    voters.extend(add);
+
+    let path = format!(
+        "voters?add={}&remove={}&servers={}",
+        with_commas(add),
+        with_commas(remove),
+        with_commas(voters)
+    );
+    call(server, "POST", &path).await?;
+    print("done\n")
+}
+
+fn with_commas(numbers: impl IntoIterator<Item = impl ToString>) -> String {
+    numbers.into_iter().map(|number| number.to_string()).collect::<Vec<_>>().join(",")
 }
 
 fn members(status: &Value) -> impl Iterator<Item = &Value> {
@@ -123,8 +143,8 @@ fn voters(status: &Value) -> Vec<u64> {
     voting.filter_map(|member| member["server"].as_u64()).collect()
 }
 
-/// The voters with `new` in place of `old`.
-fn swapped(status: &Value, old: u64, new: u64) -> Result<Vec<u64>, Failure> {
+/// Checks that `new` can take the place of the voter `old`.
+fn check_swap(status: &Value, old: u64, new: u64) -> Result<(), Failure> {
     let voters = voters(status);
     let why = if !voters.contains(&old) {
         format!("server {old} is no voter")
@@ -133,7 +153,7 @@ fn swapped(status: &Value, old: u64, new: u64) -> Result<Vec<u64>, Failure> {
     } else if !members(status).any(|member| member["server"] == new) {
         format!("server {new} is no member: start it with --join")
     } else {
-        return Ok(voters.into_iter().map(|voter| if voter == old { new } else { voter }).collect());
+        return Ok(());
     };
     Err(Failure::Failed(format!("{why}; see `loggos coordinator members`")))
 }

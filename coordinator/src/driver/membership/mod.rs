@@ -13,7 +13,7 @@
 mod promotion_log;
 mod server_list;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::zookeeper::{ErrorCode, Id};
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::replica::{RECONFIG_DEADLINE, Replica, clocks};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::{Event, RequestId};
-use crate::paxos::membership::{Change, ChangeError, Config};
+use crate::paxos::membership::{Change, ChangeError, Config, apply_change};
 use crate::peer::handshake::{PeerRequest, PeerResponse, ReconfigRequest, ServerInfo};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
@@ -103,8 +103,8 @@ impl Membership {
                 response,
                 PeerResponse::Rejected("this server was removed from its ensemble".to_owned()),
             ),
-            PeerRequest::Change(Change::Voters(ids))
-                if replica.view.leading && swaps_in_unready(replica, &ids) =>
+            PeerRequest::Change(change @ (Change::Voters(_) | Change::Amend { .. }))
+                if replica.view.leading && swaps_in_unready(replica, &change) =>
             {
                 let why = "the new voter doesn't respond or hasn't caught up; see `loggos coordinator status` there";
                 respond(response, PeerResponse::Rejected(why.to_owned()))
@@ -270,10 +270,14 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
 }
 
 /// Whether a live voter would be replaced by a server that is not live.
-fn swaps_in_unready(replica: &Replica, voters: &BTreeSet<ServerId>) -> bool {
+fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
+    // The engine rejects an invalid change, with the reason.
+    let Ok(next) = apply_change(replica.config(), change) else { return false };
+    let voters = next.voters();
+
     let (config, live) = (replica.config(), replica.engine.live_members(clocks().at));
     let is_unready = |id: &ServerId| config.role(*id).is_some_and(|role| !role.votes()) && !live.contains(id);
-    config.voters().difference(voters).any(|id| live.contains(id)) && voters.iter().any(is_unready)
+    config.voters().difference(&voters).any(|id| live.contains(id)) && voters.iter().any(is_unready)
 }
 
 /// Whether `server` was a member before `config`, and is none in it.

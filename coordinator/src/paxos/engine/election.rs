@@ -297,6 +297,7 @@ impl Engine {
         assert!(candidacy.promises.has(ballot.owner()), "I3: a ballot is durable before it is used");
         self.failures = 0;
         self.fetch = None;
+        self.silences.resume(step.at());
         let by_transfer = !candidacy.released.is_none();
         let leading =
             Leadership::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);

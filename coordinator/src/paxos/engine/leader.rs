@@ -242,18 +242,19 @@ impl Engine {
     /// The prefix that every full voter of an open membership knows durably to be chosen. None of them will
     /// send a prepare for it.
     fn known_by_all(&self) -> Slot {
-        let Phase::Leader(leading) = &self.state else { return Slot::ZERO };
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
         let full = open.flat_map(|config| config.members.iter().filter(|member| member.role == Role::Voter));
-        let known = |id: ServerId| {
-            if id == self.identity.server {
-                self.outbox.known_upto()
-            } else {
-                leading.members.get(&id).map_or(Slot::ZERO, |member| member.known)
-            }
-        };
-        full.map(|member| known(member.id)).min().unwrap_or(Slot::ZERO)
+        full.map(|member| self.known_by(member.id)).min().unwrap_or(Slot::ZERO)
+    }
+
+    /// The prefix that a member would know to be chosen after a crash, as far as this leader has heard.
+    pub(super) fn known_by(&self, id: ServerId) -> Slot {
+        let Phase::Leader(leading) = &self.state else { return Slot::ZERO };
+        if id == self.identity.server {
+            return self.outbox.known_upto();
+        }
+        leading.members.get(&id).map_or(Slot::ZERO, |member| member.known)
     }
 
     /// Phase 2b: counts durable votes, this server's own or another's.
@@ -291,7 +292,7 @@ impl Engine {
         }
         self.register_own_touches(step);
         self.advance_barriers(step);
-        self.advance_change(step, upto);
+        self.advance_change(step);
         self.advance_transfer(step);
     }
 
@@ -309,9 +310,11 @@ impl Engine {
                 self.step_down(step);
                 return Ok(());
             }
+            self.silences.count(self.configs.latest().1, self.identity.server, step.at());
             self.begin_round(step);
             self.request_promises(step);
             self.watch_disk(step);
+            self.flush_change_again();
             self.change_automatically(step);
         }
         self.resend_proposals(step);
@@ -373,6 +376,7 @@ impl Engine {
         leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
         let progress = leading.members.entry(from).or_default();
         progress.update(&ack, self.learner.chosen_upto(), step.at(), &self.options);
+        self.silences.end(from);
         if confirmed > before {
             self.sample_round_trip(confirmed, step.at(), 1);
         }
@@ -382,6 +386,7 @@ impl Engine {
         }
         self.inform_witness(step, from, config_slot);
         self.advance_barriers(step);
+        self.advance_change(step);
         self.advance_transfer(step);
         self.step_down_if_behind(step, from, ack.applied_upto);
         self.on_digest_of(step, from, ack.digest)

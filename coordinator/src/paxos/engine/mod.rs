@@ -71,6 +71,7 @@ use super::mutation::Mutations;
 use super::outbox::Outbox;
 use super::quorum::Tally;
 use super::round_trip::RoundTrip;
+use super::silences::Silences;
 use super::stalls::Stalls;
 
 /// A step either succeeds or proves a safety violation.
@@ -158,6 +159,7 @@ pub struct Engine {
     repair: Option<Repair>,
     digests: Digests,
     stalls: Stalls,
+    silences: Silences,
     reads: FollowerReads,
     /// The number of promises sent, which distinguishes the parts of two.
     promises_sent: u64,
@@ -210,6 +212,7 @@ impl Engine {
             repair: None,
             digests: Digests::default(),
             stalls: Stalls::default(),
+            silences: Silences::default(),
             reads: FollowerReads::default(),
             promises_sent: 0,
             reported_peers: Config::default(),
@@ -363,6 +366,7 @@ impl Engine {
             Event::Stalled(span) => self.stalled(step, span),
             Event::Transfer(target) => self.transfer(step, target),
             Event::Unreachable(server) => self.unreachable(step, server),
+            Event::Silences { ballot, silences } => self.on_silences(ballot, silences),
         }
         Ok(())
     }

@@ -41,6 +41,12 @@ impl Engine {
             Message::CanvassNo { ballot, promised, chosen_upto }
         };
         self.addressing.send(step.actions, from, response);
+
+        if candidate_at > chosen_upto && !self.is_eligible_candidate(from) && !self.is_leader() {
+            // The candidate got its vote in a slot that this server has missed, and may be the only one left
+            // that has the slot.
+            self.fetch_chosen(step, from, candidate_at);
+        }
     }
 
     /// Whether this server has deleted its vote in `slot`. A witness deletes what every full voter knows

@@ -1,10 +1,11 @@
 //! The leader's automatic changes of membership, and why a member has no vote. The rules are in `succession`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::leader::Leadership;
 use super::{Engine, Phase, Step};
-use crate::paxos::ballot::ServerId;
+use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::membership::{Change, ChangeError};
 use crate::paxos::moment::Moment;
 use crate::paxos::succession::{Health, automatic_change};
@@ -53,16 +54,27 @@ impl Engine {
         spares.filter_map(|member| Some((member.id, reason(member.id)?))).collect()
     }
 
+    /// For how long each member has not responded. A leader's driver reports this to the other members.
+    pub fn silences(&self) -> BTreeMap<ServerId, Duration> {
+        let members = self.configs.latest().1.members.iter();
+        members.map(|member| (member.id, self.silences.of(member.id))).collect()
+    }
+
+    /// Handles the report of the leader at `ballot`.
+    pub(super) fn on_silences(&mut self, ballot: Ballot, silences: BTreeMap<ServerId, Duration>) {
+        if ballot == self.view.ballot && !self.is_leader() {
+            self.silences.adopt(silences);
+        }
+    }
+
     fn due_change(&self, leading: &Leadership, now: Moment) -> Option<Change> {
         let (_, latest) = self.configs.latest();
         if !self.options.auto_promote || latest.members.iter().all(|member| member.role.votes()) {
             return None;
         }
-        let silent = |id: ServerId| {
-            let heard =
-                leading.members.get(&id).map_or(leading.since, |member| member.heard.max(leading.since));
-            now.since(heard)
-        };
+        // A former leader's count may be outdated, so every member first gets time to respond to this one.
+        let has_listened = now.since(leading.since) >= self.options.election_max;
+        let silent = |id: ServerId| if has_listened { self.silences.of(id) } else { Duration::ZERO };
         let replace_after = self.options.replace_after;
         let mut dead = latest.voters();
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);

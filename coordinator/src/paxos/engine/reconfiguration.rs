@@ -4,6 +4,9 @@
 //! fills the slots between with no-ops. Before it proposes in a slot of the new membership, it needs promises
 //! from that membership's majority. Until the change is complete, its lease and its reads need majorities of
 //! both.
+//!
+//! A change is done when the new voters would know after a crash that it governs. Only then may the former
+//! voters be stopped. A server stores its commit index with its next vote, so the leader adds no-ops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use std::sync::Arc;
 use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ChangeError, RequestId};
-use crate::paxos::membership::{Change, Config, apply_change, has_live_majority};
+use crate::paxos::membership::{Change, Config, Role, apply_change, has_live_majority};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutation;
@@ -23,6 +26,8 @@ pub(super) struct PendingChange {
     /// The request; `None` for an automatic change.
     id: Option<RequestId>,
     config: Arc<Config>,
+    /// The slot of the last no-op that is to make the voters store their commit index; 0 before the first.
+    flush_slot: Slot,
 }
 
 impl PendingChange {
@@ -43,18 +48,29 @@ impl Engine {
         }
     }
 
-    /// Begins a change; false if there is nothing to be changed.
+    /// Begins a change; false if there is nothing to change or to wait for.
     pub(super) fn begin_change(
         &mut self,
         now: Moment,
         id: Option<RequestId>,
         change: &Change,
     ) -> Result<bool, ChangeError> {
-        let Some(config) = self.check_change(now, change)? else { return Ok(false) };
+        let next = self.check_change(now, change)?;
+        if next.is_none() && (self.is_changing() || self.is_membership_durable(now)) {
+            return Ok(false);
+        }
+
         let Phase::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
-        let config = Arc::new(config);
-        leading.proposer.enqueue_config(config.clone());
-        leading.change = Some(PendingChange { id, config });
+        let config = match next {
+            Some(config) => {
+                let config = Arc::new(config);
+                leading.proposer.enqueue_config(config.clone());
+                config
+            }
+            // The request may repeat one that a former leader did not finish.
+            None => self.configs.latest().1.clone(),
+        };
+        leading.change = Some(PendingChange { id, config, flush_slot: Slot::ZERO });
         Ok(true)
     }
 
@@ -116,26 +132,67 @@ impl Engine {
     pub(super) fn push_upto(&self) -> Slot {
         let (slot, _) = self.configs.latest();
         if self.configs.pending(self.learner.chosen_upto()) {
-            self.configs.governs_from(slot)
-        } else {
-            Slot::ZERO
+            return self.configs.governs_from(slot);
+        }
+
+        let Phase::Leader(leading) = &self.state else { return Slot::ZERO };
+        leading.change.as_ref().map_or(Slot::ZERO, |change| change.flush_slot)
+    }
+
+    /// Whether the latest membership could elect a leader without its predecessor, even after a power cut.
+    fn is_membership_durable(&self, now: Moment) -> bool {
+        let (slot, latest) = self.configs.latest();
+        if slot == Slot::ZERO {
+            return true;
+        }
+
+        let knows = |id: &ServerId| self.known_by(*id) >= self.configs.governs_from(slot);
+        let mut counted: BTreeSet<ServerId> = latest.voters().into_iter().filter(knows).collect();
+
+        // A witness has no log, and helps whichever full voter runs for election. So it stands in only for
+        // full voters that are down.
+        let responding = self.members_within(now, u64::MAX);
+        if responding.iter().filter(|id| latest.may_lead(**id)).all(knows) {
+            counted.extend(responding.iter().filter(|id| latest.role(**id) == Some(Role::Witness)));
+        }
+        has_live_majority(latest, &counted)
+    }
+
+    /// Requests another no-op for a change that isn't durable yet. A lagging voter has stored too low a
+    /// commit index with the last one.
+    pub(super) fn flush_change_again(&mut self) {
+        if let Phase::Leader(leading) = &mut self.state
+            && let Some(change) = &mut leading.change
+            && change.config == *self.configs.latest().1
+        {
+            change.flush_slot = self.learner.chosen_upto().next();
         }
     }
 
-    /// The prefix has grown, which may complete a change or remove this leader.
-    pub(super) fn advance_change(&mut self, step: &mut Step<'_>, upto: Slot) {
-        let (_, latest) = self.configs.latest();
-        if self.configs.pending(upto) {
+    /// The prefix has grown here or on a member, which may complete a change or remove this leader.
+    pub(super) fn advance_change(&mut self, step: &mut Step<'_>) {
+        if self.configs.pending(self.learner.chosen_upto()) {
             return;
         }
-        let removed = !latest.may_lead(self.identity.server);
+
+        let (slot, latest) = self.configs.latest();
+        let is_durable = self.is_changing() && self.is_membership_durable(step.at());
         let Phase::Leader(leading) = &mut self.state else { return };
-        if let Some(PendingChange { id, .. }) =
-            leading.change.take_if(|change| change.config.as_ref() == latest.as_ref())
-            && let Some(id) = id
+        if let Some(change) = &mut leading.change
+            && change.config == *latest
         {
-            step.act(Action::Reconfigured { id, outcome: Ok(()) });
+            if !is_durable {
+                // Even a removed leader goes on. That is safe, since only the new voters' votes count.
+                change.flush_slot = change.flush_slot.max(self.configs.governs_from(slot).next());
+                return;
+            }
+            if let Some(id) = change.id {
+                step.act(Action::Reconfigured { id, outcome: Ok(()) });
+            }
+            leading.change = None;
         }
+
+        let removed = !latest.may_lead(self.identity.server);
         if removed && leading.started && leading.transfer.is_none() {
             self.transfer(step, None);
             if matches!(&self.state, Phase::Leader(leading) if leading.transfer.is_none()) {

@@ -99,7 +99,7 @@ pub struct Ensemble {
     pub write_time: Duration,
     /// Whether a server may find that the rules are broken: it ends then.
     pub may_stop: bool,
-    /// Messages reach only those with whom their sender says that it wants to be connected.
+    /// Messages pass only between servers of which one names the other as its peer.
     pub peers_only: bool,
     /// Directed links that lose everything.
     pub blocked: BTreeSet<(ServerId, ServerId)>,
@@ -257,7 +257,19 @@ impl Ensemble {
         self.queue.insert((self.at.after(after), self.sequence), due);
     }
 
+    fn are_linked(&self, one: ServerId, other: ServerId) -> bool {
+        let calls = |from, to| self.nodes.get(&from).is_some_and(|node| node.peers.contains(&to));
+        calls(one, other) || calls(other, one)
+    }
+
     fn perform(&mut self, server: ServerId, action: Action) {
+        if let Action::Send(envelope) = &action
+            && self.peers_only
+            && !self.are_linked(server, envelope.to)
+        {
+            return;
+        }
+
         let node = self.nodes.get_mut(&server).unwrap();
         let incarnation = node.incarnation;
         match action {
@@ -265,7 +277,6 @@ impl Ensemble {
                 node.writes.push(write);
                 self.later(self.write_time, Due::Written(server, incarnation));
             }
-            Action::Send(envelope) if self.peers_only && !node.peers.contains(&envelope.to) => {}
             Action::Send(envelope) if envelope.message.is_bulk() => {
                 self.later(self.delay + self.bulk_delay, Due::Deliver(envelope));
             }

@@ -1,12 +1,12 @@
 //! Messages between servers, and between servers and clients.
 
-use loggos_coordinator::paxos::ballot::ServerId;
+use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::{ChangeError, Event, RequestId};
-use loggos_coordinator::paxos::membership::{Member, Role};
+use loggos_coordinator::paxos::membership::{Config, Member, Role, has_live_majority};
 use loggos_coordinator::paxos::message::{Envelope, Message};
 use rand::RngExt;
 
-use super::{CLIENT_DELAY, SimEvent, Step, World};
+use super::{CLIENT_DELAY, HOST_TICK, SimEvent, Step, World};
 use crate::coverage::Seen;
 use crate::facts::Observation;
 use crate::host::{ToClient, ToServer};
@@ -104,6 +104,40 @@ impl World {
             Some(zxid) => self.judge.see(&Observation::Seen { client, zxid }),
             None => Ok(()),
         }
+    }
+
+    /// A leader's driver reports the members' silences at every fourth tick.
+    pub(super) fn report_silences(&mut self, id: ServerId) -> Step {
+        let Some(process) = &self.servers[&id].process else { return Ok(()) };
+        if !process.status.leader.leading || !(self.now() / HOST_TICK).is_multiple_of(4) {
+            return Ok(());
+        }
+
+        let ballot = process.status.leader.ballot;
+        let silences = process.engine.silences();
+        for &member in silences.keys() {
+            if member != id && self.network.passes(id, member, self.now()) {
+                self.run_server_if_awake(member, Event::Silences { ballot, silences: silences.clone() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A change to `config`, chosen in `slot`, was reported as done. The disks of its majority must say so.
+    pub(super) fn check_change_is_durable(&self, slot: Slot, config: &Config) -> Step {
+        let governs_from = self.judge.facts.configs.governs_from(slot);
+        let knows = |id: &ServerId| {
+            config.role(*id) == Some(Role::Witness)
+                || self.servers.get(id).is_some_and(|server| server.disk.known_upto() >= governs_from)
+        };
+        let knowing = config.voters().into_iter().filter(knows).collect();
+        if slot == Slot::ZERO || has_live_majority(config, &knowing) {
+            return Ok(());
+        }
+        Err(Broken {
+            rule: "a finished change is durable",
+            detail: format!("only {knowing:?} know {config:?}"),
+        })
     }
 
     /// The outcome of a membership change.
