@@ -11,6 +11,7 @@ mod endpoints;
 mod error;
 mod foreign_config;
 mod generate;
+mod health;
 mod panics;
 mod reload;
 mod roles;

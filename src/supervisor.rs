@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
-use loggos_broker::{Broker, BrokerHandle, BrokerOptions, ReplicaSync};
+use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError};
 use loggos_embedded::{Embedded, Guard};
@@ -26,6 +26,7 @@ use crate::banner::Addresses;
 use crate::config::EnsembleOptions;
 use crate::coordinator::{Deployment, start_coordinator};
 use crate::error::StartError;
+use crate::health::{broker_behind, coordinator_behind, stop_obstacles};
 use crate::panics;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -181,6 +182,11 @@ impl Parts {
                 state.is_sick().then_some(NotReady { reason, details: cause })
             }));
         }
+        let operator = coordinator.map(CoordinatorHandle::operator);
+        let stop_check = broker.map(BrokerHandle::stop_check);
+        self.port
+            .readiness()
+            .set_stop_check(Box::new(move || Box::pin(stop_obstacles(operator.clone(), stop_check.clone()))));
         self.port.readiness().set_behind(Some(NotReady::because("starting")));
         // Before the addresses are published, because a script that waits for them may send a request at
         // once.
@@ -300,6 +306,7 @@ impl Parts {
             return false;
         }
         tracing::info!("the disk works again; the broker restarts to recover its logs");
+        self.port.readiness().clear_stop_check();
         self.guard.stopping();
         part.stop().await;
         let started = Broker::start(part.options.clone(), self.trust.clone(), panics::on_task_failure).await;
@@ -310,6 +317,7 @@ impl Parts {
     /// Stops the parts, in the reverse order of their start.
     pub async fn stop(&mut self) {
         self.port.readiness().wait("stopping");
+        self.port.readiness().clear_stop_check();
         self.guard.stopping();
         if let Some(broker) = &mut self.broker {
             broker.stop().await;
@@ -317,41 +325,6 @@ impl Parts {
         if let Some(coordinator) = self.coordinator.take().and_then(|part| part.handle) {
             coordinator.shutdown().await;
         }
-    }
-}
-
-/// Why the ensemble can't count on this server's vote while another server restarts.
-fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
-    let members = || status.members.iter();
-    let own = members().find(|member| member.server == status.server);
-    let is_replacement = own.is_some_and(|own| {
-        matches!(own.role, "learner" | "aspirant")
-            && members().any(|other| other.peer == own.peer && matches!(other.role, "voter" | "witness"))
-    });
-    let reason = match status.mode {
-        // It has no vote to lose.
-        "removed" => return None,
-        _ if status.leader == 0 => "the coordination server knows no leader",
-        _ if status.uncertain => "the coordination server restores its votes",
-        _ if own.is_none() || is_replacement => "the coordination server has not taken up its vote yet",
-        _ if status.reconfiguring => "a change of the ensemble's members is in progress",
-        _ => return None,
-    };
-    Some(NotReady::because(reason))
-}
-
-fn broker_behind(broker: &BrokerHandle) -> Option<NotReady> {
-    match broker.replica_sync() {
-        ReplicaSync::InSync if broker.has_lease() => None,
-        ReplicaSync::Behind { count, partitions } => {
-            let replicas = if count == 1 { "replica is" } else { "replicas are" };
-            Some(NotReady { reason: format!("{count} {replicas} not in sync"), details: partitions })
-        }
-        ReplicaSync::Recovering(count) => Some(NotReady {
-            reason: format!("{count} of the logs are not recovered yet"),
-            details: String::new(),
-        }),
-        _ => Some(NotReady::because("the broker's registration is not confirmed")),
     }
 }
 

@@ -45,6 +45,7 @@ use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::share_delivery::{self, Services, Shares};
+use crate::stop_check::StopCheck;
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
@@ -402,6 +403,10 @@ impl BrokerHandle {
 
     pub fn replica_sync(&self) -> ReplicaSync {
         self.replica_sync.borrow().clone()
+    }
+
+    pub fn stop_check(&self) -> StopCheck {
+        StopCheck { me: self.context.me, metadata: self.context.metadata.clone(), dialer: self.dialer() }
     }
 
     /// Why its log directory is offline. Only a new start recovers it.

@@ -116,7 +116,7 @@ fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
 }
 
 /// The first partitions by name, and the number of the others.
-fn list<'a>(partitions: impl ExactSizeIterator<Item = &'a TopicPartition>) -> String {
+pub(crate) fn list<'a>(partitions: impl ExactSizeIterator<Item = &'a TopicPartition>) -> String {
     let more = (partitions.len() > NAMED_MAX).then(|| format!("{} more", partitions.len() - NAMED_MAX));
     partitions.take(NAMED_MAX).map(ToString::to_string).chain(more).collect::<Vec<_>>().join(", ")
 }

@@ -19,6 +19,7 @@
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | `health` | partition health: metrics and messages |
+//! | `stop_check` | whether the partitions can spare this broker |
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `tasks` | supervises the background tasks |
@@ -46,6 +47,7 @@ mod repair;
 mod scrubber;
 mod server;
 pub mod share_delivery;
+mod stop_check;
 mod tasks;
 pub mod tier_tasks;
 
@@ -61,4 +63,5 @@ pub use loggos_control::{
 use loggos_control::{client_text, dialer, rejection_log};
 pub use loggos_log as log;
 pub use options::{BrokerOptions, LocalCoordinator};
+pub use stop_check::{PartitionsAtRisk, StopCheck};
 pub use tasks::TaskFailure;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `start`, `secure_start` | starting and stopping |
 //! | `operator` | operators' requests to a running server |
+//! | `health` | the leader's view of the members, and whether one may stop |
 //! | `bootstrap` | founding or joining an ensemble |
 //! | `seed` | an imported tree as a new ensemble's first state |
 //! | [`recovery`] | a new ensemble out of one survivor |
@@ -25,6 +26,7 @@ mod client_log;
 pub mod config;
 mod driver;
 pub mod error;
+mod health;
 pub mod ledger;
 mod metrics;
 mod operator;
@@ -45,6 +47,7 @@ mod wire;
 pub use config::CoordinatorOptions;
 pub use driver::{EnsembleStatus, MemberStatus};
 pub use error::{CoordinatorError, DriverError, LedgerError, NotReady, OperatorError};
+pub use health::{EnsembleHealth, MemberHealth, QuorumRisk};
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};
 pub use start::{Coordinator, CoordinatorHandle};

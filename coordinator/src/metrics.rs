@@ -31,6 +31,8 @@ loggos_metrics::declare! {
     pub(crate) NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the tree";
     pub(crate) WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
     pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
+    pub(crate) VOTERS_OUT_OF_SYNC: Gauge(Count) = "loggos_coordinator_voters_out_of_sync",
+        "Voters that don't respond to the leader or have not caught up, by the leader's report";
     pub(crate) CLOCK_UNCONFIRMED: Gauge(Number) = "loggos_coordinator_clock_unconfirmed",
         "Whether no majority of voters confirms this server's clock";
     pub(crate) APPLIED_SLOT: Gauge(Number) = "loggos_coordinator_applied_slot",

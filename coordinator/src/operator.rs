@@ -2,6 +2,7 @@
 //! transfer.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use loggos_boxed::boxed;
 use loggos_trust::Trust;
@@ -9,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{EnsembleStatus, Input};
 use crate::error::OperatorError;
+use crate::health::QuorumRisk;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::{Change, apply_change};
@@ -19,6 +21,10 @@ use crate::wire::four_letter::{self, Word};
 
 /// The most redirects that an operator's request follows.
 const REDIRECTS_MAX: usize = 4;
+/// How long a check before a stop waits for the other voters to respond. `loggos health` waits for 2 s.
+const STOP_CHECK_DEADLINE: Duration = Duration::from_millis(1200);
+/// The interval at which that check reads the leader's report, and the time allowed for its way here.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The administrative interface of a running server.
 #[derive(Clone, Debug)]
@@ -35,6 +41,29 @@ impl Operator {
         let (sender, receiver) = oneshot::channel();
         self.inputs.send(Input::Status(sender)).await.ok()?;
         receiver.await.ok()
+    }
+
+    /// Checks that the ensemble keeps its quorum without this server. A voter counts only if it responds to
+    /// the leader after this call began, because it may have been stopped a moment ago.
+    #[boxed]
+    pub async fn check_stop(&self) -> Result<(), QuorumRisk> {
+        let began = Instant::now();
+        loop {
+            let waited = began.elapsed();
+            let status = self.status().await.ok_or(QuorumRisk::Unknown)?;
+            let verdict = match &status.health {
+                _ if status.reconfiguring => Err(QuorumRisk::Reconfiguring),
+                // The leader sends a removed server no further reports.
+                _ if status.mode == "removed" && status.leader == 0 => Ok(()),
+                Some(health) => health.check_stop(status.server, waited.saturating_sub(STOP_CHECK_INTERVAL)),
+                None => Err(QuorumRisk::Unknown),
+            };
+
+            if verdict.is_ok() || waited >= STOP_CHECK_DEADLINE {
+                return verdict;
+            }
+            tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+        }
     }
 
     /// The output of the four-letter word `mntr`.

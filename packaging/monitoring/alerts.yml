@@ -166,6 +166,13 @@ groups:
         annotations:
           summary: '{{ $value }} brokers that hold replicas are not in the cluster. Start them, or drain them.'
           console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosVoterOutOfSync
+        expr: max by (job) (loggos_coordinator_voters_out_of_sync) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $value }} voters of the ensemble are silent or behind. See loggos coordinator members, and start or replace them.'
+          console: 'http://127.0.0.1:9644/ui/cell'
       - alert: LoggosBrokerCutOff
         expr: loggos_broker_quorum == 0 and on (job) max by (job) (loggos_broker_quorum) == 1
         for: 5m

@@ -150,6 +150,7 @@ tests:
       - {series: 'up{job="loggos",instance="c"}', values: 1x9 stale}
       - {series: 'loggos_brokers_expected{job="loggos",instance="a"}', values: 3x39 stale}
       - {series: 'loggos_brokers_live{job="loggos",instance="a"}', values: 3x9 2x29 stale}
+      - {series: 'loggos_coordinator_voters_out_of_sync{job="loggos",instance="a"}', values: 0x9 1x29 stale}
       - {series: 'loggos_broker_quorum{job="loggos",instance="a"}', values: 1x39 0x19 stale}
       - {series: 'loggos_broker_quorum{job="loggos",instance="b"}', values: 1x19 0x39 stale}
       - {series: 'loggos_disk_bytes{kind="total",job="loggos",instance="a"}', values: 1000x60}
@@ -170,6 +171,13 @@ tests:
             exp_annotations:
               summary: '1 brokers that hold replicas are not in the cluster. Start them, or drain them.'
               console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosVoterOutOfSync
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: '1 voters of the ensemble are silent or behind. See loggos coordinator members, and start or replace them.'
+              console: http://127.0.0.1:9644/ui/cell
       - alertname: LoggosBrokerCutOff
         eval_time: 30m
         exp_alerts:

@@ -1,6 +1,8 @@
 //! DescribeQuorum (KIP-595): the coordination servers stand in for KRaft's controllers. Ids are the
 //! ensemble's, not broker ids. Offsets are zxids, and unknown values are -1.
 
+use std::time::Duration;
+
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
@@ -52,14 +54,20 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
     let Some(leader) = ensemble.servers.iter().find(|server| server.leads) else {
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     };
-    let now_if = |is_so: bool| if is_so { clock::now().raw() } else { -1 };
+    let now = clock::now().raw();
+    // ZooKeeper's leader reports no times, which leaves what each server says about itself.
+    let timestamp = |reported: Option<Duration>, is_so_now: bool| match reported {
+        Some(ago) => now.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(now)),
+        None if is_so_now => now,
+        None => -1,
+    };
     let state = |server: &EnsembleServer| {
         ReplicaState::default()
             .with_replica_id(BrokerId(server.id))
             // A follower that was queried after the leader can seem ahead of it.
             .with_log_end_offset(server.zxid.min(leader.zxid).map_or(-1, Zxid::raw))
-            .with_last_fetch_timestamp(now_if(server.zxid.is_some()))
-            .with_last_caught_up_timestamp(now_if(server.zxid >= leader.zxid))
+            .with_last_fetch_timestamp(timestamp(server.silent_for, server.zxid.is_some()))
+            .with_last_caught_up_timestamp(timestamp(server.behind_for, server.zxid >= leader.zxid))
     };
     let states = |votes| ensemble.servers.iter().filter(|server| server.votes == votes).map(state).collect();
     PartitionData::default()

@@ -2,6 +2,7 @@
 //! ZooKeeper use the same formats.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
@@ -34,6 +35,10 @@ pub struct EnsembleServer {
     pub leads: bool,
     /// Its last applied zxid; `None` if it doesn't respond or isn't serving.
     pub zxid: Option<Zxid>,
+    /// For how long it has not responded to the leader; `None` if the leader doesn't report that.
+    pub silent_for: Option<Duration>,
+    /// For how long it has not been caught up with the leader; `None` if the leader doesn't report that.
+    pub behind_for: Option<Duration>,
 }
 
 impl Registry {
@@ -51,10 +56,16 @@ impl Registry {
             servers.push(EnsembleServer { id: id.unwrap_or_default(), ..standalone });
         }
         join_all(servers.iter_mut().map(|server| server.query_state(security))).await;
-        let epoch = match servers.iter().find(|server| server.leads) {
-            Some(leader) => leader.epoch(security).await,
-            None => None,
+        let Some(leader) = servers.iter().find(|server| server.leads) else {
+            return Ok(Ensemble { servers, epoch: None });
         };
+
+        let report = leader.query(security, "mntr").await;
+        let epoch = leader.epoch(&report);
+        for server in &mut servers {
+            server.silent_for = reported_time(&report, server.id, "silent");
+            server.behind_for = reported_time(&report, server.id, "behind");
+        }
         Ok(Ensemble { servers, epoch })
     }
 }
@@ -67,8 +78,9 @@ impl EnsembleServer {
             field(&response, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
     }
 
-    async fn epoch(&self, security: &RegistrySecurity) -> Option<i32> {
-        match field(&self.query(security, "mntr").await, "zk_loggos_ballot") {
+    /// The epoch of a leader whose response to `mntr` is `report`.
+    fn epoch(&self, report: &str) -> Option<i32> {
+        match field(report, "zk_loggos_ballot") {
             Some(ballot) => ballot.split('.').next()?.parse().ok(),
             None => i32::try_from(self.zxid?.raw() >> 32).ok(),
         }
@@ -79,6 +91,12 @@ impl EnsembleServer {
         let Some((host, port)) = &self.address else { return String::new() };
         security.four_letter_word(host, *port, word).await
     }
+}
+
+/// A server's time called `name` in the leader's response to `mntr`.
+fn reported_time(report: &str, server: i32, name: &str) -> Option<Duration> {
+    let millis = field(report, &format!("zk_loggos_server_{server}_{name}_ms"))?;
+    millis.parse().ok().map(Duration::from_millis)
 }
 
 /// The rest of the line that begins with `name`.

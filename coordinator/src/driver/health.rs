@@ -1,23 +1,37 @@
-//! The leader's report on its members, on its way to the other servers.
+//! The leader's report on its members: sent by the leader, and kept by the others for health checks.
 
 use std::time::{Duration, Instant};
 
-use super::replica::Replica;
-use crate::paxos::ballot::{Ballot, ServerId};
+use super::replica::{Replica, clocks};
+use crate::health::{EnsembleHealth, MemberHealth};
+use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Event;
-use crate::peer::notice::{EnsembleHealth, MemberHealth, Notice};
+use crate::peer::notice::Notice;
 
 /// The interval between the leader's reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// An older report says nothing about the present.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+struct Received {
+    ballot: Ballot,
+    at: Instant,
+    health: EnsembleHealth,
+}
 
 #[derive(Default)]
 pub(super) struct HealthReports {
     sent_at: Option<Instant>,
+    received: Option<Received>,
+    /// The current leader's ballot, and its commit index when this server began to follow it.
+    goal: (Ballot, Slot),
 }
 
 impl HealthReports {
     /// The report to send, if this server leads others and one is due.
     pub fn tick(&mut self, replica: &Replica) -> Option<Notice> {
+        self.goal = (replica.view.ballot, self.goal_slot(replica));
+
         let is_due = self.sent_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
         if !replica.view.leading || !is_due || replica.config().members.len() == 1 {
             return None;
@@ -25,6 +39,48 @@ impl HealthReports {
 
         self.sent_at = Some(Instant::now());
         Some(Notice::Health { ballot: replica.view.ballot.raw(), health: measure(replica) })
+    }
+
+    /// Keeps the report of the leader at `ballot`.
+    pub fn on_report(&mut self, ballot: Ballot, health: EnsembleHealth) {
+        if self.received.as_ref().is_none_or(|received| received.ballot <= ballot) {
+            self.received = Some(Received { ballot, at: Instant::now(), health });
+        }
+    }
+
+    /// The current leader's view, if it is known. The times include the report's age.
+    pub fn current(&self, replica: &Replica) -> Option<EnsembleHealth> {
+        if replica.view.leading {
+            return Some(measure(replica));
+        }
+
+        let received = self.received.as_ref()?;
+        let age = received.at.elapsed() + replica.engine.round_trip();
+        if received.ballot != replica.view.ballot || age > REPORT_AGE_MAX {
+            return None;
+        }
+
+        let mut health = received.health.clone();
+        for member in &mut health.members {
+            member.silent_ms = member.silent_ms.saturating_add(millis(age));
+            member.behind_ms = member.behind_ms.saturating_add(millis(age));
+        }
+        Some(health)
+    }
+
+    /// Whether this server has caught up with a leader. Its own progress counts too, because an older version
+    /// sends no report, and the first one may be about this server's previous process.
+    pub fn is_in_sync(&self, replica: &Replica) -> bool {
+        let has_reached_goal = replica.engine.status().chosen_upto >= self.goal_slot(replica);
+        let is_confirmed = self
+            .current(replica)
+            .is_none_or(|health| health.member(replica.identity.server.raw()).is_some_and(|own| own.in_sync));
+        replica.leaderless.is_none() && has_reached_goal && is_confirmed
+    }
+
+    fn goal_slot(&self, replica: &Replica) -> Slot {
+        let (ballot, slot) = self.goal;
+        if ballot == replica.view.ballot { slot } else { replica.engine.known_chosen() }
     }
 }
 
@@ -37,9 +93,19 @@ pub(super) fn silences(ballot: Ballot, health: &EnsembleHealth) -> Event {
 
 /// The members as this server sees them while it leads.
 fn measure(replica: &Replica) -> EnsembleHealth {
-    let silences = replica.engine.silences().into_iter();
-    let members = silences.map(|(id, silence)| MemberHealth { server: id.raw(), silent_ms: millis(silence) });
-    EnsembleHealth { members: members.collect() }
+    let now = clocks().at;
+    let members = replica.config().members.iter().filter_map(|member| {
+        let state = replica.engine.member_state(member, now)?;
+        Some(MemberHealth {
+            server: member.id.raw(),
+            votes: member.role.votes(),
+            in_sync: state.in_sync,
+            silent_ms: millis(state.silent_for),
+            behind_ms: millis(state.behind_for),
+            lag_slots: state.lag,
+        })
+    });
+    EnsembleHealth { members: members.collect(), reconfiguring: replica.engine.is_changing() }
 }
 
 fn millis(span: Duration) -> u64 {

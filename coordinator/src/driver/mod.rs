@@ -366,6 +366,7 @@ impl Driver {
             Notice::Health { ballot, health } => {
                 let ballot = Ballot::from_raw(ballot);
                 self.feed(health::silences(ballot, &health));
+                self.health.on_report(ballot, health);
             }
         }
     }

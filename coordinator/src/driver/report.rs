@@ -41,6 +41,8 @@ impl Driver {
                 report.chosen_upto = replica.engine.known_chosen().raw();
                 report.applied = replica.applied.raw();
                 report.lease_left = replica.lease_left();
+                report.members =
+                    self.health.current(replica).map(|health| health.members).unwrap_or_default();
                 report.voters = replica.config().voters().len();
                 report.following = self.following();
             }
@@ -79,6 +81,10 @@ impl Driver {
         // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.
         metrics::APPLIED_SLOT.set(applied.raw() as f64);
         metrics::ZXID.set(tree.zxid().raw() as f64);
+
+        let members = self.health.current(&self.replica).into_iter().flat_map(|health| health.members);
+        let out_of_sync = members.filter(|member| member.votes && !member.in_sync).count();
+        metrics::VOTERS_OUT_OF_SYNC.set(out_of_sync as f64);
     }
 
     /// Figures about the followers, if this server leads.

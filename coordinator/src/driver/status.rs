@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::Driver;
 use super::membership::role_name;
+use crate::health::EnsembleHealth;
 use crate::paxos::membership::{Member, Role};
 
 #[derive(Clone, Debug, Serialize)]
@@ -57,6 +58,10 @@ pub struct EnsembleStatus {
     /// Whether a change of members is in progress, so that the previous voters' majority is still needed. A
     /// witness can't tell.
     pub reconfiguring: bool,
+    /// Whether this server has a leader, and has caught up with it.
+    pub in_sync: bool,
+    /// The leader's view of the members; `None` without a leader, or under one of an older version.
+    pub health: Option<EnsembleHealth>,
 }
 
 impl Driver {
@@ -105,7 +110,11 @@ impl Driver {
             connections: self.clients.count(),
             sessions: replica.tree.session_count(),
             members: replica.config().members.iter().map(member).collect(),
-            reconfiguring: !self.storage.is_stateless() && replica.engine.is_changing(),
+            reconfiguring: !self.storage.is_stateless()
+                && !self.membership.is_retired()
+                && replica.engine.is_changing(),
+            in_sync: self.health.is_in_sync(replica),
+            health: self.health.current(replica),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::EnsembleHealth;
 use crate::paxos::ballot::{Incarnation, ServerId, Slot};
 use crate::paxos::event::Identity;
 use crate::paxos::message::{Envelope, Message};
@@ -23,20 +24,6 @@ pub(crate) enum Notice {
 pub(crate) struct PeerAddress {
     pub peer: String,
     pub bulk_port: u16,
-}
-
-/// The ensemble as its leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnsembleHealth {
-    pub members: Vec<MemberHealth>,
-}
-
-/// A member as the leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberHealth {
-    pub server: u16,
-    /// For how long it has not responded to this leader or its predecessors.
-    pub silent_ms: u64,
 }
 
 impl Notice {

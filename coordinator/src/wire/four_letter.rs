@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use loggos_protocol::zookeeper::code::op;
 
+use crate::health::MemberHealth;
+
 /// The version that clients parse. go-zookeeper fails unless the date has this form. The date is fixed, so
 /// that builds are reproducible.
 pub(crate) const VERSION: &str =
@@ -119,6 +121,8 @@ pub(crate) struct Report {
     /// The rest of a leader's lease.
     pub lease_left: Option<Duration>,
     pub voters: usize,
+    /// The leader's view of the members.
+    pub members: Vec<MemberHealth>,
     /// Only on a leader.
     pub following: Option<Following>,
 }
@@ -421,7 +425,14 @@ fn monitor(report: &Report) -> String {
             ]);
         }
     }
-    lines(pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}")))
+
+    let members = report.members.iter().flat_map(|MemberHealth { server, silent_ms, behind_ms, .. }| {
+        [
+            format!("zk_loggos_server_{server}_silent_ms\t{silent_ms}"),
+            format!("zk_loggos_server_{server}_behind_ms\t{behind_ms}"),
+        ]
+    });
+    lines(pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}")).chain(members))
 }
 
 fn environment() -> String {

@@ -142,3 +142,23 @@ fn the_leader_tells_why_a_learner_has_no_vote() {
     manual.run(Duration::from_secs(1));
     assert_eq!(reason(&manual), Some(NotPromoted::Spare));
 }
+
+#[test]
+fn a_member_that_lacks_a_single_slot_for_long_is_not_in_sync() {
+    let state = |ensemble: &Ensemble, server| {
+        let leader = ensemble.nodes[&id(2)].engine.as_ref().unwrap();
+        leader.member_state(&member(server, Role::Learner), ensemble.at).unwrap()
+    };
+    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    ensemble.start(id(4));
+    ensemble.until("it is in sync", |ensemble| state(ensemble, 4).in_sync);
+
+    ensemble.lost.insert("Chosen");
+    load(&mut ensemble, 1, Duration::from_secs(2));
+    assert_eq!(state(&ensemble, 4).lag, Some(1));
+    assert_eq!([1, 2, 3, 4].map(|server| state(&ensemble, server).in_sync), [false, true, true, false]);
+    assert!(state(&ensemble, 1).silent_for > Duration::from_secs(1));
+
+    ensemble.heal();
+    ensemble.until("it is in sync again", |ensemble| state(ensemble, 4).in_sync);
+}

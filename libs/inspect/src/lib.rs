@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
-//! | `topics`, `groups`, `shares`, `brokers`, `tier`, `overview` | collect the models |
+//! | `topics`, `groups`, `shares`, `brokers`, `tier`, `quorum`, `overview` | collect the models |
 //! | `probes` | the records and transactions at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
@@ -21,6 +21,7 @@ mod overview;
 pub mod placement;
 mod previews;
 mod probes;
+mod quorum;
 pub mod reassignment;
 pub mod reset;
 mod shares;

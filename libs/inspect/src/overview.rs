@@ -14,7 +14,7 @@ use crate::model::finding::{Finding, Fix, Severity};
 use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
 use crate::model::humanize::some_of;
-use crate::model::stuck;
+use crate::model::{quorum, stuck};
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -23,8 +23,13 @@ impl Inspector {
     #[boxed]
     pub async fn overview(&self) -> Overview {
         let problems = TierQuery::default();
-        let (brokers, groups, min_isr, tiering) =
-            tokio::join!(self.brokers(), self.groups(Scope::All), self.min_isr(), self.tiering(&problems));
+        let (brokers, groups, min_isr, tiering, voters) = tokio::join!(
+            self.brokers(),
+            self.groups(Scope::All),
+            self.min_isr(),
+            self.tiering(&problems),
+            self.voters()
+        );
         let responding = self.responsive.keys().copied().collect();
         let mut findings =
             Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
@@ -34,6 +39,7 @@ impl Inspector {
         ));
         findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
         findings.extend(health::replication_findings(&self.metadata, &min_isr));
+        findings.extend(voters.as_deref().and_then(quorum::voter_finding));
         findings.extend(tiering.findings(self.now));
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
@@ -59,6 +65,7 @@ impl Inspector {
                 .sum(),
             lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
             brokers,
+            voters,
         }
     }
 

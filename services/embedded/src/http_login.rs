@@ -110,7 +110,7 @@ impl Route {
     fn of(request: &Request) -> Self {
         let path = request.uri().path();
         match (path, path.split('/').nth(1)) {
-            ("/healthz" | "/readyz" | "/readyz/in-sync", _) => Self::Probe,
+            ("/healthz" | "/readyz" | "/readyz/in-sync" | "/readyz/can-stop", _) => Self::Probe,
             ("/" | "/favicon.ico", _) => Self::Index,
             (_, Some("ui" | "api")) => Self::AsCaller,
             (_, Some(first)) if api::serves(first) => Self::AsCaller,

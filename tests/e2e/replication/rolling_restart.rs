@@ -1,4 +1,4 @@
-//! Restarts that wait only for `/readyz/in-sync`.
+//! Restarts that wait only for `/readyz/in-sync` or `/readyz/can-stop`.
 
 use loggos_harness::combined::cluster;
 use loggos_harness::{Server, eventually, http_get, loggos, loggos_ok};
@@ -58,4 +58,33 @@ fn a_restarted_server_is_ready_for_the_next_restart_once_it_is_in_sync() {
     let logs = [servers[0].spawn(), servers[1].spawn()];
     servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
     servers[..2].iter().for_each(await_sync);
+}
+
+#[test]
+fn a_server_can_stop_only_while_the_quorum_and_the_partitions_can_spare_it() {
+    let dir = TempDir::with_prefix("loggos-can-stop-").expect("a directory");
+    let mut servers = cluster(&dir, &["--session-timeout-ms", "6000"]);
+    servers.iter().for_each(await_sync);
+    let bootstrap = servers[0].bootstrap();
+    let http = servers[0].addresses().http.to_string();
+    let can_stop = || loggos(&["health", "--can-stop", "--http", &http, "--timeout-ms", "20000"]);
+    loggos_ok(&["topic", "create", "orders", "--bootstrap", &bootstrap]);
+    eventually("the others can do without it", || can_stop().status.success());
+
+    // No timeout has to pass first.
+    servers[2].kill();
+    assert_eq!(can_stop().status.code(), Some(1));
+    eventually("it names what would stop", || {
+        let message = String::from_utf8(can_stop().stderr).expect("text");
+        message.contains("would lose its quorum") && message.contains("orders-0")
+    });
+    eventually("the members show the silent voter", || {
+        loggos_ok(&["coordinator", "members", "--http", &http]).contains("silent for")
+    });
+    eventually("the overview has a finding", || {
+        http_get(servers[0].addresses().http, "/api/now").1.contains("voter_out_of_sync")
+    });
+
+    servers[2].restart();
+    eventually("it can stop again", || can_stop().status.success());
 }

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
+use loggos_coordinator::MemberHealth;
 use serde_json::Value;
 
 use crate::Failure;
@@ -15,7 +16,7 @@ use crate::json::{self, Shown};
 pub enum Command {
     /// Print the state of the server and its ensemble: the leader, the progress
     Status(Shown<Server>),
-    /// Print the ensemble's members, with their roles and addresses
+    /// Print the ensemble's members, with their roles, addresses and health
     Members(Shown<Server>),
     /// Make servers that have joined (with --join) additional voters; one that was started with --witness
     /// becomes a witness
@@ -71,7 +72,8 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             if json { json::print(&status) } else { print(&show_status(&status)) }
         }
         Command::Members(Shown { options: server, json }) => {
-            let status = call(&server, "GET", "status").await?;
+            let mut status = call(&server, "GET", "status").await?;
+            add_health(&mut status);
             if json { json::print(&status["members"]) } else { print(&show_members(&status)) }
         }
         Command::Add(change) => {
@@ -199,21 +201,44 @@ fn show_status(status: &Value) -> String {
     shown
 }
 
+/// Gives each member its part of the leader's report; null if there is none.
+fn add_health(status: &mut Value) {
+    let reports = status["health"]["members"].as_array().cloned().unwrap_or_default();
+    let members = status.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten();
+    for member in members.filter_map(Value::as_object_mut) {
+        let report = reports.iter().find(|report| report.get("server") == member.get("server"));
+        member.insert("health".to_owned(), report.cloned().unwrap_or_default());
+    }
+}
+
+fn show_health(report: &Value) -> String {
+    let health = serde_json::from_value::<MemberHealth>(report.clone());
+    health.map_or_else(|_| "unknown".to_owned(), |health| health.to_string())
+}
+
 fn show_members(status: &Value) -> String {
     let zones = members(status).any(|member| member["zone"] != "");
     let zone = |text: &str| if zones { format!("{text:<12}") } else { String::new() };
-    let mut shown =
-        format!("{:<8}{:<10}{:<8}{}{:<28}clients\n", "server", "role", "leads", zone("zone"), "peer");
+    let mut shown = format!(
+        "{:<8}{:<10}{:<8}{}{:<28}{:<27} health\n",
+        "server",
+        "role",
+        "leads",
+        zone("zone"),
+        "peer",
+        "clients"
+    );
     for member in members(status) {
         let leads = if member["leader"] == true { "yes" } else { "" };
         let _ = writeln!(
             shown,
-            "{:<8}{:<10}{leads:<8}{}{:<28}{}",
+            "{:<8}{:<10}{leads:<8}{}{:<28}{:<27} {}",
             text(&member["server"]),
             text(&member["role"]),
             zone(&text(&member["zone"])),
             text(&member["peer"]),
             text(&member["client"]),
+            show_health(&member["health"]),
         );
     }
     shown

@@ -27,6 +27,10 @@ pub struct Options {
     #[arg(long, conflicts_with = "live")]
     in_sync: bool,
 
+    /// Check that stopping this server now keeps the quorum and every partition's min.insync.replicas
+    #[arg(long, conflicts_with_all = ["live", "in_sync"])]
+    can_stop: bool,
+
     /// How long to wait for the response, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
@@ -41,6 +45,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         let path = match options {
             Options { live: true, .. } => "/healthz",
             Options { in_sync: true, .. } => "/readyz/in-sync",
+            Options { can_stop: true, .. } => "/readyz/can-stop",
             _ => "/readyz",
         };
         http::send(socket.into(), http::Request::get(path)).await.map_err(|error| match error {

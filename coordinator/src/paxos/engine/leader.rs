@@ -36,8 +36,12 @@ pub(super) struct Progress {
     goal: Option<(Slot, Moment)>,
     /// Whether it reached its last goal in time. Under load, a learner always lacks the newest slots.
     pub keeps_pace: bool,
+    /// The time of its first acknowledgement.
+    pub first_heard: Moment,
     /// The time of its last acknowledgement.
     pub heard: Moment,
+    /// The time of its last acknowledgement at which it had caught up.
+    pub caught_up_at: Option<Moment>,
 }
 
 impl Progress {
@@ -50,6 +54,9 @@ impl Progress {
         if goal.is_none_or(|(slot, _)| slot <= self.applied) {
             self.keeps_pace = goal.is_some();
             self.goal = Some((chosen_upto, now.after(options.election_max)));
+        }
+        if self.lag == 0 || self.keeps_pace {
+            self.caught_up_at = Some(now);
         }
     }
 }
@@ -374,7 +381,8 @@ impl Engine {
         leading.leader_lease.acknowledge(from, ack.round, step.at());
         let confirmed = confirmed(&leading.leader_lease);
         leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
-        let progress = leading.members.entry(from).or_default();
+        let progress =
+            leading.members.entry(from).or_insert(Progress { first_heard: step.at(), ..Progress::default() });
         progress.update(&ack, self.learner.chosen_upto(), step.at(), &self.options);
         self.silences.end(from);
         if confirmed > before {

@@ -13,6 +13,7 @@
 //! | `transfer` | leadership transfer |
 //! | `reconfiguration` | membership changes |
 //! | `promotion` | automatic membership changes, and why a member has no vote |
+//! | `member_state` | each member's lag and silence, for health checks |
 //! | `read_barrier` | linearizable reads, by lease or read index |
 //! | `keep_alive` | session keep-alives on their way to the leader |
 //! | `restart` | acceptor and learner rebuilt from the ledger |
@@ -32,6 +33,7 @@ mod election;
 mod follower;
 mod keep_alive;
 mod leader;
+mod member_state;
 mod outputs;
 mod prepare;
 mod promotion;
@@ -52,6 +54,7 @@ use self::catch_up::Fetch;
 use self::election::Candidacy;
 use self::keep_alive::Touches;
 use self::leader::Leadership;
+pub use self::member_state::MemberState;
 pub use self::promotion::NotPromoted;
 use self::read_barrier::FollowerReads;
 use self::repair::Repair;

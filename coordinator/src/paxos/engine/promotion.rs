@@ -54,7 +54,7 @@ impl Engine {
         spares.filter_map(|member| Some((member.id, reason(member.id)?))).collect()
     }
 
-    /// For how long each member has not responded. A leader's driver reports this to the other members.
+    /// For how long each member has not responded.
     pub fn silences(&self) -> BTreeMap<ServerId, Duration> {
         let members = self.configs.latest().1.members.iter();
         members.map(|member| (member.id, self.silences.of(member.id))).collect()

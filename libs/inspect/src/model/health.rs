@@ -13,6 +13,7 @@ use super::finding::Severity::{Critical, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{GroupSummary, Outage};
 use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
+use super::quorum::Voter;
 
 /// A fuller disk is a warning.
 const DISK_WARNING_PERCENT: i64 = 90;
@@ -32,6 +33,8 @@ pub struct Overview {
     /// Groups that stand still, and may or may not be stuck.
     pub unsure: Vec<Finding>,
     pub brokers: Vec<BrokerSummary>,
+    /// The voters of the ensemble.
+    pub voters: Option<Vec<Voter>>,
     pub topics: usize,
     pub partitions: usize,
     pub groups: Option<usize>,

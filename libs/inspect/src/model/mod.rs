@@ -8,6 +8,7 @@
 //! | `share` | the same for share groups |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
+//! | `quorum` | the ensemble's voters, and their problems |
 //! | `difference` | the lines by which two versions of a schema differ |
 //! | `humanize` | numbers, sizes and times as text |
 
@@ -21,6 +22,7 @@ pub mod humanize;
 pub mod impact;
 pub mod moves;
 pub mod progress;
+pub mod quorum;
 pub mod share;
 pub mod stuck;
 pub mod tier;

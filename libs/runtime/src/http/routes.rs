@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,11 +32,12 @@ use super::origin_check::{self, Names};
 /// How often histogram samples are moved into their buckets, so that they stay bounded without scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// The routes that `/` lists for every process.
-const PAGES: [(&str, &str); 4] = [
+const PAGES: [(&str, &str); 5] = [
     ("/metrics", "numbers for Prometheus"),
     ("/healthz", "whether the process is alive"),
     ("/readyz", "whether it serves its clients, and what is wrong"),
     ("/readyz/in-sync", "whether it has also caught up, so that a rolling restart may go on"),
+    ("/readyz/can-stop", "whether the quorum and all partitions can spare it now"),
 ];
 
 /// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
@@ -63,6 +65,8 @@ impl NotReady {
 }
 
 type Condition = Box<dyn Fn() -> Option<NotReady> + Send + Sync>;
+/// Finds all that would stop with this server.
+type StopCheck = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<NotReady>> + Send>> + Send + Sync>;
 
 /// Whether the process is ready. The roles set it, `/readyz` shows it.
 #[derive(Clone)]
@@ -71,6 +75,8 @@ pub struct Readiness {
     why: Arc<Mutex<&'static str>>,
     condition: Slot<Condition>,
     behind: Arc<Mutex<Option<NotReady>>>,
+    /// Requests take turns, because they need no login and the check connects to other servers.
+    stop_check: Slot<tokio::sync::Mutex<StopCheck>>,
 }
 
 impl Readiness {
@@ -96,6 +102,16 @@ impl Readiness {
         *self.behind.lock() = behind;
     }
 
+    /// Sets the check of `/readyz/can-stop`.
+    pub fn set_stop_check(&self, check: StopCheck) {
+        self.stop_check.set(tokio::sync::Mutex::new(check));
+    }
+
+    /// Drops the check of `/readyz/can-stop`, and whatever it holds.
+    pub fn clear_stop_check(&self) {
+        self.stop_check.0.lock().take();
+    }
+
     fn get(&self) -> &'static str {
         *self.why.lock()
     }
@@ -103,7 +119,12 @@ impl Readiness {
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self { why: Arc::new(Mutex::new("starting")), condition: Slot::default(), behind: Arc::default() }
+        Self {
+            why: Arc::new(Mutex::new("starting")),
+            condition: Slot::default(),
+            behind: Arc::default(),
+            stop_check: Slot::default(),
+        }
     }
 }
 
@@ -321,6 +342,7 @@ async fn serve_until(
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(show_readiness))
         .route("/readyz/in-sync", get(show_sync))
+        .route("/readyz/can-stop", get(show_can_stop))
         .fallback(route_of_role)
         .layer(from_fn_with_state(Arc::clone(&shared.guard), check))
         .with_state(shared)
@@ -453,6 +475,27 @@ async fn show_sync(State(shared): State<Shared>, request: Request) -> (StatusCod
         ((StatusCode::OK, _), Some(why)) => not_ready(&why),
         (response, _) => response,
     }
+}
+
+async fn show_can_stop(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {
+    let shows_details = shared.guard.shows_details(request.extensions());
+    let obstacles = match (shared.ready.get(), shared.ready.stop_check.get()) {
+        ("", Some(check)) => {
+            let turn = check.lock().await;
+            turn().await
+        }
+        ("", None) => vec![NotReady::because("the effect is unknown while no server runs in this process")],
+        // Its view of the cluster may be outdated.
+        (why, _) => {
+            vec![NotReady::because(&format!("the effect is unknown while the server is not ready: {why}"))]
+        }
+    };
+
+    if obstacles.is_empty() {
+        return (StatusCode::OK, "can stop\n".to_owned());
+    }
+    let reasons: Vec<String> = obstacles.iter().map(|obstacle| obstacle.text(shows_details)).collect();
+    (StatusCode::SERVICE_UNAVAILABLE, format!("can't stop: {}\n", reasons.join("; ")))
 }
 
 async fn show_readiness(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {

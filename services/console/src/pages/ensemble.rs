@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures::future::join_all;
-use loggos_coordinator::EnsembleStatus;
+use loggos_coordinator::{EnsembleStatus, MemberHealth};
 use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
 use loggos_registry::Znode;
@@ -38,6 +38,8 @@ struct Server {
     address: String,
     /// The lines of its response to `srvr`.
     report: Option<BTreeMap<String, String>>,
+    /// The leader's view of it.
+    health: Option<MemberHealth>,
 }
 
 impl Server {
@@ -77,6 +79,7 @@ fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server>
             role: Some(one.role),
             address: one.client.clone(),
             report: None,
+            health: status.health.as_ref().and_then(|health| health.member(one.server)).cloned(),
         })
         .collect()
 }
@@ -114,6 +117,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         Text("Address"),
         Text("Role"),
         Text("Mode"),
+        Text("Health"),
         Number("Zxid"),
         Number("Nodes"),
         Number("Connections"),
@@ -164,6 +168,12 @@ fn row(request: &Request, server: &Server, leader: Option<u16>) -> Markup {
             td { (known(server.role)) }
             td {
                 @if server.is_down() { (badge(Severity::Critical, "down")) } @else { (server.reported("Mode")) }
+            }
+            td {
+                @match &server.health {
+                    Some(health) if !health.in_sync => { (badge(Severity::Warning, &health.to_string())) }
+                    health => { (known(health.as_ref())) }
+                }
             }
             @for name in ["Zxid", "Node count", "Connections"] { td.n { (server.reported(name)) } }
             td {

@@ -7,15 +7,11 @@ use loggos_client::admin::ConfigOwner;
 use loggos_inspect::model::config;
 use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, some_of};
-use loggos_inspect::{Inspector, Severity, wire_text};
+use loggos_inspect::{Inspector, Severity};
 use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
-use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
-use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
-use loggos_protocol::kafka::messages::{
-    DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
-};
+use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
 use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_registry::clock;
 use loggos_runtime::exit::Failure;
@@ -86,9 +82,11 @@ impl Survey {
                     .insert(id, config::changed(&inspector.all_configs(ConfigOwner::Broker(id)).await));
                 clock_skews_ms.extend(clock_skew_ms(inspector, id).await.map(|skew| (id, skew)));
             }
-            let (topics, voters) = (topics(inspector).await, voters(inspector).await);
+            let topics = topics(inspector).await;
+            let overview = inspector.overview().await;
+            let voters = overview.voters.as_ref().map(Vec::len);
             Ok(Self {
-                overview: inspector.overview().await,
+                overview,
                 clock_skews_ms,
                 unconfirmed_clocks,
                 broker_configs,
@@ -205,7 +203,11 @@ impl Survey {
         checks.extend(self.voters.map(|voters| {
             Check::ok(
                 "voters",
-                format!("the quorum has {}, and needs {}", count(voters, "voter"), voters / 2 + 1),
+                format!(
+                    "the ensemble is configured with {}, and needs {}",
+                    count(voters, "voter"),
+                    voters / 2 + 1
+                ),
             )
             .warn_if(
                 voters % 2 == 0,
@@ -301,14 +303,4 @@ async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {
         }
     }
     topics
-}
-
-async fn voters(inspector: &Inspector) -> Option<usize> {
-    let log = TopicData::default()
-        .with_topic_name(wire_text(METADATA_TOPIC))
-        .with_partitions(vec![PartitionData::default()]);
-    let response = inspector
-        .send(inspector.any_broker(), &DescribeQuorumRequest::default().with_topics(vec![log]))
-        .await?;
-    Some(response.topics.first()?.partitions.first()?.current_voters.len()).filter(|voters| *voters > 0)
 }

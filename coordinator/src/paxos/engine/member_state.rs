@@ -1,0 +1,50 @@
+//! The leader's view of each member, from which all health checks derive.
+
+use std::time::Duration;
+
+use super::{Engine, Phase};
+use crate::paxos::membership::Member;
+use crate::paxos::moment::Moment;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberState {
+    /// For how long it has not responded to this leader or its predecessors.
+    pub silent_for: Duration,
+    /// For how long it has not been known to have caught up.
+    pub behind_for: Duration,
+    /// The chosen slots that it lacks; `None` if it holds no state, or has not responded to this leader.
+    pub lag: Option<u64>,
+    /// Whether it has responded and been caught up within an election timeout. A lag in slots can't tell
+    /// that, because a slot may hold a byte or a megabyte.
+    pub in_sync: bool,
+}
+
+impl Engine {
+    /// The state of `member`; `None` unless this server leads.
+    pub fn member_state(&self, member: &Member, now: Moment) -> Option<MemberState> {
+        let Phase::Leader(leading) = &self.state else { return None };
+        if member.id == self.identity.server {
+            return Some(MemberState {
+                silent_for: Duration::ZERO,
+                behind_for: Duration::ZERO,
+                lag: Some(0),
+                in_sync: true,
+            });
+        }
+
+        let Some(progress) = leading.members.get(&member.id) else {
+            let silent_for = self.silences.of(member.id);
+            return Some(MemberState { silent_for, behind_for: silent_for, lag: None, in_sync: false });
+        };
+
+        let holds_state = member.role.holds_state();
+        let caught_up_at = if holds_state { progress.caught_up_at } else { Some(progress.heard) };
+        let behind_for = now.since(caught_up_at.unwrap_or(progress.first_heard));
+        Some(MemberState {
+            silent_for: now.since(progress.heard),
+            behind_for,
+            lag: holds_state.then(|| self.learner.chosen_upto().since(progress.applied)),
+            in_sync: caught_up_at.is_some() && behind_for < self.options.election_max,
+        })
+    }
+}

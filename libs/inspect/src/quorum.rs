@@ -1,0 +1,41 @@
+//! Collects the voters of the ensemble, by DescribeQuorum.
+
+use std::time::Duration;
+
+use loggos_protocol::internal::METADATA_TOPIC;
+use loggos_protocol::kafka::messages::DescribeQuorumRequest;
+use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
+
+use crate::inspector::{Inspector, wire_text};
+use crate::model::quorum::Voter;
+
+/// Longer than the broker waits for a coordination server that does not respond.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Inspector {
+    /// The voters; `None` without a leader, or if the cluster doesn't describe them to this user.
+    pub(super) async fn voters(&self) -> Option<Vec<Voter>> {
+        // A broker without a quorum would respond only at its timeout.
+        let cut_off = self.cut_off();
+        let broker = self.responsive.keys().find(|id| !cut_off.contains(id))?;
+        let log = TopicData::default()
+            .with_topic_name(wire_text(METADATA_TOPIC))
+            .with_partitions(vec![PartitionData::default()]);
+        let request = DescribeQuorumRequest::default().with_topics(vec![log]);
+        // A failure is not noted as missing, because a Kafka on ZooKeeper has no such request.
+        let response = self.admin.broker(*broker).with_timeout(TIMEOUT).call(&request).await.ok()?;
+
+        let quorum = response.topics.first()?.partitions.first()?;
+        let leader = quorum.current_voters.iter().find(|voter| voter.replica_id == quorum.leader_id)?;
+        // The leader's own timestamp is the present, on the same clock as the others.
+        let age = |timestamp: i64| {
+            (timestamp >= 0).then(|| leader.last_caught_up_timestamp.saturating_sub(timestamp))
+        };
+        let voters = quorum.current_voters.iter().map(|voter| Voter {
+            server: voter.replica_id.0,
+            silent_ms: age(voter.last_fetch_timestamp),
+            behind_ms: age(voter.last_caught_up_timestamp),
+        });
+        Some(voters.collect())
+    }
+}
