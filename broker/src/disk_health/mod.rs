@@ -67,7 +67,9 @@ pub fn departures(
         };
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.isr.contains(&me)) {
             let can_take_over = |broker: BrokerId| {
-                broker != me && view.is_online(broker, topic.id, *id) && (!is_hung || has_healthy_disk(broker))
+                broker != me
+                    && view.is_online(broker, topic.id, *id)
+                    && (!is_hung || has_healthy_disk(broker))
             };
             if partition.isr.iter().filter(|broker| can_take_over(**broker)).count() >= needed(partition) {
                 let elected = election::leave(partition, me, can_take_over);

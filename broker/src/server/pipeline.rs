@@ -212,7 +212,8 @@ impl Reader<'_, '_> {
             progress = holding(key, progress, permit);
         }
         self.window.push(InFlight { progress, stats }, slot);
-        if key == ApiKey::Produce && self.connection.producer_order.is_full(|| self.context.table.all().len()) {
+        if key == ApiKey::Produce && self.connection.producer_order.is_full(|| self.context.table.all().len())
+        {
             return Err(End::Quiet("too many refused batches await their retry".to_owned()));
         }
         Ok(true)

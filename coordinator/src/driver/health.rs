@@ -72,9 +72,10 @@ impl HealthReports {
     /// sends no report, and the first one may be about this server's previous process.
     pub fn is_in_sync(&self, replica: &Replica) -> bool {
         let has_reached_goal = replica.engine.status().chosen_upto >= self.goal_slot(replica);
-        let is_confirmed = self
-            .current(replica)
-            .is_none_or(|health| health.member(replica.identity.server.raw()).is_some_and(|own| own.in_sync));
+        // A distant learner always trails the voters, and no quorum waits for it.
+        let is_confirmed = self.current(replica).is_none_or(|health| {
+            health.member(replica.identity.server.raw()).is_some_and(|own| own.in_sync || !own.votes)
+        });
         replica.leaderless.is_none() && has_reached_goal && is_confirmed
     }
 

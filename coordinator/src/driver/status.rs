@@ -110,9 +110,10 @@ impl Driver {
             connections: self.clients.count(),
             sessions: replica.tree.session_count(),
             members: replica.config().members.iter().map(member).collect(),
-            reconfiguring: !self.storage.is_stateless()
-                && !self.membership.is_retired()
-                && replica.engine.is_changing(),
+            // Only its retirement shows a removed server that the others have a leader without it.
+            reconfiguring: !self.membership.is_retired()
+                && (self.membership.is_removed()
+                    || (!self.storage.is_stateless() && replica.engine.is_changing())),
             in_sync: self.health.is_in_sync(replica),
             health: self.health.current(replica),
         }

@@ -93,7 +93,12 @@ impl SendQueue {
 
     /// For how long no forwarded command can have been lost.
     pub fn lossless_for(&self) -> Duration {
-        self.state.lock().lost_commands_at.map_or(Duration::MAX, |at| at.elapsed())
+        let state = self.state.lock();
+        if state.is_taken {
+            // Copies would overflow a link that is backed up, and so cause the next loss.
+            return Duration::MAX;
+        }
+        state.lost_commands_at.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Writes as much of the queue as the socket takes.

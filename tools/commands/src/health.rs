@@ -57,6 +57,11 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     };
     let timeout = Duration::from_millis(options.timeout_ms);
     let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| failed(&elapsed))??;
+    if options.can_stop && response.status == 404 {
+        return Err(Failure::Failed(
+            "this server's version has no --can-stop; check --in-sync on all the others".to_owned(),
+        ));
+    }
     if response.status != 200 {
         return Err(Failure::Failed(response.body.trim_end().to_owned()));
     }

@@ -420,6 +420,10 @@ impl Engine {
             Admission::NewIncarnation => self.on_peer_restart(step, from),
         }
         self.responsive.insert(from);
+        if !self.is_leader() {
+            // A leader of 0.3.0 sends no reports, so nothing else would end an old silence.
+            self.silences.end(from);
+        }
         let addressed = envelope.to_incarnation == self.identity.incarnation;
         match envelope.message {
             Message::Canvass { ballot, chosen_upto } => self.on_canvass(step, from, ballot, chosen_upto),
