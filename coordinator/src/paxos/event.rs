@@ -291,7 +291,8 @@ pub struct Options {
     pub window: u64,
     /// With this many bytes in flight, no further slot is proposed.
     pub window_bytes: usize,
-    /// A membership governs this many slots after the one in which it is chosen.
+    /// A membership governs this many slots after the one in which it is chosen. Stored ledgers are replayed
+    /// with it, so only tests may change it.
     pub alpha: u64,
     /// The most entries in a batch.
     pub batch_entries: usize,

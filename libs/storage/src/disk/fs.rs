@@ -225,7 +225,7 @@ impl FsFile {
     /// does, including those that were just released from a reserve for another write.
     fn lacks_space_for(&self, position: u64, len: u64) -> bool {
         let Ok(file_system) = rustix::fs::fstatfs(&self.0) else { return false };
-        if ![EXT4, XFS].contains(&(file_system.f_type as i64)) {
+        if ![EXT4, XFS].contains(&(file_system.f_type as _)) {
             return false;
         }
 
