@@ -50,7 +50,7 @@ pub enum Bug {
 
 const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 0),
+    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 68),
     (Bug::KeepsEpochAfterRestart, Invariant::OneLeaderPerEpoch, 0),
     (Bug::ElectsUncleanly, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::TrustsAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
@@ -60,9 +60,9 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::IgnoresMinInSync, Invariant::AcknowledgedByMinInSync, 12),
     (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 13),
     (Bug::IgnoresFollowersWithoutLease, Invariant::WritesContinue, 13),
-    (Bug::StaysWithSickDisk, Invariant::WritesContinue, 6),
+    (Bug::StaysWithSickDisk, Invariant::WritesContinue, 26),
     (Bug::TrustsCorruptLogs, Invariant::ClusterHeals, 15),
-    (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 584),
+    (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 260),
     (Bug::CountsSentRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::ReportsUnflushedRecords, Invariant::AcknowledgedByMinInSync, 32),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 1_000_000_001),
@@ -71,12 +71,12 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
 const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::EvictsBeforeCommit, Invariant::OnlyTieredIsEvicted, 10_000_000_008),
     (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_030),
-    (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_026),
-    (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_003),
+    (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_044),
+    (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_021),
     (Bug::ForgetsEvictedProducers, Invariant::RetriesAreRecognised, 10_000_000_090),
     (Bug::ServesColdAborted, Invariant::OnlyCommittedIsVisible, 10_000_000_009),
     (Bug::ExpiresEarly, Invariant::OnlyDueRecordsExpire, 10_000_000_069),
-    (Bug::DeletesOnlyLocally, Invariant::LogStartFollowsDeletions, 10_000_000_049),
+    (Bug::DeletesOnlyLocally, Invariant::LogStartFollowsDeletions, 10_000_000_067),
     (Bug::UploadsWithoutTimeout, Invariant::ClusterHeals, 10_000_000_003),
     (Bug::CollectsRunningUploads, Invariant::ReachableObjectsExist, 10_000_000_003),
     (Bug::CollectsKeptSnapshots, Invariant::ReachableObjectsExist, 10_000_000_003),
@@ -84,7 +84,7 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ReadsTransactionsAfterTails, Invariant::RestoreIsExact, 10_000_000_003),
     (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
     (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
-    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_122),
+    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_008),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 20_000_000_018),
 ];
 

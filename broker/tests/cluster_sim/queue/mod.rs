@@ -154,7 +154,7 @@ fn expired_records_stay_finished_under_a_leader_that_still_has_them() {
 #[test]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
-        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 12),
+        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 24),
         (Bug::NeverSweeps, Invariant::QueueSettles, 1),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
         (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
