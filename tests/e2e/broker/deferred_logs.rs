@@ -1,6 +1,7 @@
 //! A start with thousands of logs serves before it has recovered them all.
 
 use std::fs;
+use std::path::PathBuf;
 
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::{Client, name};
@@ -24,8 +25,30 @@ fn leader_and_offline(server: &Server, topic: &str) -> (i32, Vec<i32>) {
     (partition.leader_id.0, partition.offline_replicas.iter().map(|broker| broker.0).collect())
 }
 
+/// A stopped broker's replica whose directory is replaced by a file.
+struct BrokenLog {
+    path: PathBuf,
+    moved_to: PathBuf,
+}
+
+impl BrokenLog {
+    fn new(server: &Server, replica: &str) -> Self {
+        let path = server.data_dir().join("broker").join(replica);
+        let moved_to = server.data_dir().join(format!("{replica}.moved"));
+        fs::rename(&path, &moved_to).expect("a replica's directory");
+        fs::write(&path, "not a directory").expect("a file");
+        Self { path, moved_to }
+    }
+
+    fn restore(self) {
+        // A rename can't replace a file by a directory.
+        fs::remove_file(&self.path).expect("a file");
+        fs::rename(&self.moved_to, &self.path).expect("the directory returns");
+    }
+}
+
 #[test]
-fn a_log_that_stays_deferred_is_offline_and_another_replica_leads() {
+fn a_log_that_stays_deferred_is_offline_unless_it_must_stay_a_candidate() {
     let (mut first, mut second) = Server::pair(&STEADY);
     let brokers = Brokers::new(&first.bootstrap());
     for (topic, replicas) in [("single", &[1][..]), ("copied", &[1, 2])] {
@@ -36,25 +59,24 @@ fn a_log_that_stays_deferred_is_offline_and_another_replica_leads() {
     second.stop();
     brokers.create("wide", PARTITIONS, 1, &[]);
     first.stop();
-    let data = first.data_dir().to_owned();
-    let logs = ["single-0", "copied-0"].map(|log| (data.join("broker").join(log), data.join(log)));
-    for (log, away) in &logs {
-        fs::rename(log, away).expect("a replica's directory");
-        fs::write(log, "not a directory").expect("a file");
-    }
+    let single = BrokenLog::new(&first, "single-0");
+    let copied = BrokenLog::new(&first, "copied-0");
+
+    // Nobody leads `copied`, and this log may be its only complete one.
+    let log = first.spawn();
+    eventually("the start is refused", || first.has_ended().is_some());
+    assert!(log.join().expect("its log").contains("copied-0"));
+    copied.restore();
 
     first.restart();
     second.restart();
     for server in [&first, &second] {
         eventually("nobody leads", || leader_and_offline(server, "single") == (-1, vec![1]));
-        eventually("the other replica leads", || leader_and_offline(server, "copied") == (2, vec![1]));
     }
     let (_, failed) = failed_checks(&second, "name");
     assert!(failed.iter().any(|check| check == "no_leader"), "{failed:?}");
 
-    for (log, away) in &logs {
-        fs::remove_file(log).and_then(|()| fs::rename(away, log)).expect("the directory returns");
-    }
+    single.restore();
     for topic in ["single", "copied"] {
         eventually("the replica is online", || leader_and_offline(&second, topic).1.is_empty());
         assert_eq!(brokers.produce(topic, 0, &batch_of(["after"])), 1);
@@ -70,9 +92,7 @@ fn a_log_that_cannot_be_recovered_holds_back_no_other_and_is_served_once_it_can(
         brokers.produce("wide", partition, &batch_of(["before"]));
     }
     server.stop();
-    let (log, away) = (server.data_dir().join("broker/wide-7"), server.data_dir().join("away"));
-    fs::rename(&log, &away).expect("a replica's directory");
-    fs::write(&log, "not a directory").expect("a file");
+    let broken = BrokenLog::new(&server, "wide-7");
 
     server.restart();
     server.logs(&["can't recover some logs", "wide-7"]);
@@ -82,7 +102,7 @@ fn a_log_that_cannot_be_recovered_holds_back_no_other_and_is_served_once_it_can(
     server.kill();
     server.restart();
     server.stop();
-    fs::remove_file(&log).and_then(|()| fs::rename(&away, &log)).expect("the directory returns");
+    broken.restore();
     server.restart();
     eventually("all logs are recovered", || is_in_sync(&server));
     assert_eq!([0, 7, PARTITIONS - 1].map(|partition| brokers.read("wide", partition).len()), [1, 1, 2]);
@@ -121,7 +141,7 @@ fn a_new_topic_waits_for_the_path_of_a_log_that_cannot_be_recovered() {
 fn a_deferred_follower_that_lost_a_segment_is_repaired_and_a_deleted_topic_is_set_aside() {
     let (first, mut second) = Server::pair(&STEADY);
     let brokers = Brokers::new(&first.bootstrap());
-    for topic in ["kept", "deleted"] {
+    for topic in ["kept", "deleted", "broken"] {
         Client::connect(&first).create(topic, &[1, 2], &[("min.insync.replicas", "1")]);
         brokers.produce(topic, 0, &batch_of(["record"]));
     }
@@ -132,8 +152,11 @@ fn a_deferred_follower_that_lost_a_segment_is_repaired_and_a_deleted_topic_is_se
     let stored = fs::read(&segment).expect("a segment");
     fs::remove_file(&segment).expect("a segment");
     loggos_ok(&["topic", "delete", "deleted", "--bootstrap", &first.bootstrap()]);
+    let broken = BrokenLog::new(&second, "broken-0");
 
     second.restart();
+    eventually("the other replica leads", || leader_and_offline(&first, "broken") == (1, vec![2]));
+    broken.restore();
     second.logs(&["the remaining logs are recovered"]);
     second.logs(&["set aside", "deleted-0"]);
     eventually("it has caught up", || is_in_sync(&second));

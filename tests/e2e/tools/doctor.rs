@@ -17,6 +17,7 @@ fn doctor(server: &Server) -> (Option<i32>, Vec<String>) {
 #[test]
 fn doctor_names_risky_topics_and_a_stopped_server() {
     let (mut first, _second) = Server::pair(&["--session-timeout-ms", "10000"]);
+    loggos_harness::eventually("the new broker's clock is confirmed", || doctor(&first).1 != ["expiry"]);
     assert_eq!(doctor(&first).1, [""; 0]);
     let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", first.bootstrap()));
     scratch.ok(&format!("topic create risky --replication-factor 1 --config loggos.expose=appended {at}"));
