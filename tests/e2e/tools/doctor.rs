@@ -17,11 +17,12 @@ fn doctor(server: &Server) -> (Option<i32>, Vec<String>) {
 #[test]
 fn doctor_names_risky_topics_and_a_stopped_server() {
     let (mut first, _second) = Server::pair(&["--session-timeout-ms", "10000"]);
-    loggos_harness::eventually("the new broker's clock is confirmed", || doctor(&first).1 != ["expiry"]);
-    assert_eq!(doctor(&first).1, [""; 0]);
+    // A broker's clock is unconfirmed for one round trip, up to a second after another has joined.
+    loggos_harness::eventually("doctor finds nothing", || doctor(&first).1.is_empty());
     let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", first.bootstrap()));
     scratch.ok(&format!("topic create risky --replication-factor 1 --config loggos.expose=appended {at}"));
-    assert_eq!(doctor(&first), (Some(1), vec!["one_replica".to_owned(), "unflushed".to_owned()]));
+    let risks = (Some(1), vec!["one_replica".to_owned(), "unflushed".to_owned()]);
+    loggos_harness::eventually("doctor finds exactly the two risks", || doctor(&first) == risks);
 
     scratch.produce(&format!("risky {at}"), "confidential\n");
     scratch.run(
