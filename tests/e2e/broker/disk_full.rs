@@ -114,10 +114,10 @@ fn fill_and_delete(seed: u64) {
     let kept = create("kept", 2, 10);
     let large = create("large", rng.random_range(1..60), RECORD_BYTES);
 
-    let flood = ProduceLoad::start(large);
-    flood.wait_for(TOPIC_BYTES as usize / RECORD_BYTES + rng.random_range(0..500));
     let load = ProduceLoad::start(kept.clone());
     load.wait_for(1);
+    let flood = ProduceLoad::start(large);
+    flood.wait_for(TOPIC_BYTES as usize / RECORD_BYTES + rng.random_range(0..500));
     if is_foreign {
         images.iter().for_each(Image::fill);
     }
