@@ -2,7 +2,13 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --bin loggos \
+# The caches keep the dependencies, downloaded and compiled, for the next build. Cargo goes by modification times, so
+# without `touch` it would take an older checkout for what it has compiled already.
+ARG TARGETARCH
+RUN --mount=type=cache,id=loggos-registry,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,id=loggos-target-$TARGETARCH,target=/src/target,sharing=locked \
+    find . -path ./target -prune -o -type f -exec touch {} + \
+    && cargo build --profile dist --locked --bin loggos \
     && packaging/image-root target/dist/loggos /image \
     && packaging/kafka-image/root target/dist/loggos /kafka-image
 

@@ -7,7 +7,7 @@ ALL_TESTS := --workspace --features librdkafka-tests
 LONG_TESTS := --release $(ALL_TESTS) --no-fail-fast
 E2E := $(LONG_TESTS) --test e2e
 
-.PHONY: verify check dist fmt lint docs fix build setup sim interop chaos compose bench fuzz
+.PHONY: verify check dist fmt lint docs fix build setup soak sim interop chaos failover compose bench fuzz
 
 # What CI runs. It needs root.
 verify:
@@ -70,6 +70,12 @@ test-root:
 test-lists:
 	tests/run --check
 
+# Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
+.PHONY: portable
+portable:
+	tests/portable/check
+	LOGGOS_PLATFORM=portable tests/run test
+
 # Compiles the tests without running them.
 build-tests:
 	$(CARGO) test --locked $(ALL_TESTS) --no-run
@@ -91,6 +97,31 @@ dist:
 deb: dist
 	packaging/debian/build $${CARGO_TARGET_DIR:-target}/dist/loggos $${CARGO_TARGET_DIR:-target}/debian
 
+# Archives for glibc 2.28 and their checksums, in target/archives. docs/internals/releasing.md has PROFILE and ARCHITECTURES.
+.PHONY: release test-archives check-tag publish toolchain
+release:
+	packaging/release/build
+
+# Runs the README's commands from those archives (root, or user namespaces), and tests the scripts of a release.
+test-archives:
+	tests/archives/run
+	tests/archives/scripts
+
+# Fails unless TAG names this version.
+check-tag:
+	packaging/release/check-tag "$$TAG"
+
+# Publishes the archives as GitHub's release TAG, and their binaries as IMAGE (Debian or Ubuntu, as root).
+publish: check-tag
+	tests/setup --publish
+	packaging/release/publish "$$TAG" "$$IMAGE"
+
+# Makes rustup use the oldest supported Rust in this checkout, as the workflows do.
+RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+toolchain:
+	rustup toolchain install $(RUST_VERSION) --profile minimal --component clippy --component rustfmt --no-self-update
+	rustup override set $(RUST_VERSION)
+
 # Installs, upgrades and removes the package, the image and the Helm chart (podman, as root).
 packages: build
 	tests/setup --packages
@@ -101,32 +132,26 @@ packages: build
 arm64: setup
 	tests/arm64/run
 
-# The gate has a fixed seed for properties and generated data. The long runs draw one, and print it.
+# The gate has a fixed seed for properties and generated data. `interop` draws one, and prints it.
 RANDOM_SEED := $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
-sim interop chaos: export PROPTEST_RNG_SEED ?= $(RANDOM_SEED)
+interop: export PROPTEST_RNG_SEED ?= $(RANDOM_SEED)
 PRINT_SEED = @echo "replay with PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
 
-# The simulations with many seeds, and every property with a new one.
-sim:
-	$(PRINT_SEED)
-	LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
-	$(CARGO) test --release -p loggos-coordinator --features mutants --test sim --test model_checking -- --nocapture
-	LOGGOS_SIM_SEEDS=$${LOGGOS_SIM_SEEDS:-200} LOGGOS_GROUP_SEEDS=$${LOGGOS_GROUP_SEEDS:-20000} \
-	LOGGOS_REQUEST_SEEDS=$${LOGGOS_REQUEST_SEEDS:-5000} \
-	LOGGOS_STREAMS_SEEDS=$${LOGGOS_STREAMS_SEEDS:-20000} LOGGOS_CACHE_SEEDS=$${LOGGOS_CACHE_SEEDS:-20} \
-	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} LOGGOS_OWNERSHIP_SEEDS=$${LOGGOS_OWNERSHIP_SEEDS:-5000} \
-	LOGGOS_OPERATOR_SEEDS=$${LOGGOS_OPERATOR_SEEDS:-10000} LOGGOS_EXCHANGE_SEEDS=$${LOGGOS_EXCHANGE_SEEDS:-2000} \
-	LOGGOS_QUEUE_SEEDS=$${LOGGOS_QUEUE_SEEDS:-20000} LOGGOS_TAIL_SEEDS=$${LOGGOS_TAIL_SEEDS:-4000} \
-	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_SHARE_SEEDS=$${LOGGOS_SHARE_SEEDS:-2000} \
-	LOGGOS_CLIENT_SEEDS=$${LOGGOS_CLIENT_SEEDS:-50000} LOGGOS_REBALANCE_SEEDS=$${LOGGOS_REBALANCE_SEEDS:-200} \
-	$(CARGO) test $(LONG_TESTS) --lib --test '*_sim' --test integration --test journal_crash --test lock_service \
-	  --test schemas -- --nocapture
+# Every simulation and property with fresh seeds, on all cores. docs/internals/testing.md has MINUTES and the other variables.
+SOAK := $(CARGO) run --quiet -p loggos-soak --
+soak:
+	$(SOAK) soak
 
-# These two are gates: a test that lacks a client or a privilege fails instead of being skipped.
-interop chaos: export LOGGOS_SKIPS_FAIL ?= true
+sim: soak
+
+# These are gates: a test that lacks a client or a privilege fails instead of being skipped.
+interop chaos failover: export LOGGOS_SKIPS_FAIL ?= true
 
 # Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
-# real ZooKeeper, and the coordinator's conformance cases on one.
+# real ZooKeeper, and the coordinator's conformance cases on one; then the applications. ONLY runs just those that it names.
+ifdef ONLY
+interop: applications
+else
 interop: setup
 	$(PRINT_SEED)
 	benches/peers/fetch
@@ -140,31 +165,38 @@ interop: setup
 	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
 	LOGGOS_RELEASED_BINARY_42BA16D=$${LOGGOS_RELEASED_BINARY_42BA16D:-$$(tests/released/build 42ba16d)} \
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
+	$(MAKE) applications
+endif
+
+# Debezium, Spark, Spring Kafka, MirrorMaker 2 and Patroni, each over a failover: ONLY=debezium,spark,spring,mirror-maker,patroni.
+# With LOGGOS_BINARY, nothing is built.
+.PHONY: applications
+COMMA := ,
+applications: $(if $(LOGGOS_BINARY),,build)
+	tests/setup --applications $(subst $(COMMA), ,$(ONLY))
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/applications/run.py $(subst $(COMMA), ,$(ONLY))
 
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
 conformance: build
 	tests/conformance/run "$$TESTS"
 
-# Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
-# other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
-# for a new leader of the ensemble, groups for another broker, producers for a new leader of a partition; a hundred partitions
-# that move under load.
+# Short rounds of real servers under faults, with fresh seeds and the variables of `soak` (root).
 chaos:
 	-tests/setup
-	$(PRINT_SEED)
-	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} LOGGOS_FULL_DISK_SEEDS=$${LOGGOS_FULL_DISK_SEEDS:-20} \
-	$(CARGO) test $(E2E) -- --nocapture kill_under_load power_cut disk_full journal_bypass
-	LOGGOS_CHAOS_FAULTS=$${LOGGOS_CHAOS_FAULTS:-all} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
-	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 chaos_of_
-	LOGGOS_CHAOS_SECONDS=$${LOGGOS_TRANSACTION_CHAOS_SECONDS:-600} \
-	$(CARGO) test $(E2E) -- --ignored --nocapture transactional_copy
-	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
-	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 \
-	  group_faults how_soon_groups longest_gaps
-	$(CARGO) test $(E2E) -- --ignored --nocapture no_letter_is_lost
-	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
-	$(CARGO) test $(E2E) -- --ignored --nocapture agent_soak
+	$(SOAK) chaos
+
+# An operator who wipes, restores, renames and removes servers whenever --can-stop allows it: about half an hour (root).
+.PHONY: careless
+careless: build setup
+	target=$${CARGO_TARGET_DIR:-target}; $$target/peers/python/bin/python -B tests/procedures/careless.py \
+	  $$target/release/loggos --steps $${STEPS:-200} --seed $${SEED:-$(RANDOM_SEED)}
+
+# Figures, on a quiet machine: how long clients wait for a new leader of the ensemble, groups for another broker, producers
+# for a new leader of a partition; a hundred partitions that move under load.
+failover:
+	-tests/setup
+	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 how_soon_groups longest_gaps
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
 	$(CARGO) bench $(ALL_TESTS) --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
 	$(CARGO) bench $(ALL_TESTS) --bench scale -- moves
@@ -195,6 +227,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench http_records
 	$(CARGO) bench -p loggos-benches --bench schema_registry
 	$(CARGO) bench -p loggos-benches --bench authorizer
+	$(CARGO) bench -p loggos-benches --bench planner
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
 	$(CARGO) bench -p loggos-benches --bench tls_stream
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)

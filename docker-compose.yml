@@ -3,18 +3,24 @@
 #   docker compose up --build
 #   loggos topic create orders --partitions 6 --bootstrap 127.0.0.1:9092
 #
-# The same brokers on a real ZooKeeper instead:
+#   Clients on the host          127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094
+#   Clients in other containers  loggos1:9092,loggos2:9092,loggos3:9092
+#   The console                  http://127.0.0.1:9644/
+#
+# Each topic has three replicas, and an acknowledgement with acks=all means that at least two of them have flushed it.
+# `docker compose down` keeps the data, and `down --volumes` deletes it.
+#
+# The same brokers on a real ZooKeeper instead, which other containers reach at broker1:9092 and so on:
 #
 #   docker compose --profile zookeeper up --build zookeeper broker1 broker2 broker3
 #
-# Clients outside reach brokers 1, 2 and 3 on 127.0.0.1:9092, 9093 and 9094. Each topic has three replicas, and an
-# acknowledgement with acks=all means that at least two of them have flushed it.
-#
-# This cluster is open: whoever reaches its ports may read and change everything. To require TLS and logins, uncomment
-# LOGGOS_SECURE before the first start, and make the first user:
+# This cluster is open: whoever reaches its ports may read and change everything, also in the console. To require TLS
+# and logins, replace *open by *secure in x-options: nothing else secures ports 9092 to 9094. Do it before the first
+# start, and make the first user:
 #
 #   docker compose exec -w /data loggos1 loggos user create me --admin
 #   docker compose cp loggos1:/data/me.properties .
+#   loggos topic list --client-config me.properties --bootstrap 127.0.0.1:9092
 x-server: &server
   image: loggos
   build: .
@@ -28,39 +34,51 @@ x-server: &server
     start_period: 10m
     retries: 5
 
+# A broker sends each client to the addresses of the listener that it came through, so the host has one of its own.
+x-brokers: &brokers
+  LOGGOS_SET: "default.replication.factor=3;min.insync.replicas=2;\
+    listeners=PLAINTEXT://0.0.0.0:9092,HOST://0.0.0.0:9094;\
+    advertised.listeners=env:ADVERTISED_LISTENERS;\
+    listener.security.protocol.map=env:LISTENER_PROTOCOLS"
+  # Shows and sends records. Keep port 9644 on the host's loopback address.
+  LOGGOS_CONSOLE: full
+
+x-open: &open
+  LISTENER_PROTOCOLS: PLAINTEXT:PLAINTEXT,HOST:PLAINTEXT
+
+x-secure: &secure
+  LISTENER_PROTOCOLS: PLAINTEXT:SASL_SSL,HOST:SASL_SSL
+  LOGGOS_SECURE: "true"
+
 x-options: &options
+  <<: [*brokers, *open]
   LOGGOS_SERVERS: loggos1:2888,loggos2:2888,loggos3:2888
-  # LOGGOS_SECURE: "true"
-  LOGGOS_SET: default.replication.factor=3;min.insync.replicas=2
 
 x-broker-options: &broker-options
+  <<: [*brokers, *open]
   LOGGOS_COORDINATOR: zookeeper:2181
-  LOGGOS_SET: default.replication.factor=3;min.insync.replicas=2
 
 services:
   loggos1:
     <<: *server
     environment:
       <<: *options
-      LOGGOS_ADVERTISE: 127.0.0.1:9092
-      LOGGOS_REPLICATION_ADVERTISE: loggos1:9092
-    ports: ["127.0.0.1:9092:9092", "127.0.0.1:2181:2181", "127.0.0.1:9644:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://loggos1:9092,HOST://127.0.0.1:9092
+    ports: ["127.0.0.1:9092:9094", "127.0.0.1:2181:2181", "127.0.0.1:9644:9644"]
     volumes: ["data1:/data"]
   loggos2:
     <<: *server
     environment:
       <<: *options
-      LOGGOS_ADVERTISE: 127.0.0.1:9093
-      LOGGOS_REPLICATION_ADVERTISE: loggos2:9092
-    ports: ["127.0.0.1:9093:9092", "127.0.0.1:2182:2181", "127.0.0.1:9645:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://loggos2:9092,HOST://127.0.0.1:9093
+    ports: ["127.0.0.1:9093:9094", "127.0.0.1:2182:2181", "127.0.0.1:9645:9644"]
     volumes: ["data2:/data"]
   loggos3:
     <<: *server
     environment:
       <<: *options
-      LOGGOS_ADVERTISE: 127.0.0.1:9094
-      LOGGOS_REPLICATION_ADVERTISE: loggos3:9092
-    ports: ["127.0.0.1:9094:9092", "127.0.0.1:2183:2181", "127.0.0.1:9646:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://loggos3:9092,HOST://127.0.0.1:9094
+    ports: ["127.0.0.1:9094:9094", "127.0.0.1:2183:2181", "127.0.0.1:9646:9644"]
     volumes: ["data3:/data"]
 
   zookeeper:
@@ -68,6 +86,15 @@ services:
     profiles: [zookeeper]
     environment:
       ZOO_CFG_EXTRA: minSessionTimeout=500
+      # The image's default, /datalog, is an anonymous volume, which `down` abandons.
+      ZOO_DATA_LOG_DIR: /data
+    # Takes over the transaction logs that an earlier container has left there. ZooKeeper starts only once all have moved.
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        find /datalog -name 'log.*' -print0 | xargs -0 -r mv -f -t /data/version-2
+        exec /docker-entrypoint.sh zkServer.sh start-foreground
     volumes: ["zookeeper:/data"]
   broker1:
     <<: *server
@@ -75,9 +102,8 @@ services:
     depends_on: [zookeeper]
     environment:
       <<: *broker-options
-      LOGGOS_ADVERTISE: 127.0.0.1:9092
-      LOGGOS_REPLICATION_ADVERTISE: broker1:9092
-    ports: ["127.0.0.1:9092:9092", "127.0.0.1:9644:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://broker1:9092,HOST://127.0.0.1:9092
+    ports: ["127.0.0.1:9092:9094", "127.0.0.1:9644:9644"]
     volumes: ["broker1:/data"]
   broker2:
     <<: *server
@@ -85,9 +111,8 @@ services:
     depends_on: [zookeeper]
     environment:
       <<: *broker-options
-      LOGGOS_ADVERTISE: 127.0.0.1:9093
-      LOGGOS_REPLICATION_ADVERTISE: broker2:9092
-    ports: ["127.0.0.1:9093:9092", "127.0.0.1:9645:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://broker2:9092,HOST://127.0.0.1:9093
+    ports: ["127.0.0.1:9093:9094", "127.0.0.1:9645:9644"]
     volumes: ["broker2:/data"]
   broker3:
     <<: *server
@@ -95,9 +120,8 @@ services:
     depends_on: [zookeeper]
     environment:
       <<: *broker-options
-      LOGGOS_ADVERTISE: 127.0.0.1:9094
-      LOGGOS_REPLICATION_ADVERTISE: broker3:9092
-    ports: ["127.0.0.1:9094:9092", "127.0.0.1:9646:9644"]
+      ADVERTISED_LISTENERS: PLAINTEXT://broker3:9092,HOST://127.0.0.1:9094
+    ports: ["127.0.0.1:9094:9094", "127.0.0.1:9646:9644"]
     volumes: ["broker3:/data"]
 
 volumes:

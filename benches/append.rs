@@ -97,7 +97,7 @@ fn raw(dir: &Path, bytes: u64) -> io::Result<f64> {
         plain.write_all_at(&zeros, at)?;
     }
     plain.sync_all()?;
-    let flags = loggos_storage::disk::DURABLE_DIRECT_FLAGS;
+    let flags = loggos_platform::file::durable_direct_flags()?;
     let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
     let memory = vec![7u8; LARGE.chunk + 4096];
     let aligned = &memory[memory.as_ptr().align_offset(4096)..][..LARGE.chunk];

@@ -10,7 +10,7 @@ _loggos_names() {
         *) [[ $3 != -* ]] || return 0 ;;
     esac
     [[ -n $kind ]] || case "${COMP_WORDS[*]:1:COMP_CWORD-1}" in
-        produce* | consume* | load* | "topic describe"* | "topic alter"* | "topic delete"* | "topic reassign"* | "topic fork"*) kind=topic ;;
+        produce* | consume* | load* | "topic describe"* | "topic alter"* | "topic delete"* | "topic reassign"* | "topic fork"* | "topic elect-leaders"*) kind=topic ;;
         "group describe"* | "group reset-offsets"* | "group delete"* | "group redrive"* | "group configure"*) kind=group ;;
         *) return 0 ;;
     esac

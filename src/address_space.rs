@@ -1,7 +1,7 @@
 //! Fits the process into a limited address space (`ulimit -v`, `LimitAS=`), which counts what is reserved and
 //! never touched: 64 MiB for each arena of glibc's malloc, and 2 MiB for each thread's stack.
 
-use rustix::process::{Resource, getrlimit};
+use loggos_platform::process;
 
 /// A thread's stack; all sizes here are in MiB.
 const STACK: usize = 2;
@@ -34,7 +34,7 @@ pub struct Threads {
 }
 
 fn limit() -> Option<usize> {
-    getrlimit(Resource::As).current.and_then(|bytes| usize::try_from(bytes >> 20).ok())
+    process::address_space_limit().and_then(|bytes| usize::try_from(bytes >> 20).ok())
 }
 
 fn processors() -> usize {
@@ -42,24 +42,18 @@ fn processors() -> usize {
 }
 
 /// Gives malloc's arenas at most an eighth of a limit. Call it before the first thread starts.
-#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "rustix has no mallopt"))]
 pub fn limit_arenas() {
-    #[cfg(target_env = "gnu")]
-    if let Some(limit) = limit() {
-        const ARENA: usize = 64;
-        // Eight for each processor is glibc's default.
-        let arenas = (limit / 8 / ARENA).clamp(1, 8 * processors());
-        // SAFETY: the call takes two integers and sets a parameter of malloc, and no other thread exists yet.
-        unsafe { libc::mallopt(libc::M_ARENA_MAX, i32::try_from(arenas).unwrap_or(i32::MAX)) };
-    }
+    const ARENA: usize = 64;
+    let Some(limit) = limit() else { return };
+    // Eight for each processor is glibc's default.
+    process::limit_malloc_arenas((limit / 8 / ARENA).clamp(1, 8 * processors()));
 }
 
 /// The pools that fit into the limit, if there is one, with `workers` network threads unless that is 0.
 pub fn threads(workers: usize) -> Result<Option<Threads>, TooSmall> {
     let Some(limit) = limit() else { return Ok(None) };
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split(' ').next().and_then(|pages| pages.parse::<usize>().ok()).unwrap_or(0);
-    let threads = fit(limit, (pages * rustix::param::page_size()) >> 20, workers, processors())?;
+    let mapped = process::mapped_bytes().map_or(0, |bytes| (bytes >> 20) as usize);
+    let threads = fit(limit, mapped, workers, processors())?;
     tracing::info!(limit_mib = limit, threads = threads.workers, "the address space is limited");
     Ok(Some(threads))
 }

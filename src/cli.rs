@@ -5,16 +5,16 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use loggos_access::AccessTool;
-use loggos_tools::{ClientTool, OperatorTool};
+use loggos_tools::{BrokerConfigCommand, ClientTool, OperatorTool};
 use loggos_translate::{Role as Target, Translation};
 
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
-use crate::foreign_config;
+use crate::{foreign_config, help};
 
 /// A partitioned log broker that speaks Kafka's protocol, coordinated by a Paxos ensemble that speaks
 /// ZooKeeper's. Without a command it serves with its defaults.
 #[derive(Parser)]
-#[command(name = "loggos", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(name = "loggos", version, max_term_width = help::COLUMNS, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Subcommands>,
@@ -50,7 +50,7 @@ enum Subcommands {
     /// Turn the files of a stopped Kafka or ZooKeeper into a data directory
     #[command(subcommand)]
     Import(loggos_import::Command),
-    /// Check a config file of Loggos, Kafka or ZooKeeper, and the variables of their images
+    /// Describe, set and reset the configs of running brokers, or check a server's config file
     #[command(subcommand)]
     Config(ConfigCommand),
     /// List the metrics of /metrics, with their descriptions
@@ -64,8 +64,10 @@ enum Subcommands {
 
 #[derive(Subcommand)]
 enum ConfigCommand {
-    /// Print what each key of Kafka or ZooKeeper becomes, and start nothing; exits with 2 if a server
-    /// wouldn't start
+    #[command(flatten)]
+    Broker(BrokerConfigCommand),
+    /// Print what each key of a config file, or of Kafka's and ZooKeeper's variables, becomes, and start
+    /// nothing; exits with 2 if a server wouldn't start
     Check {
         /// The same as --config
         #[arg(value_name = "FILE")]
@@ -154,7 +156,7 @@ pub enum Exit {
 
 /// All commands and their options.
 pub fn definition() -> clap::Command {
-    without_empty_defaults(Cli::command())
+    help::grouped(without_empty_defaults(Cli::command()))
 }
 
 /// An empty default stands for an absent value, so the help doesn't show it.
@@ -185,6 +187,9 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
     match cli.command {
         Some(Subcommands::Serve(role)) => resolve(role, role_matches, Target::Serve, server),
+        Some(Subcommands::Config(ConfigCommand::Broker(command))) => {
+            Ok(Command::Tool(Tool::Client(ClientTool::BrokerConfig(command))))
+        }
         Some(Subcommands::Config(ConfigCommand::Check { file, role })) => {
             let Role { options, config, dump_config } = *role;
             if dump_config {
@@ -283,5 +288,20 @@ mod tests {
         }
         check(&definition());
         definition().debug_assert();
+    }
+
+    #[test]
+    fn the_help_lists_each_command_in_exactly_one_group() {
+        let mut root = definition();
+        let help = root.render_help().to_string();
+        let (commands, _) = help.split_once("\nOptions:").expect("the options follow the commands");
+
+        let entries = commands.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let mut listed = Vec::from_iter(entries.filter(|name| !name.is_empty()));
+        let mut defined = Vec::from_iter(root.get_subcommands().map(clap::Command::get_name));
+        listed.sort_unstable();
+        defined.sort_unstable();
+        assert_eq!(listed, defined, "the groups are in src/help.rs");
+        assert!(commands.lines().all(|line| line.len() <= help::COLUMNS), "{commands}");
     }
 }

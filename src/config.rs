@@ -98,6 +98,12 @@ pub struct ServeOptions {
     #[serde(default)]
     pub set: Vec<String>,
 
+    /// A file of topics, group configs, users, ACLs and quotas, as for `loggos apply`; at each start, the
+    /// server is ready only once it is applied
+    #[arg(long, env = "LOGGOS_APPLY", value_name = "FILE", default_value = "")]
+    #[serde(default)]
+    pub apply: String,
+
     #[command(flatten)]
     #[serde(flatten)]
     pub console: loggos_console::Options,
@@ -228,6 +234,12 @@ pub struct EnsembleOptions {
     )]
     pub peer_listen: SocketAddr,
 
+    /// This server's name, by which the other servers and its clients reach it. Empty takes its entry in
+    /// --servers, or the name that it or its predecessor had, or else its host name or IP address
+    #[arg(long, env = "LOGGOS_PEER_ADVERTISE", value_name = "HOST[:PORT]", default_value = "")]
+    #[serde(default)]
+    pub peer_advertise: String,
+
     /// Where the other servers connect to catch up, which may be --peer-listen; empty takes the port 1000
     /// above that
     #[arg(long, env = "LOGGOS_BULK_LISTEN", value_name = "ADDR:PORT", default_value = "")]
@@ -317,19 +329,25 @@ pub struct EnsembleOptions {
 
 impl EnsembleOptions {
     pub fn server_addresses(&self) -> Vec<String> {
-        self.servers.iter().map(|server| with_peer_port(server)).collect()
+        self.servers.iter().map(|server| with_port(server, PEER_PORT)).collect()
     }
 
     pub fn join_address(&self) -> Option<String> {
-        (!self.join.is_empty()).then(|| with_peer_port(&self.join))
+        (!self.join.is_empty()).then(|| with_port(&self.join, PEER_PORT))
+    }
+
+    pub fn advertised_address(&self) -> Option<String> {
+        (!self.peer_advertise.is_empty()).then(|| with_port(&self.peer_advertise, self.peer_listen.port()))
     }
 }
 
-/// Adds the default peer port to a host that has no port.
-fn with_peer_port(server: &str) -> String {
+const PEER_PORT: u16 = 2888;
+
+/// Adds a port to a host that has none.
+fn with_port(server: &str, port: u16) -> String {
     let server = server.trim();
     let lacks_port = !server.is_empty() && (!server.contains(':') || server.ends_with(']'));
-    if lacks_port { format!("{server}:2888") } else { server.to_owned() }
+    if lacks_port { format!("{server}:{port}") } else { server.to_owned() }
 }
 
 /// The options of a role, which can be read from and written to TOML.

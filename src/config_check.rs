@@ -15,6 +15,7 @@ use loggos_runtime::terminal;
 use loggos_translate::{Outcome, SHARED_ZOOKEEPER, Translation};
 
 use crate::config::ServeOptions;
+use crate::declared::Declared;
 use crate::error::StartError;
 use crate::{cli, roles};
 
@@ -27,6 +28,7 @@ pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Fail
             errors.extend(roles::check_data(&options.common).err());
         }
         errors.extend(check_broker(options).err());
+        errors.extend(Declared::read(options).err());
     }
     let annotated = errors.iter().map(|error| options.common.origins.annotate(&error.to_string()));
     lines.extend(annotated.map(|error| format!("{:8} {error}", "error")));

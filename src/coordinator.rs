@@ -1,11 +1,11 @@
-//! Starts a coordination server from its options, at first and after a failure of its disk.
+//! Starts a coordination server from its options, at first and after a failure.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use loggos_coordinator::config::descriptor_limit;
-use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions, Unusable};
 use loggos_scheduler::on_coordination_thread;
 use loggos_trust::Trust;
 
@@ -33,6 +33,7 @@ pub fn coordinator_options(
         data_dir: data_dir.join("coordinator"),
         client_listen: ensemble.coordinator_listen,
         peer_listen: ensemble.peer_listen,
+        peer_advertise: ensemble.advertised_address(),
         bulk_listen,
         servers: ensemble.server_addresses(),
         join: ensemble.join_address(),
@@ -66,9 +67,11 @@ pub async fn start_coordinator(
     ensemble: &EnsembleOptions,
     part: Deployment,
     trust: &Trust,
+    unusable: Option<Unusable>,
 ) -> Result<CoordinatorHandle, StartError> {
     let mut options = CoordinatorOptions {
         witness: part == Deployment::Witness,
+        unusable,
         ..coordinator_options(data_dir, ensemble)?
     };
     if part == Deployment::Combined {
@@ -77,10 +80,14 @@ pub async fn start_coordinator(
     }
     let default = options.peer_listen;
     let is_standalone = ensemble.servers.is_empty() && ensemble.join.is_empty();
-    let may_move = is_standalone && default.port() == CoordinatorOptions::default().peer_listen.port();
-    if may_move && let Some(before) = saved_peer(data_dir).filter(|before| is_near(default, *before)) {
+    let has_default_port = is_standalone
+        && ensemble.peer_advertise.is_empty()
+        && default.port() == CoordinatorOptions::default().peer_listen.port();
+    if has_default_port && let Some(before) = saved_peer(data_dir).filter(|before| is_near(default, *before))
+    {
         options.peer_listen = before;
     }
+    let may_move = has_default_port && options.last_name().is_none();
     let start = async |options| {
         let starting = Box::pin(Coordinator::start_with(options, trust.clone()));
         if part == Deployment::Combined { on_coordination_thread(starting).await } else { starting.await }

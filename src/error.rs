@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use loggos_broker::error::{BrokerError, IdentityError};
 use loggos_broker::listeners::{ListenerError, Problem, address};
 use loggos_broker::log::LogError;
-use loggos_coordinator::{CoordinatorError, LedgerError};
+use loggos_coordinator::{CoordinatorError, DriverError, LedgerError};
 use loggos_runtime::exit;
 use loggos_runtime::{data_dir, http, telemetry};
 use loggos_trust::TrustError;
@@ -18,7 +18,7 @@ use crate::settings::SettingError;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "--coordinator names an ensemble elsewhere, --servers and --join make one here: give one or the other"
+        "--coordinator names an ensemble elsewhere, --servers, --join and --peer-advertise make one here: give one or the other"
     )]
     TwoEnsembles,
     #[error("--coordinator-config is for an external ZooKeeper: name it with --coordinator")]
@@ -43,6 +43,10 @@ pub enum StartError {
     Secret(#[source] TrustError),
     #[error("--data-dir: can't write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
+    #[error("--apply: {0}")]
+    DeclaredFile(#[from] loggos_tools::DeclaredFileError),
+    #[error("--apply: {0}")]
+    DeclaredFileRejected(#[from] loggos_tools::DeclaredFileRejected),
     #[error("can't start the runtime: {0}")]
     Runtime(#[source] io::Error),
     #[error("can't handle signals: {0}")]
@@ -72,6 +76,8 @@ pub enum StartError {
     #[error(transparent)]
     Coordinator(#[from] CoordinatorError),
     #[error(transparent)]
+    CoordinatorFailed(DriverError),
+    #[error(transparent)]
     Broker(#[from] BrokerError),
 }
 
@@ -80,6 +86,7 @@ impl StartError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::DataDir(data_dir::ClaimError::InUse(_))
+            | Self::CoordinatorFailed(_)
             | Self::Coordinator(
                 CoordinatorError::AddressInUse { .. }
                 | CoordinatorError::Ledger(

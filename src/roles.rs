@@ -1,15 +1,16 @@
 //! The start and shutdown order of `loggos serve` and `loggos coordinator`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use loggos_broker::api::LogLevels;
 use loggos_broker::listeners::ListenerSpec;
-use loggos_broker::{Broker, BrokerError, BrokerOptions, LocalCoordinator};
-use loggos_coordinator::CoordinatorHandle;
+use loggos_broker::{Broker, BrokerError, BrokerOptions};
+use loggos_coordinator::CoordinatorOptions;
 use loggos_embedded::Guard;
 use loggos_import::foreign_data;
 use loggos_protocol::address::host_and_port;
@@ -21,10 +22,12 @@ use loggos_runtime::{systemd, telemetry};
 use loggos_trust::Trust;
 use tokio::runtime::Builder;
 
-use crate::banner;
+use crate::banner::{self, Addresses};
 use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
 use crate::coordinator::{Deployment, coordinator_options, start_coordinator};
+use crate::declared::Declared;
 use crate::error::StartError;
+use crate::local_ensemble::{self, is_loopback};
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
 use crate::{address_space, endpoints, panics, reload};
@@ -33,27 +36,50 @@ use crate::{address_space, endpoints, panics, reload};
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 /// How long an exiting process waits for disk I/O in progress.
 const ABORT_DEADLINE: Duration = Duration::from_millis(500);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the HTTP server may take to finish its last responses.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
 /// Runs `loggos serve` until a signal ends it.
-pub fn serve(options: ServeOptions) -> Result<ExitCode, StartError> {
+pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
     start_logging(&options.common)?;
+    let running = reload::Options::of(&options);
+    open_ports_beside_peer_port(&mut options)?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
-    if external && (!options.ensemble.servers.is_empty() || !options.ensemble.join.is_empty()) {
+    if external
+        && (!options.ensemble.servers.is_empty()
+            || !options.ensemble.join.is_empty()
+            || !options.ensemble.peer_advertise.is_empty())
+    {
         return Err(StartError::TwoEnsembles);
     }
     if !external && !options.coordinator_config.is_empty() {
         return Err(StartError::ConfigWithoutCoordinator);
     }
+    let declared = Declared::read(&options)?;
     check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
-    let (builder, running) = (thread_pool(options.common.threads, true)?, reload::Options::of(&options));
-    run_until_signal(builder, running, started, start_server(options, broker_options))
+    let builder = thread_pool(options.common.threads, true)?;
+    run_until_signal(builder, running, started, start_server(options, broker_options), declared)
+}
+
+/// A server whose peer port alone was opened is about to be joined by other machines, which need its broker
+/// too. An operator who has set another listener has chosen what stays on loopback.
+fn open_ports_beside_peer_port(options: &mut ServeOptions) -> Result<(), StartError> {
+    let has_defaults = options.listen == BrokerOptions::default().listen
+        && options.ensemble.coordinator_listen == CoordinatorOptions::default().client_listen
+        && !crate::settings::resolved(&options.set)?.contains_key("listeners");
+    let is_first = options.coordinator.is_empty()
+        && options.ensemble.servers.is_empty()
+        && options.ensemble.join.is_empty();
+    if has_defaults && is_first && !options.ensemble.peer_listen.ip().is_loopback() {
+        let interface = options.ensemble.peer_listen.ip();
+        options.listen.set_ip(interface);
+        options.ensemble.coordinator_listen.set_ip(interface);
+    }
+    Ok(())
 }
 
 /// Refuses the data of Kafka or ZooKeeper, and an outdated import of it.
@@ -82,6 +108,7 @@ fn run_until_signal(
     options: reload::Options,
     started: Instant,
     starting: impl Future<Output = Result<Parts, StartError>>,
+    declared: Option<Declared>,
 ) -> Result<ExitCode, StartError> {
     raise_descriptor_limit();
     let runtime = builder.enable_all().build().map_err(StartError::Runtime)?;
@@ -96,7 +123,7 @@ fn run_until_signal(
                 return Ok(ExitCode::SUCCESS);
             }
         };
-        run(up, shutdown, started).await
+        run(up, declared, shutdown, started).await
     });
     // Disk work of an unfinished start is safe to abort, as by a kill.
     runtime.shutdown_timeout(ABORT_DEADLINE);
@@ -108,7 +135,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(
         &options.common,
-        reach(&options.ensemble, Some(&broker_options))?,
+        reach(&options.common.data_dir, &options.ensemble, Some(&broker_options))?,
         &options.coordinator_config,
     )?;
     check_imported(&options, &mut broker_options, &trust)?;
@@ -121,30 +148,17 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
             ensemble = options.coordinator,
             "a broker alone, as --coordinator or LOGGOS_COORDINATOR says: the ensemble is elsewhere"
         );
+        broker_options.host = host_address::address(&options.coordinator).map(|address| address.to_string());
         None
     } else {
         let mut ensemble = options.ensemble.clone();
         if ensemble.zone.is_empty() {
             ensemble.zone.clone_from(&options.rack);
         }
-        port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
-        let handle =
-            start_coordinator(&options.common.data_dir, &ensemble, Deployment::Combined, &trust).await?;
-        if !handle.takes_clients() {
-            handle.shutdown().await;
-            return Err(StartError::WitnessDirectory);
-        }
+        let (handle, status) =
+            local_ensemble::start(&options.common.data_dir, &ensemble, &trust, &port).await?;
+        broker_options = local_ensemble::broker_options(broker_options, &ensemble, &handle, &status);
         Some(CoordinatorPart::new(handle, ensemble, Deployment::Combined))
-    };
-    let broker_options = match coordinator.as_ref().and_then(|part| part.handle.as_ref()) {
-        Some(handle) => {
-            port.readiness().wait("the coordination servers have no leader yet");
-            with_local_ensemble(broker_options, handle).await
-        }
-        None => {
-            let host = host_address::address(&options.coordinator).map(|address| address.to_string());
-            BrokerOptions { host, ..broker_options }
-        }
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
@@ -158,7 +172,8 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
             .for_each(|one| warn_if_loopback(&given, one));
     }
     let broker = Some(BrokerPart::new(broker, given, policy));
-    Ok(Parts { data_dir: options.common.data_dir, trust, port, api, guard, coordinator, broker })
+    let data_dir = options.common.data_dir;
+    Ok(Parts { data_dir, trust, port, api, guard, coordinator, broker, is_applying: Arc::default() })
 }
 
 /// Checks that a directory from `loggos import kafka` is started with the settings that it needs.
@@ -196,12 +211,13 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
     let _lock = data_dir::claim(&options.common.data_dir)?;
     let common = &options.common;
     let starting = async {
-        let trust = security_options::open(&options.common, reach(&options.ensemble, None)?, "")?;
+        let trust =
+            security_options::open(&options.common, reach(&common.data_dir, &options.ensemble, None)?, "")?;
         let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =
-            start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust).await?;
+            start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust, None).await?;
         let coordinator = Some(CoordinatorPart::new(coordinator, options.ensemble.clone(), part));
         Ok(Parts {
             data_dir: common.data_dir.clone(),
@@ -211,24 +227,31 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
             guard,
             coordinator,
             broker: None,
+            is_applying: Arc::default(),
         })
     };
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder = thread_pool(common.threads.max(1), common.threads > 1)?;
-    run_until_signal(builder, reload::Options::of(&options), started, starting)
+    run_until_signal(builder, reload::Options::of(&options), started, starting, None)
 }
 
 fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
-    ensemble.server_addresses().into_iter().filter_map(|server| Some(host_and_port(&server)?.0.to_owned()))
+    let named = ensemble.server_addresses().into_iter().chain(ensemble.advertised_address());
+    named.filter_map(|server| Some(host_and_port(&server)?.0.to_owned()))
 }
 
 /// The listeners and hosts that the options name.
-fn reach(ensemble: &EnsembleOptions, broker: Option<&BrokerOptions>) -> Result<Reach, StartError> {
+fn reach(
+    data_dir: &Path,
+    ensemble: &EnsembleOptions,
+    broker: Option<&BrokerOptions>,
+) -> Result<Reach, StartError> {
     let mut reach = Reach::default();
     if broker.is_none_or(|broker| broker.coordinator.is_empty()) {
-        let own = coordinator_options(Path::new(""), ensemble)?;
+        let own = coordinator_options(data_dir, ensemble)?;
         reach.listeners.extend([own.client_listen, own.peer_listen].into_iter().chain(own.bulk_listen));
         reach.hosts.extend(server_hosts(ensemble));
+        reach.hosts.extend(own.last_name().and_then(|name| Some(host_and_port(&name)?.0.to_owned())));
         reach.spans_machines = own.spans_machines();
     }
     if let Some(broker) = broker {
@@ -272,21 +295,67 @@ async fn open_api(text: &str, port: &Port) -> Result<Option<SocketAddr>, StartEr
     Ok(Some(bound))
 }
 
-/// After start-up: prints the banner, waits for a signal, and stops in reverse order.
-async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Result<ExitCode, StartError> {
+/// After start-up: applies the file of `--apply`, prints the banner, waits for a signal, and stops in reverse
+/// order.
+async fn run(
+    mut parts: Parts,
+    declared: Option<Declared>,
+    mut shutdown: Shutdown,
+    started: Instant,
+) -> Result<ExitCode, StartError> {
+    parts.is_applying.store(declared.is_some(), Ordering::Relaxed);
     let addresses = parts.publish().await?;
-    let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
-    let advertised = broker.map(|(broker, given)| banner::describe_advertised(given, broker.listeners()));
-    banner::announce(&parts.data_dir, &addresses, advertised.as_deref(), &parts.trust, started.elapsed());
-    let signal = tokio::select! {
-        signal = shutdown.signal() => signal,
+    let completion = complete_start(&parts, addresses, declared, started);
+
+    // In this order, so that without a file the banner comes before the server counts as ready.
+    let outcome = tokio::select! {
+        biased;
+        Err(error) = completion => Err(error),
+        signal = shutdown.signal() => Ok(signal),
         error = parts.supervise() => {
             tracing::error!(%error, "the coordination server has failed; exiting");
             return Ok(ExitCode::FAILURE);
         }
     };
+
     systemd::notify_stopping();
-    tracing::info!(signal, "stopping");
+    if let Ok(signal) = &outcome {
+        tracing::info!(signal, "stopping");
+    }
+    let code = stop(parts).await;
+    outcome.map(|_| code)
+}
+
+/// Applies the file, if there is one, and then announces the server. It borrows nothing, because the parts
+/// are supervised meanwhile: the file may have to wait for other brokers.
+fn complete_start(
+    parts: &Parts,
+    addresses: Addresses,
+    declared: Option<Declared>,
+    started: Instant,
+) -> impl Future<Output = Result<(), StartError>> + use<> {
+    let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
+    let advertised = broker.map(|(broker, given)| banner::describe_advertised(given, broker.listeners()));
+    let applying = declared.zip(broker).map(|(declared, (broker, _))| declared.apply(broker));
+
+    let data_dir = parts.data_dir.clone();
+    let trust = parts.trust.clone();
+    let readiness = parts.port.readiness();
+    let is_applying = Arc::clone(&parts.is_applying);
+    async move {
+        if let Some(applying) = applying {
+            applying.await?;
+            is_applying.store(false, Ordering::Relaxed);
+            // The requests have just succeeded, so there is a quorum and a session.
+            readiness.wait("");
+            addresses.save(&data_dir)?;
+        }
+        banner::announce(&data_dir, &addresses, advertised.as_deref(), &trust, started.elapsed());
+        Ok(())
+    }
+}
+
+async fn stop(mut parts: Parts) -> ExitCode {
     let code = if tokio::time::timeout(STOP_DEADLINE, parts.stop()).await.is_ok() {
         tracing::info!("stopped cleanly");
         ExitCode::SUCCESS
@@ -298,42 +367,7 @@ async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Resu
         ExitCode::FAILURE
     };
     let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, parts.port.close()).await;
-    Ok(code)
-}
-
-/// Waits until the local ensemble has a leader, and points the broker at all its servers, the local one
-/// first. The broker advertises the host by which the other servers know this machine.
-async fn with_local_ensemble(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOptions {
-    let operator = handle.operator();
-    let status = loop {
-        match operator.status().await {
-            Some(status) if status.leader != 0 => break status,
-            Some(_) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
-            // The server has failed, and logs that itself.
-            None => return options,
-        }
-    };
-    let mut own = handle.client_addr();
-    if own.ip().is_unspecified() {
-        own.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
-    }
-    let others =
-        status.members.iter().filter(|member| member.server != status.server && !member.client.is_empty());
-    let ensemble = std::iter::once(own.to_string())
-        .chain(others.map(|member| member.client.clone()))
-        .collect::<Vec<_>>();
-    let me = status.members.iter().find(|member| member.server == status.server);
-    let named = me.and_then(|member| host_and_port(&member.peer)).map(|(host, _)| host.to_owned());
-    // The name by which the other servers know this machine; a standalone server has none.
-    let host = named
-        .filter(|host| status.members.len() > 1 && !is_loopback(host))
-        .or_else(|| host_address::address("").map(|address| address.to_string()));
-    let local_coordinator = Some(LocalCoordinator {
-        server: status.server,
-        address: own.to_string(),
-        descriptors: handle.client_descriptors(),
-    });
-    BrokerOptions { coordinator: ensemble.join(","), local_coordinator, host, ..options }
+    code
 }
 
 /// Warns if a loopback address is advertised to brokers on other machines, which can't replicate from it.
@@ -349,21 +383,16 @@ fn warn_if_loopback(given: &BrokerOptions, listener: &ListenerSpec) {
     }
 }
 
-/// Whether a host resolves to loopback on every machine.
-fn is_loopback(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost")
-        || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-}
-
 pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartError> {
     let configs = crate::settings::resolved(&options.set)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
     let advertise = advertised("--advertise", &options.advertise)?;
     let mut listen = options.listen;
-    if coordinator_options(&options.common.data_dir, &options.ensemble)?.spans_machines()
+    if options.coordinator.is_empty()
+        && coordinator_options(&options.common.data_dir, &options.ensemble)?.spans_machines()
         && listen == BrokerOptions::default().listen
     {
-        listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
+        listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
     let tier = (!options.tier.is_empty()).then(|| loggos_tier::store::open(&options.tier));
     let mut broker = BrokerOptions {
@@ -408,9 +437,7 @@ fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, StartEr
 
 /// Raises the descriptor limit to the maximum, for the segments of many partitions and for connections.
 fn raise_descriptor_limit() {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
+    if let Err(error) = loggos_platform::process::raise_descriptor_limit() {
         tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use loggos_runtime::{data_dir, host_address};
+use loggos_runtime::data_dir;
 use loggos_trust::{Trust, TrustOptions};
 use rustls::pki_types::ServerName;
 
@@ -35,7 +35,8 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
         || reach.has_secured_listener
         || given().next().is_some()
         || listening().any(|ip| !ip.is_loopback());
-    let addresses = listening().filter(|ip| !ip.is_unspecified()).chain(host_address::all());
+    let addresses =
+        listening().filter(|ip| !ip.is_unspecified()).chain(loggos_platform::machine::addresses());
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let hosts = reach.hosts.iter().chain(&common.http_host).map(String::as_str);
     let hosts = hosts.chain([&machine, "localhost", "127.0.0.1", "::1"]).map(normalized);

@@ -4,13 +4,14 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
-use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError};
+use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError, Unusable};
 use loggos_embedded::{Embedded, Guard};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
@@ -33,6 +34,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less than this, and is no reason to be unready.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
+const APPLYING: &str = "the file of --apply is not applied yet; the log says why";
+pub const JOINS_ANEW: &str =
+    "the coordination server can't use its directory, and waits for a majority to join anew";
 
 /// The restart schedule of a failed part.
 #[derive(Default)]
@@ -75,11 +79,13 @@ impl Restart {
 }
 
 pub struct CoordinatorPart {
-    /// `None` from a failure of its disk until its next start.
+    /// `None` from a failure until its next start.
     pub handle: Option<CoordinatorHandle>,
     ensemble: EnsembleOptions,
     deployment: Deployment,
     restart: Restart,
+    /// Why it must join anew, until it does.
+    unusable: Option<Unusable>,
 }
 
 impl CoordinatorPart {
@@ -90,7 +96,7 @@ impl CoordinatorPart {
             ensemble.coordinator_listen = handle.client_addr();
         }
         set_disk_fault_gauge(false);
-        Self { handle: Some(handle), ensemble, deployment, restart: Restart::default() }
+        Self { handle: Some(handle), ensemble, deployment, restart: Restart::default(), unusable: None }
     }
 }
 
@@ -148,10 +154,13 @@ pub struct Parts {
     pub guard: Arc<Guard>,
     pub coordinator: Option<CoordinatorPart>,
     pub broker: Option<BrokerPart>,
+    /// Whether the file of `--apply` is yet to be applied.
+    pub is_applying: Arc<AtomicBool>,
 }
 
 impl Parts {
-    /// Mounts the parts on the HTTP port, and records their addresses.
+    /// Mounts the parts on the HTTP port, and records their addresses. Scripts take those as the sign of a
+    /// server that is ready, so they are not recorded while `--apply` is at work.
     pub async fn publish(&mut self) -> Result<Addresses, StartError> {
         let coordinator = self.coordinator.as_ref().and_then(|part| part.handle.as_ref());
         if let Some(part) = &mut self.broker {
@@ -205,7 +214,9 @@ impl Parts {
             api: self.api,
             pid: std::process::id(),
         };
-        addresses.save(&self.data_dir)?;
+        if !self.is_applying.load(Ordering::Relaxed) {
+            addresses.save(&self.data_dir)?;
+        }
         Ok(addresses)
     }
 
@@ -224,12 +235,15 @@ impl Parts {
             if has_quorum && has_lease {
                 quorum_at = clock::moment();
             }
+            let is_working = clock::moment() < quorum_at.plus(QUORUM_GRACE);
             self.port.readiness().wait(match (&self.coordinator, &self.broker) {
+                (Some(CoordinatorPart { unusable: Some(_), .. }), _) => JOINS_ANEW,
                 (Some(CoordinatorPart { handle: None, .. }), _) => {
                     "the disk of the coordination server has failed"
                 }
                 (_, Some(BrokerPart { handle: None, .. })) => "the broker recovers its logs",
-                _ if clock::moment() < quorum_at.plus(QUORUM_GRACE) => "",
+                _ if is_working && self.is_applying.load(Ordering::Relaxed) => APPLYING,
+                _ if is_working => "",
                 _ if !has_quorum => "the coordination servers have no quorum",
                 _ => "the broker has no session: the coordinator has no quorum, or can't be reached",
             });
@@ -251,7 +265,9 @@ impl Parts {
     /// Waits until the next check, or a failure of the coordination server.
     async fn wait(&mut self) -> Result<(), DriverError> {
         let pause = tokio::time::sleep(CHECK_INTERVAL);
-        let Some(CoordinatorPart { handle: running @ Some(_), restart, .. }) = &mut self.coordinator else {
+        let Some(CoordinatorPart { handle: running @ Some(_), restart, unusable, .. }) =
+            &mut self.coordinator
+        else {
             pause.await;
             return Ok(());
         };
@@ -260,6 +276,11 @@ impl Parts {
             error = running.as_mut().expect("the pattern says so").failed() => error,
         };
         match &error {
+            DriverError::Unusable(why) => {
+                *unusable = Some(why.clone());
+                running.take().expect("the pattern says so").close_ports().await;
+                return Ok(());
+            }
             DriverError::Ledger(LedgerError::Journal(error)) => restart.failed(error.path()),
             DriverError::Ledger(LedgerError::Io { path, .. } | LedgerError::Full { path, .. }) => {
                 restart.failed(Some(path))
@@ -284,13 +305,22 @@ impl Parts {
     /// Returns whether the coordination server has restarted.
     async fn restart_coordinator(&mut self) -> bool {
         let Some(part) = &mut self.coordinator else { return false };
-        if !part.restart.is_due(&self.data_dir.join("coordinator")).await {
+        let is_first_attempt = part.unusable.is_some() && part.restart.not_before.is_none();
+        if !is_first_attempt && !part.restart.is_due(&self.data_dir.join("coordinator")).await {
             return false;
         }
-        tracing::info!("the disk works again; the coordination server recovers its ledger");
-        let started = start_coordinator(&self.data_dir, &part.ensemble, part.deployment, &self.trust).await;
+        if part.unusable.is_none() {
+            tracing::info!("the disk works again; the coordination server recovers its ledger");
+        }
+
+        let unusable = part.unusable.clone();
+        let started =
+            start_coordinator(&self.data_dir, &part.ensemble, part.deployment, &self.trust, unusable).await;
         part.handle = part.restart.started("coordination server", started);
-        set_disk_fault_gauge(part.handle.is_none());
+        if part.handle.is_some() {
+            part.unusable = None;
+        }
+        set_disk_fault_gauge(part.handle.is_none() && part.unusable.is_none());
         part.handle.is_some()
     }
 

@@ -1,6 +1,9 @@
 //! House rules as a test: imports, pure modules, file names and lengths, comments, error types, and the links
 //! and paths in the docs. docs/ARCHITECTURE.md has an overview.
 
+#[path = "tidy/platform.rs"]
+mod platform;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -71,6 +74,10 @@ const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("broker/src/partition", "crate::api", "calls go down, never up"),
     ("broker/src/partition", "crate::server", "calls go down, never up"),
     ("broker/src/api", "crate::server", "a handler knows no socket"),
+    ("broker/log/src", "std::thread", "a simulation schedules only loggos_sync"),
+    ("broker/log/src", "std::sync::mpsc", "a simulation schedules only loggos_sync"),
+    ("libs/storage/src/journal", "std::thread", "a simulation schedules only loggos_sync"),
+    ("libs/storage/src/journal", "std::sync::mpsc", "a simulation schedules only loggos_sync"),
     ("client/src/producer", "crate::consumer", "producing knows no consuming"),
     ("client/src/consumer/group", "consumer::streams", "the two kinds of groups are independent"),
 ];
@@ -132,7 +139,6 @@ const STRING_ERRORS: &[(&str, &[&str])] = &[
     ("tools/commands/src/group.rs", &["group_name"]),
     ("tools/commands/src/group_reset.rs", &["topic_partitions"]),
     ("tools/commands/src/registry.rs", &["path"]),
-    ("tools/commands/src/topic.rs", &["config"]),
     ("tools/commands/src/user/grants.rs", &["application_id", "topic_pattern"]),
     ("tools/access/src/acl.rs", &["principal"]),
     ("tools/access/src/quota.rs", &["byte_rate", "number"]),

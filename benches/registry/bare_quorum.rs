@@ -22,7 +22,8 @@ struct Log {
 
 impl Log {
     fn open() -> io::Result<Self> {
-        let durable = OFlags::from_bits_retain(loggos_storage::disk::DURABLE_DIRECT_FLAGS.cast_unsigned());
+        let durable =
+            OFlags::from_bits_retain(loggos_platform::file::durable_direct_flags()?.cast_unsigned());
         let flags = OFlags::TMPFILE | OFlags::WRONLY | durable;
         let mut log =
             Self { file: rustix::fs::open(std::env::temp_dir(), flags, Mode::WUSR)?.into(), written: 0 };

@@ -2,10 +2,11 @@
 //! that. Prints a Markdown table for each, with a column per size.
 //!
 //! `cargo bench -p loggos-benches --bench scale -- --times 1,10 partitions connections segments records
-//! backlog moves`
+//! backlog moves growth`
 
 mod backlog;
 mod connections;
+mod growth;
 mod moves;
 mod partitions;
 mod records;
@@ -40,6 +41,8 @@ enum Measure {
     Backlog,
     /// Partitions that are reassigned; at one size only
     Moves,
+    /// Three brokers that become four; at one size only
+    Growth,
 }
 
 #[derive(Parser)]
@@ -150,6 +153,9 @@ fn main() {
             Measure::Segments => at_each_size(options, segments::measure),
             Measure::Records => at_each_size(options, records::measure),
             Measure::Backlog => at_each_size(options, backlog::measure),
+            Measure::Growth => in_turn(options.runs, &[Kind::Loggos], Kind::name, |_, figures| {
+                growth::measure(options, figures).map_err(|error| error.to_string())
+            }),
             Measure::Moves => in_turn(options.runs, &[Kind::Loggos], Kind::name, |_, figures| {
                 moves::measure(options, figures).map_err(|error| error.to_string())
             }),

@@ -46,6 +46,8 @@ pub struct TopicState {
     pub most_in_sync: usize,
     /// The leader of each partition.
     pub leaders: Vec<i32>,
+    /// The replicas of each partition, in the order of the response.
+    pub replicas: Vec<Vec<i32>>,
 }
 
 impl TopicState {
@@ -215,6 +217,7 @@ impl Cluster {
         topic_state.leaders = vec![0; topic.partitions.len()];
         for partition in &topic.partitions {
             let leader = partition.leader_id.0.max(0);
+            topic_state.replicas.push(partition.replica_nodes.iter().map(|broker| broker.0).collect());
             *topic_state.led.entry(leader).or_default() += 1;
             topic_state.in_sync = topic_state.in_sync.min(partition.isr_nodes.len());
             topic_state.most_in_sync = topic_state.most_in_sync.max(partition.isr_nodes.len());

@@ -21,6 +21,7 @@ use tokio::task::AbortHandle;
 
 use crate::api::{self, Context, SchemaValidator};
 use crate::authentication::{Authentication, Reloadable, Settings};
+use crate::balancer::Balancer;
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
@@ -44,12 +45,12 @@ use crate::repair::Repairer;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
-use crate::share_delivery::{self, Services, Shares};
+use crate::share_delivery::{Services, Shares};
 use crate::stop_check::StopCheck;
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
-use crate::{cleaner, clock_survey, cluster_policy};
+use crate::{cleaner, clock_survey, cluster_policy, expiry};
 
 /// How long startup waits for each of leader elections, open logs and the lease.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
@@ -113,7 +114,9 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let token_digest = credentials.token_digest();
     let startup =
         Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dir: &dir };
-    let Joined { registration, epoch, session, metadata } = join::join(&startup, &registry).await?;
+    let Joined { registration, epoch, session, metadata, balance_default } =
+        join::join(&startup, &registry).await?;
+    let configs = balance_default.apply_to(configs);
     let identity = registration.identity.clone();
     let (me, cluster_id) = (identity.broker_id, metadata.view().cluster_id.clone());
 
@@ -121,10 +124,19 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         Security::start(me, registry.clone(), cluster_id, security, trust.clone()).await?;
     let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone());
     let dialer = Dialer::new(me, metadata.clone(), trust.clone(), credentials);
+    let peers = Peers::new(dialer.clone(), metadata.clone());
+    let balancer = Arc::new(Balancer::new(
+        me,
+        registry.clone(),
+        metadata.clone(),
+        admin.clone(),
+        peers,
+        balance_default,
+    ));
     let table = Arc::new(Table::new(me, Arc::clone(&dir), configs, epoch));
     dir.run_blocking_with(block_in_place_if_possible);
     let (watchdog, connections) = start_watchdog(&table)?;
-    let wiring = Wiring { me, trust, registry, metadata, admin, dialer, security, table };
+    let wiring = Wiring { me, trust, registry, metadata, admin, balancer, dialer, security, table };
 
     let controlling = wiring.start_membership(&mut tasks, registration, session);
     tasks.spawn("security", securing);
@@ -194,6 +206,7 @@ struct Wiring {
     registry: Registry,
     metadata: Metadata,
     admin: Admin,
+    balancer: Arc<Balancer>,
     dialer: Dialer,
     security: Arc<Security>,
     table: Arc<Table>,
@@ -206,7 +219,7 @@ impl Wiring {
 
     /// Starts the tasks of a cluster's member, and returns the one that stands for controller.
     fn start_membership(&self, tasks: &mut Tasks, registration: Registration, session: i64) -> AbortHandle {
-        let Self { me, registry, metadata, admin, table, .. } = self.clone();
+        let Self { me, registry, metadata, balancer, table, .. } = self.clone();
         let configs = table.configs().sources().startup.clone();
         let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
         let controlling = tasks.spawn("controller", controller.run());
@@ -215,7 +228,7 @@ impl Wiring {
         tasks
             .spawn("lease", async { loggos_scheduler::on_coordination_thread(tasks::child(renewing)).await });
         tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
-        tasks.spawn("topic-growth", admin.grow_topics());
+        tasks.spawn("balancer", balancer.run());
         controlling
     }
 
@@ -250,8 +263,8 @@ impl Wiring {
         tasks.spawn("leader-changes", follow(metadata.clone(), table.clone()));
         tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone()));
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
-        tasks.spawn("retention", expire(table.clone(), registry.clone()));
-        tasks.spawn("producer-expiry", expire_producers(table.clone()));
+        tasks.spawn("retention", expiry::expire_records(table.clone(), registry.clone()));
+        tasks.spawn("producer-expiry", expiry::expire_producers(table.clone()));
         tasks.spawn("scrubber", crate::scrubber::run(table.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
         tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer.clone()));
@@ -301,7 +314,7 @@ impl Wiring {
         let groups = self.start_groups(tasks);
         let shares = self.start_shares(tasks, &tier, groups.clone());
         let (peers, cold) = (self.peers(), tier.cold().clone());
-        let Self { me, trust, registry, metadata, admin, dialer, security, table } = self;
+        let Self { me, trust, registry, metadata, admin, balancer, dialer, security, table } = self;
         let (transactions, queue) =
             Transactions::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
         let facts = Collector::new(
@@ -327,6 +340,7 @@ impl Wiring {
             far_followers: Default::default(),
             registry,
             admin,
+            balancer,
             security,
             table: table.clone(),
             tier_reporter: Reporter::new(tier.clone(), options.store_url(), options.tier.is_none()),
@@ -575,25 +589,5 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
     });
     if leased.await.is_err() {
         tracing::warn!("the coordinator doesn't respond; this broker leads no partition until it does");
-    }
-}
-
-async fn expire(table: Arc<Table>, registry: Registry) {
-    loop {
-        tokio::time::sleep(table.configs().log_retention_check_interval).await;
-        let partitions = table.all();
-        share_delivery::holds::refresh(&registry, &table, &partitions).await;
-        let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
-    }
-}
-
-async fn expire_producers(table: Arc<Table>) {
-    loop {
-        let configs = table.configs();
-        let interval = configs.producer_id_expiration_check_interval;
-        tokio::time::sleep(interval.min(configs.log_retention_check_interval)).await;
-        let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table.expire_producers()).await;
     }
 }

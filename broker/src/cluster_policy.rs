@@ -3,11 +3,11 @@
 //! In a combined server the coordinator applies the policy. A standalone broker reads it from the registry.
 //! Both report its epoch, which `loggos security` waits for.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path::BROKER_IDS;
-use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
+use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
 use loggos_trust::{Mode, Policy, Trust};
 
 use crate::error::BrokerError;
@@ -17,6 +17,30 @@ use crate::tasks;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure that a reconnect doesn't fix.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// How long a combined server's broker waits for a session. Its address can't be wrong, but its coordinator
+/// responds to nobody while it catches up, as after joining anew.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+
+async fn open_session(
+    ensemble: &str,
+    session: SessionOptions,
+    retry_for: Duration,
+) -> Result<Registry, RegistryError> {
+    let deadline = Instant::now() + retry_for;
+    loop {
+        let ensemble = ensemble.to_owned();
+        let session = session.clone();
+        let connecting = Box::pin(async move { Registry::connect_with(&ensemble, session).await });
+
+        match loggos_scheduler::on_coordination_thread(connecting).await {
+            Err(error) if error.retriable() && Instant::now() < deadline => {
+                tracing::warn!(%error, "the broker has no session yet; retrying");
+                tokio::time::sleep(INTERVAL).await;
+            }
+            connected => return connected,
+        }
+    }
+}
 
 /// Opens the broker's session. The cluster's policy is in force when this returns.
 pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Registry, BrokerError> {
@@ -34,9 +58,8 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     session.is_broker = true;
     session.request_bytes_max = options.registry_request_bytes_max.unwrap_or(session.request_bytes_max);
     session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
-    let ensemble = options.coordinator.clone();
-    let connecting = Box::pin(async move { Registry::connect_with(&ensemble, session).await });
-    let registry = loggos_scheduler::on_coordination_thread(connecting).await?;
+    let retry_for = if is_standalone { Duration::ZERO } else { CATCH_UP_TIMEOUT };
+    let registry = open_session(&options.coordinator, session, retry_for).await?;
     if is_standalone && has_secret {
         secure_new_cluster(&registry, trust).await?;
         apply(&registry, trust).await?;

@@ -90,10 +90,12 @@ impl States {
                 self.no_leader.extend(is_added.then(|| (key(), awaited(view, partition))));
             } else if partition.leader == me {
                 step(&mut self.led, true);
-                let target = partition.target();
-                let in_sync = partition.isr.iter().filter(|broker| target.contains(broker)).count();
-                step(&mut self.under_replicated, in_sync < target.len());
-                step(&mut self.under_min_isr, partition.isr.len() < min_isr.min(partition.replicas.len()));
+                // As in Kafka, a replica that a reassignment is adding is not missed.
+                step(&mut self.under_replicated, partition.isr.len() < partition.replication_factor());
+                step(
+                    &mut self.under_min_isr,
+                    partition.isr.len() < min_isr.min(partition.replication_factor()),
+                );
                 step(&mut self.reassigning, partition.is_reassigning());
                 step(&mut self.not_preferred, partition.replicas.first() != Some(&me));
             } else if partition.replicas.contains(&me)
@@ -293,6 +295,7 @@ pub(crate) mod tests {
             id: TopicId::NONE,
             configs: Configs::new(),
             partitions: partitions.collect(),
+            placement: Default::default(),
             version: 0,
         };
         let mut view = View { brokers: ids(live).into_iter().map(broker).collect(), ..View::default() };
@@ -323,6 +326,18 @@ pub(crate) mod tests {
             updated.update(after, after, BrokerId::new(1), |topic| panic!("{} is visited", topic.name));
             assert_eq!(updated, states(after));
         }
+    }
+
+    #[test]
+    fn a_partition_that_moves_is_not_under_replicated() {
+        let mut view = view(&[1, 2, 3], &[(1, &[1, 3, 2], &[1, 2])]);
+        let topic = Arc::make_mut(&mut view.topics[&TopicName::new("pay")]);
+        let moving = &mut topic.partitions[&loggos_protocol::ids::PartitionId::new(0)];
+        moving.adding = ids(&[3]);
+        moving.removing = ids(&[2]);
+
+        let states = states(&view);
+        assert_eq!((states.reassigning, states.under_replicated), (1, 0));
     }
 
     #[test]

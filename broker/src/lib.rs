@@ -18,6 +18,7 @@
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
+//! | `expiry` | the timers of retention and of idle producers |
 //! | `health` | partition health: metrics and messages |
 //! | `stop_check` | whether the partitions can spare this broker |
 //! | `gauges` | the number, size and lag of this broker's replicas |
@@ -34,6 +35,7 @@ mod cluster_policy;
 pub mod delegation;
 pub mod disk_health;
 pub mod error;
+mod expiry;
 pub mod facts;
 mod gauges;
 mod health;
@@ -58,7 +60,8 @@ pub use health::{ReplicaSync, problems};
 pub use loggos_config as config;
 pub use loggos_control::dialer::Dialer;
 pub use loggos_control::{
-    authentication, client_metrics, controller, features, group, listeners, metadata, security, transaction,
+    authentication, balancer, client_metrics, controller, features, group, listeners, metadata, security,
+    transaction,
 };
 use loggos_control::{client_text, dialer, rejection_log};
 pub use loggos_log as log;

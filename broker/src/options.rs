@@ -146,6 +146,9 @@ impl BrokerOptions {
 #[derive(Clone, Debug)]
 pub struct LocalCoordinator {
     pub server: u16,
+    /// Its name in the ensemble, and the one under which it joined.
+    pub name: String,
+    pub joined_as: String,
     /// Its client address, as `host:port`.
     pub address: String,
     /// The file descriptors that those clients may take.

@@ -56,7 +56,7 @@ fn at_risk(view: &View, me: BrokerId, others: &BTreeSet<BrokerId>) -> Vec<TopicP
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
         let min_in_sync = view.min_in_sync(topic);
         for (id, partition) in &topic.partitions {
-            let needed = min_in_sync.min(partition.replicas.len()).max(1);
+            let needed = min_in_sync.min(partition.replication_factor()).max(1);
             let left = partition.isr.iter().filter(|broker| others.contains(broker)).count();
             if partition.isr.contains(&me) && left < needed {
                 partitions.push(TopicPartition { topic: topic.name.clone(), partition: *id });

@@ -2,16 +2,19 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::address::host_and_port;
 use loggos_protocol::zookeeper::{USUAL_SESSION_MIN_MS, is_meant_session_ms};
+use loggos_storage::disk::{Disk, FsDisk};
 
-use crate::error::CoordinatorError;
-use crate::paxos::membership::VOTERS_LIMIT;
+use crate::error::{CoordinatorError, Unusable};
+use crate::ledger::read_last_membership;
+use crate::paxos::membership::{VOTERS_LIMIT, ZONE_LIMIT};
 
-/// The longest name of a zone in bytes.
-const ZONE_LIMIT: usize = 255;
+/// The longest host name in DNS, in bytes.
+const HOST_LIMIT: usize = 253;
 /// The default of `session_min`.
 const SESSION_MIN: Duration = Duration::from_millis(500);
 
@@ -27,6 +30,10 @@ pub struct CoordinatorOptions {
     /// Where the other servers connect to catch up; `None` takes the port 1000 above that of `peer_listen`,
     /// or a free one.
     pub bulk_listen: Option<SocketAddr>,
+    /// The name by which the other servers reach this one, `host:port`; `None` finds it out.
+    pub peer_advertise: Option<String>,
+    /// Why the last server on this directory had to stop. This one then joins anew.
+    pub unusable: Option<Unusable>,
     /// All servers of a new ensemble; empty for a standalone server.
     pub servers: Vec<String>,
     /// A server of the ensemble to join.
@@ -79,6 +86,8 @@ impl Default for CoordinatorOptions {
             client_listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 2181)),
             peer_listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 2888)),
             bulk_listen: None,
+            peer_advertise: None,
+            unusable: None,
             servers: Vec::new(),
             join: None,
             witness: false,
@@ -139,6 +148,12 @@ impl CoordinatorOptions {
                 "a server of the ensemble by its peer address, HOST:PORT, as in a:2888",
             );
         }
+        if self.peer_advertise.as_deref().is_some_and(|name| !is_dialable(name)) {
+            return invalid(
+                "--peer-advertise",
+                "HOST or HOST:PORT as the other servers reach it, as in a:2888",
+            );
+        }
         if self.zone.len() > ZONE_LIMIT || self.zone.chars().any(char::is_control) {
             return invalid("--zone", "a short name, as in --zone east");
         }
@@ -169,13 +184,24 @@ impl CoordinatorOptions {
         Ok(())
     }
 
-    /// Whether other machines take part, so that listeners left at their defaults must be reachable.
+    /// Whether other machines take part, so that listeners left at their defaults must be reachable. Reads
+    /// the directory's last membership, because a restart needs no option that names the others.
     pub fn spans_machines(&self) -> bool {
-        let is_local = |server: &String| {
-            let host = host_and_port(server).map_or("", |(host, _)| host);
-            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-        };
-        !self.servers.iter().chain(&self.join).all(is_local)
+        let mut given = self.servers.iter().chain(&self.join).chain(&self.peer_advertise);
+        if given.any(|server| !is_loopback(server)) {
+            return true;
+        }
+
+        // An operator who has set the peer port has chosen what stays on loopback.
+        self.peer_listen == Self::default().peer_listen
+            && self.last_name().is_some_and(|name| !is_loopback(&name))
+    }
+
+    /// This server's name when it last ran in an ensemble of several. Blocks on the disk.
+    pub fn last_name(&self) -> Option<String> {
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        let last = read_last_membership(&disk, &self.data_dir)?;
+        Some(last.entry.member(last.server)?.peer.clone())
     }
 
     /// Binds listeners that were left at their defaults to all interfaces, if other machines take part.
@@ -226,9 +252,30 @@ impl CoordinatorOptions {
     }
 }
 
+/// The host of `host:port`, if it is an IP address.
+pub(crate) fn ip_of(address: &str) -> Option<IpAddr> {
+    host_and_port(address)?.0.parse().ok()
+}
+
+/// Whether `host:port` leads every machine to itself.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    host_and_port(address).is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost"))
+        || ip_of(address).is_some_and(|ip| ip.is_loopback())
+}
+
+/// Whether another server could connect to `host:port`.
+fn is_dialable(address: &str) -> bool {
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return address.port() != 0 && !address.ip().is_unspecified();
+    }
+
+    let Some((host, 1..)) = host_and_port(address) else { return false };
+    host.len() <= HOST_LIMIT && host.chars().all(|sign| sign.is_ascii_alphanumeric() || "-._".contains(sign))
+}
+
 /// The process's limit of open files.
 pub fn descriptor_limit() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let limit = loggos_platform::process::descriptor_limit();
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 

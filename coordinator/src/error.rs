@@ -8,6 +8,8 @@ use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
 use loggos_storage::reserve::SpaceError;
 
+use crate::paxos::ballot::ServerId;
+
 /// Why a coordination server can't start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum CoordinatorError {
@@ -41,6 +43,42 @@ pub enum CoordinatorError {
         path.display()
     )]
     ImportedTree { path: PathBuf },
+    #[error(
+        "--data-dir: it is a copy of server {server}, which runs at {name}; a further server begins empty"
+    )]
+    RunsElsewhere { server: u16, name: String },
+    #[error("--peer-advertise: another server responds at {name}; give each server its own name")]
+    NameTaken { name: String },
+    /// It was about to found an ensemble.
+    #[error(
+        "--data-dir: it is empty, but the server at {caller} calls this one as a member of an existing ensemble, so \
+         it founds no second one. Mount its volume, or replace the lost server: start with --join {caller}"
+    )]
+    Called { caller: SocketAddr },
+}
+
+/// A member that can't go on under its id. A start with this value sets its files aside, and joins anew.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{cause}")]
+pub struct Unusable {
+    pub server: ServerId,
+    pub cause: UnusableCause,
+    /// Peer addresses of its ensemble that its directory may lack.
+    pub contacts: Vec<String>,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum UnusableCause {
+    #[error("this server was removed from its ensemble")]
+    Removed,
+    #[error("this server's directory is an old copy: the ensemble has seen a later state of it")]
+    OldCopy,
+    #[error("this server's history differs from the majority's")]
+    Diverged,
+    #[error("`loggos coordinator recover` has replaced this server's ensemble")]
+    Superseded,
+    #[error("{} is missing or corrupt", .0.display())]
+    Lost(PathBuf),
 }
 
 /// Why a server that was running had to stop.
@@ -48,6 +86,8 @@ pub enum CoordinatorError {
 pub enum DriverError {
     #[error(transparent)]
     Ledger(#[from] LedgerError),
+    #[error(transparent)]
+    Unusable(#[from] Unusable),
     /// A safety rule of Paxos was violated, and continuing could overwrite chosen values.
     #[error("the servers disagree: {0}; stopping, so that nothing is overwritten")]
     Violation(#[from] crate::paxos::event::Violation),
@@ -88,18 +128,26 @@ pub enum LedgerError {
     },
     /// The directory's ensemble was replaced by a recovered one.
     #[error(
-        "{} belongs to an ensemble that `loggos coordinator recover` has replaced; move this directory away, and the server \
-         joins the new ensemble",
+        "{} belongs to an ensemble that `loggos coordinator recover` has replaced; start the server, and it joins the \
+         new ensemble",
         path.display()
     )]
     Superseded {
         /// The coordinator's directory.
         path: PathBuf,
     },
+    /// The directory's ensemble was founded by mistake. The path is that of the file which says so.
+    #[error(
+        "this server has founded an ensemble of its own, but another ensemble calls it as its member, so it refuses \
+         clients. Mount its volume, or start it on an empty data directory with --join. To keep it apart, remove it \
+         from the other ensemble and delete {}",
+        path.display()
+    )]
+    Called { path: PathBuf },
     /// The server has voted, and its promise is gone.
     #[error(
-        "{} is missing or empty, so this server must not vote again; move its directory away, and it joins the ensemble \
-         as a new server",
+        "{} is missing or empty, so this server must not vote again; restore that file, or start it on an empty data \
+         directory with --join",
         path.display()
     )]
     PromiseLost { path: PathBuf },
@@ -133,6 +181,18 @@ impl LedgerError {
             Self::Full { what, path, why: source.to_string() }
         } else {
             Self::Io { what, path, why: source.to_string() }
+        }
+    }
+
+    /// What the error means for a member whose ensemble has other voters; `None` if the directory may be
+    /// intact.
+    pub(crate) fn unusable_cause(&self) -> Option<UnusableCause> {
+        match self {
+            Self::Superseded { .. } => Some(UnusableCause::Superseded),
+            Self::PromiseLost { path } | Self::SnapshotLost { path } | Self::Corrupt { path, .. } => {
+                Some(UnusableCause::Lost(path.clone()))
+            }
+            _ => None,
         }
     }
 

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `start`, `secure_start` | starting and stopping |
+//! | `stored_state` | what a start finds in its directory |
 //! | `operator` | operators' requests to a running server |
 //! | `health` | the leader's view of the members, and whether one may stop |
 //! | `bootstrap` | founding or joining an ensemble |
@@ -39,6 +40,7 @@ mod seed;
 mod server;
 pub mod session_expiry;
 mod start;
+mod stored_state;
 mod tls;
 pub mod tree;
 pub mod watches;
@@ -46,7 +48,9 @@ mod wire;
 
 pub use config::CoordinatorOptions;
 pub use driver::{EnsembleStatus, MemberStatus};
-pub use error::{CoordinatorError, DriverError, LedgerError, NotReady, OperatorError};
+pub use error::{
+    CoordinatorError, DriverError, LedgerError, NotReady, OperatorError, Unusable, UnusableCause,
+};
 pub use health::{EnsembleHealth, MemberHealth, QuorumRisk};
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};

@@ -8,12 +8,12 @@ use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::{EnsembleStatus, Input};
+use crate::driver::{EnsembleStatus, Input, MemberStatus};
 use crate::error::OperatorError;
 use crate::health::QuorumRisk;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
-use crate::paxos::membership::{Change, apply_change};
+use crate::paxos::membership::{Change, Role, apply_change};
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
@@ -134,6 +134,31 @@ impl Operator {
     pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(PeerRequest::Change(Change::Remove(ids))).await
+    }
+
+    /// Removes servers, and makes the voters in `demoted` learners, in one change. So a voter can leave
+    /// without a successor, and an odd number remains.
+    #[boxed]
+    pub async fn remove_and_demote(&self, removed: &[u16], demoted: &[u16]) -> Result<(), OperatorError> {
+        // The change lists all members, so it needs this server's membership to be the current one.
+        let status = self.status().await.ok_or(OperatorError::Stopping)?;
+        if !status.in_sync || status.reconfiguring {
+            let message = "this server may not know the current members; try again";
+            return Err(OperatorError::Rejected(message.to_owned()));
+        }
+
+        let role = |member: &MemberStatus| match (member.role, demoted.contains(&member.server)) {
+            ("voter", false) => Role::Voter,
+            ("voter" | "learner", _) => Role::Learner,
+            ("witness", false) => Role::Witness,
+            _ => Role::Aspirant,
+        };
+        let staying = status.members.iter().filter(|member| !removed.contains(&member.server));
+        let roles: Vec<_> = staying.map(|member| (ServerId::new(member.server), role(member))).collect();
+        if roles.iter().filter(|(_, role)| role.votes()).count().is_multiple_of(2) {
+            return Err(OperatorError::Rejected("an even number of voters would remain".to_owned()));
+        }
+        self.through_leader(PeerRequest::Change(Change::Roles(roles))).await
     }
 
     /// Transfers the leadership to the given server, or to the most up-to-date one.

@@ -9,6 +9,7 @@ use crate::bootstrap::{self, Listening};
 use crate::config::CoordinatorOptions;
 use crate::error::CoordinatorError;
 use crate::ledger::{Identity, IdentityFile};
+use crate::peer::calls::{CALL_INTERVAL, Call};
 use crate::peer::exchange::{SecretExchange, ServerList};
 use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::{NEEDS_SECRET, Shared};
@@ -38,7 +39,6 @@ pub(crate) async fn prepare_exchange(
     }
     let listed = options.servers.iter().chain(&options.join).filter(|_| !identity.is_member());
     let addresses: Vec<String> = listed.cloned().collect();
-    let founds_alone = addresses.is_empty() && !is_witness && trust.mode() != Mode::Local;
     let exchange = SecretExchange::new(
         trust,
         is_witness,
@@ -46,9 +46,6 @@ pub(crate) async fn prepare_exchange(
     );
     if !identity.is_member() {
         exchange.change(Trust::secure_if_requested).await.map_err(cannot_store)?;
-        if founds_alone {
-            secure_alone(&exchange).await?;
-        }
     }
     Ok(exchange)
 }
@@ -66,6 +63,16 @@ pub(crate) async fn become_member(
     if file.get().is_member() {
         return Ok(file);
     }
+
+    let founds_alone = options.servers.is_empty() && options.join.is_none() && listening.client.is_some();
+    if founds_alone && let Some(call) = await_calls(shared, listening).await.first() {
+        return Err(CoordinatorError::Called { caller: call.from });
+    }
+    // Only now, so that a refused directory has no secret that would keep it from joining.
+    if founds_alone && exchange.trust.mode() != Mode::Local {
+        secure_alone(exchange).await?;
+    }
+
     let file = tokio::select! {
         file = bootstrap::ensure_member(shared, options, listening, info, file, seed) => file?,
         never = exchange.run() => match never {},
@@ -73,6 +80,17 @@ pub(crate) async fn become_member(
     // The ensemble's policy overrides this server's flags. Later rounds report a failure.
     let _ = exchange.round().await;
     Ok(file)
+}
+
+/// The calls that a sole voter gets before it serves. Only one that was given a name, and so expects peers,
+/// delays its start for them. The driver checks later calls.
+pub(crate) async fn await_calls(shared: &Shared, listening: &Listening) -> Vec<Call> {
+    if listening.given_name.is_none() {
+        return Vec::new();
+    }
+
+    tokio::time::sleep(CALL_INTERVAL).await;
+    shared.calls.take()
 }
 
 /// Gives an existing single server its secret, and applies `--secure` to it.

@@ -1,43 +1,46 @@
 //! Starts and stops a coordination server: listeners, ensemble membership, ledger and driver, in this order.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use loggos_boxed::boxed;
-use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::bootstrap::{Listening, on_disk};
+use crate::bootstrap::own_name::NameFinder;
+use crate::bootstrap::{Listening, on_disk, rejoin};
 use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
-    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, Replica, Restored, Start,
+    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, Replica, Start,
 };
-use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, LedgerState, check_layout, check_not_superseded};
+use crate::error::{CoordinatorError, DriverError, Unusable, UnusableCause};
+use crate::ledger::{Identity, IdentityFile, Ledger};
 use crate::operator::Operator;
-use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::engine::Engine;
-use crate::paxos::event::{self, Record, Recovered};
-use crate::paxos::membership::{Config, ConfigHistory};
-use crate::paxos::mutation::Mutations;
-use crate::peer::Links;
-use crate::peer::handshake::ServerInfo;
+use crate::paxos::ballot::Slot;
+use crate::paxos::event;
+use crate::paxos::membership::{Config, Member};
+use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::{ListenerState, Shared, accept};
-use crate::secure_start::{become_member, prepare_exchange, secure_if_alone};
+use crate::peer::notice::{Introduction, PeerAddress};
+use crate::peer::{Links, send_request};
+use crate::secure_start::{await_calls, become_member, prepare_exchange, secure_if_alone};
 use crate::seed::Seed;
 use crate::server::admission::Capacity;
 use crate::server::connection::{Lanes, Limits};
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
+use crate::stored_state::{self, Owner, StoredState};
 use crate::wire::outbox::Unsent;
+
+/// For this long after its founding, a lone server yields to an ensemble that calls it as a member.
+const NEWLY_FOUNDED: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug)]
 pub struct Coordinator;
@@ -50,6 +53,9 @@ pub struct CoordinatorHandle {
     takes_clients: bool,
     capacity: Capacity,
     peer_addr: SocketAddr,
+    name: String,
+    joined_as: String,
+    has_founders_name: bool,
     operator: Operator,
     stop: Option<oneshot::Sender<()>>,
     driver: JoinHandle<Result<(), DriverError>>,
@@ -99,13 +105,21 @@ impl Coordinator {
     ) -> Result<CoordinatorHandle, CoordinatorError> {
         options.check()?;
         options.widen();
-        let file = open_identity(&options.data_dir).await?;
         let dir = options.data_dir.clone();
-        let seed = match file.get().is_member() {
+        let Owner { last_known, mut file } = on_disk(&options.data_dir, move || Owner::read(&dir)).await?;
+        if let Some(unusable) =
+            options.unusable.take().filter(|unusable| unusable.server == last_known.server)
+        {
+            file = Err(unusable);
+        }
+        let new_until = newly_founded_until(&options, &last_known);
+
+        let dir = options.data_dir.clone();
+        let seed = match last_known.is_member() {
             true => None,
             false => on_disk(&options.data_dir, move || Seed::read(&dir)).await?,
         };
-        let clients = match is_witness(&options, file.get(), seed.is_some())? {
+        let clients = match is_witness(&options, &last_known, seed.is_some())? {
             true => None,
             false => Some(listener::bind("--coordinator-listen", options.client_listen)?),
         };
@@ -118,27 +132,29 @@ impl Coordinator {
         let bulk = (!shares_port).then(|| bind_bulk(&options)).transpose()?;
         let listening = Listening {
             peer: options.peer_listen,
+            given_name: options.peer_advertise.clone(),
             bulk: bound("--bulk-listen", bulk.as_ref().unwrap_or(&peers), options.peer_listen)?,
             client: clients.as_ref().map(|_| options.client_listen),
             zone: options.zone.clone(),
         };
-        let info = listening.info(&options, file.get());
-        let exchange = Arc::new(prepare_exchange(trust, &options, file.get(), clients.is_none()).await?);
+        let info = listening.info(&options, &last_known);
+        let exchange = Arc::new(prepare_exchange(trust, &options, &last_known, clients.is_none()).await?);
         let state = RwLock::new(ListenerState::joining(&info, seed.clone().map(Seed::into_parts)));
-        let shared = Arc::new(Shared { state, exchange: Arc::clone(&exchange), log: ClientLog::default() });
+        let shared = Arc::new(Shared {
+            state,
+            exchange: Arc::clone(&exchange),
+            log: ClientLog::default(),
+            calls: Arc::default(),
+        });
         let listeners = std::iter::once(peers).chain(bulk);
         let tasks = listeners.map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).collect();
         let peer_listeners = PeerListeners { shared, tasks };
         let capacity = Capacity::of_process(options.connections_max);
-        let joining = async {
-            let file = become_member(&peer_listeners.shared, &options, &listening, &info, file, seed).await?;
-            let (dir, identity, trust) =
-                (options.data_dir.clone(), file.get().clone(), exchange.trust.clone());
-            let restored = on_disk(&dir, move || restore(options, trust, &identity, &listening)).await?;
-            Ok::<_, CoordinatorError>((file, restored))
-        };
+        let starting =
+            Starting { shared: &peer_listeners.shared, options, listening, info: &info, last_known };
+        let joining = starting.restore(file, seed);
         let mut early_clients = EarlyClients::default();
-        let (file, (ledger, replica)) = match &clients {
+        let member = match &clients {
             Some(listener) => tokio::select! {
                 joined = joining => joined?,
                 never = early_clients.accept(listener, capacity.total()) => match never {},
@@ -146,15 +162,14 @@ impl Coordinator {
             None => joining.await?,
         };
         let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
-        let handle = Self::serve(replica, ledger, file, info, clients, peer_listeners);
+        let handle = Self::serve(member, new_until, info, clients, peer_listeners);
         secure_if_alone(&exchange).await?;
         Ok(handle)
     }
 
     fn serve(
-        replica: Replica,
-        ledger: Ledger,
-        file: IdentityFile,
+        RestoredMember { file, ledger, replica, introduction }: RestoredMember,
+        new_until: Instant,
         info: ServerInfo,
         clients: Option<(TcpListener, Vec<(TcpStream, SocketAddr)>)>,
         mut peers: PeerListeners,
@@ -188,12 +203,31 @@ impl Coordinator {
             frames: frames.clone(),
             requests,
         };
-        let info =
-            ServerInfo { ensemble: own.ensemble, server: own.server, founding: identity.founding, ..info };
-        let links = Links::new(trust.clone(), own, frames);
+        let name = introduction.address.peer.clone();
+        let has_founders_name =
+            identity.founding.members.iter().any(|founder| founder.id == own.server || founder.peer == name);
+        let joined_as = identity.entry.member(own.server).map_or(&name, |member| &member.peer).clone();
+        let info = ServerInfo {
+            token: identity.token,
+            ensemble: own.ensemble,
+            server: own.server,
+            founding: identity.founding,
+            ..info
+        };
+        let links = Links::new(trust.clone(), own, introduction.clone(), frames);
         let stateless = (!takes_clients).then_some(file);
-        let start =
-            Start { replica, info, ledger: Arc::new(ledger), links, policy_feed, stateless, client_log };
+        let start = Start {
+            replica,
+            info,
+            ledger: Arc::new(ledger),
+            links,
+            introduction,
+            calls: Arc::clone(&peers.shared.calls),
+            new_until,
+            policy_feed,
+            stateless,
+            client_log,
+        };
         let inbox = Inbox {
             urgent: received_urgent,
             inputs: received,
@@ -211,6 +245,9 @@ impl Coordinator {
             takes_clients,
             capacity,
             peer_addr,
+            name,
+            joined_as,
+            has_founders_name,
             operator: Operator { inputs: urgent, identity: own, trust },
             stop: Some(stop),
             driver,
@@ -218,6 +255,120 @@ impl Coordinator {
             stop_accepting: Some(stop_accepting),
             peers,
         }
+    }
+}
+
+/// A server whose peer port is open, and whose driver doesn't run yet.
+struct Starting<'a> {
+    shared: &'a Shared,
+    options: CoordinatorOptions,
+    listening: Listening,
+    info: &'a ServerInfo,
+    last_known: Identity,
+}
+
+struct RestoredMember {
+    file: IdentityFile,
+    ledger: Ledger,
+    replica: Replica,
+    introduction: Introduction,
+}
+
+impl Starting<'_> {
+    /// Becomes a member if it is none or an unusable one, and rebuilds that member's state.
+    async fn restore(
+        self,
+        file: Result<IdentityFile, Unusable>,
+        seed: Option<Seed>,
+    ) -> Result<RestoredMember, CoordinatorError> {
+        let Self { shared, options, listening, info, last_known } = &self;
+        let stored = match file {
+            Ok(file) => {
+                self.read_if_usable(become_member(shared, options, listening, info, file, seed).await?)
+                    .await?
+            }
+            Err(unusable) => Err(unusable),
+        };
+        let stored = match stored {
+            Ok(stored) => stored,
+            Err(unusable) => {
+                self.read(rejoin(shared, options, listening, info, last_known, unusable).await?).await?
+            }
+        };
+
+        let trust = shared.exchange.trust.clone();
+        let identity = stored.file.get();
+        let finder = NameFinder { trust: &trust, listening, boot: info.boot };
+        let name = finder.of_member(identity, stored.membership(), options).await?;
+        let own = Member { id: identity.server, ..listening.member(name, identity.token) };
+        let introduction = Introduction {
+            address: PeerAddress { peer: own.peer.clone(), bulk_port: own.bulk_port },
+            client: own.client.clone(),
+            zone: own.zone.clone(),
+            boot: info.boot,
+            incarnation: identity.incarnation.raw(),
+            // A witness deletes its votes without a snapshot, and its prefix with them.
+            stored_slot: if own.role.holds_state() { stored.stored_slot().map(Slot::raw) } else { None },
+            position: None,
+        };
+
+        let for_replica = options.clone();
+        let rebuild = move || Ok(stored.into_replica(for_replica, trust, &own));
+        let (file, ledger, replica) = on_disk(&options.data_dir, rebuild).await?;
+        Ok(RestoredMember { file, ledger, replica, introduction })
+    }
+
+    async fn read_if_usable(
+        &self,
+        file: IdentityFile,
+    ) -> Result<Result<StoredState, Unusable>, CoordinatorError> {
+        let stored = match self.read(file).await {
+            Err(CoordinatorError::Ledger(error)) => {
+                return Ok(Err(stored_state::unusable(error, &self.last_known)?));
+            }
+            read => read?,
+        };
+        if stored.membership().voters() != [self.last_known.server].into() {
+            return Ok(Ok(stored));
+        }
+
+        let Err(unusable) = self.check_sole_voter(stored.membership()).await else { return Ok(Ok(stored)) };
+        let close = move || {
+            stored.close();
+            Ok(Err(unusable))
+        };
+        on_disk(&self.options.data_dir, close).await
+    }
+
+    /// A sole voter needs nobody to lead, so it must find out first whether it is a copy from before its
+    /// ensemble grew. No member can join without it, so any member that it doesn't know is the proof.
+    async fn check_sole_voter(&self, membership: &Config) -> Result<(), Unusable> {
+        for call in await_calls(self.shared, &self.listening).await {
+            call.check(self.last_known.of_engine(), membership)?;
+        }
+
+        // Nobody calls a server that was replaced, so it also asks the servers that its options name.
+        for contact in self.options.servers.iter().chain(&self.options.join) {
+            let response = send_request(&self.shared.exchange.trust, contact, None, &PeerRequest::Info).await;
+            if let Ok((PeerResponse::ServerInfo(peer), _)) = response
+                && peer.ensemble == self.last_known.ensemble
+                && peer.config.next_id > membership.next_id
+            {
+                let contacts = vec![contact.clone()];
+                return Err(Unusable {
+                    server: self.last_known.server,
+                    cause: UnusableCause::OldCopy,
+                    contacts,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, file: IdentityFile) -> Result<StoredState, CoordinatorError> {
+        let dir = self.options.data_dir.clone();
+        let alpha = self.options.engine().alpha;
+        on_disk(&self.options.data_dir, move || StoredState::read(&dir, file, alpha)).await
     }
 }
 
@@ -239,6 +390,21 @@ impl CoordinatorHandle {
     /// Where the other servers connect.
     pub const fn peer_addr(&self) -> SocketAddr {
         self.peer_addr
+    }
+
+    /// The name by which the other servers reach it, `host:port`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The name under which it joined, which a replacement has inherited.
+    pub fn joined_as(&self) -> &str {
+        &self.joined_as
+    }
+
+    /// Whether it has founded its ensemble, or has the name of a server that did.
+    pub const fn has_founders_name(&self) -> bool {
+        self.has_founders_name
     }
 
     pub fn operator(&self) -> Operator {
@@ -276,8 +442,17 @@ impl CoordinatorHandle {
         if let Ok(Err(error)) = (&mut self.driver).await {
             tracing::error!(%error, "the coordinator stopped on an error; fix its cause before a restart");
         }
+        self.close_ports().await;
+    }
+
+    /// Frees the ports of a server whose driver has ended, for its next start.
+    #[boxed]
+    pub async fn close_ports(mut self) {
         drop(self.stop_accepting.take());
-        drop(self.peers);
+        for task in std::mem::take(&mut self.peers.tasks).into_iter().filter(|task| !task.is_finished()) {
+            task.abort();
+            let _ = task.await;
+        }
         if let Some(accepting) = &mut self.accepting {
             // The task's own wait has a deadline.
             let _ = accepting.await;
@@ -327,90 +502,17 @@ fn is_witness(
     Ok(known.unwrap_or(options.witness))
 }
 
-async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
-    let path: PathBuf = dir.to_owned();
-    on_disk(dir, move || {
-        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        check_layout(&disk, &path)?;
-        disk.create_dir_durably(&path).map_err(|e| LedgerError::io("make", &path, &e))?;
-        check_not_superseded(&disk, &path)?;
-        IdentityFile::open(&disk, &path, rand::random_range(1..=u64::MAX))
-    })
-    .await
-}
-
-/// A promise is durable before any vote. An acceptor that loses it can undo a chosen value, unless it is the
-/// only voter.
-fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId) -> bool {
-    let latest = state.records.iter().rev().find_map(|record| record.value().config());
-    let has_voted = state.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
-        || state.uncertain_above.is_some()
-        || (state.snapshot.is_some() && at_snapshot.is_voter(server));
-    has_voted
-        && state.promised == Ballot::NONE
-        && latest.map_or(at_snapshot, |config| config).voters().len() > 1
-}
-
-/// Opens the ledger, and rebuilds tree and engine from it. Blocks on the disk.
-fn restore(
-    options: CoordinatorOptions,
-    trust: Trust,
-    identity: &Identity,
-    listening: &Listening,
-) -> Result<(Ledger, Replica), LedgerError> {
-    let (dir, settings) = (&options.data_dir, options.engine());
-    let (ledger, state) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
-    let corrupt = |why: &str| LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() };
-    let restored = Restored::from_snapshot(state.snapshot.as_ref(), identity, dir, settings.alpha)?;
-    let Restored { tree, applied, configs } = restored;
-    let configs = with_current_addresses(configs, identity, listening, &options);
-    if state.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
-        // No other server has the lost votes.
-        return Err(corrupt(
-            "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)",
-        ));
-    }
-    if has_lost_promise(&state, configs.latest().1, identity.server) {
-        return Err(LedgerError::PromiseLost { path: dir.join("promise") });
-    }
-    let recovered = Recovered {
-        promised: state.promised,
-        records: state.records,
-        chosen_upto: state.chosen_upto,
-        snapshot: state.snapshot.map(|snapshot| snapshot.meta),
-        configs: configs.clone(),
-        entry: Arc::new(identity.entry.clone()),
-        uncertain_above: state.uncertain_above,
+/// A server on a random port was never anybody's member: it only has a port that a member once had.
+fn newly_founded_until(options: &CoordinatorOptions, identity: &Identity) -> Instant {
+    let age = if options.peer_listen.port() == 0 {
+        NEWLY_FOUNDED
+    } else if identity.is_member() {
+        let created = options.data_dir.join("identity").metadata().and_then(|file| file.created());
+        created.ok().and_then(|time| time.elapsed().ok()).unwrap_or(NEWLY_FOUNDED)
+    } else {
+        Duration::ZERO
     };
-    let engine = Engine::new(identity.of_engine(), recovered, settings, Mutations::NONE, rand::random());
-    Ok((
-        ledger,
-        Replica::new(options, trust, identity.of_engine(), engine, Restored { tree, applied, configs }),
-    ))
-}
-
-/// A standalone server may have changed its ports since its first start, and has no peer to notify.
-fn with_current_addresses(
-    configs: ConfigHistory,
-    identity: &Identity,
-    listening: &Listening,
-    options: &CoordinatorOptions,
-) -> ConfigHistory {
-    let (slot, config) = configs.latest();
-    match config.members.as_slice() {
-        [only] if only.id == identity.server => {
-            // The last server of a list keeps the name by which its replacements will reach it.
-            let now = match options.servers.contains(&only.peer) {
-                true => listening.member(only.peer.clone(), only.token),
-                false => listening.standalone(only.token),
-            };
-            let member = crate::paxos::membership::Member { id: only.id, role: only.role, ..now };
-            let config = Config { members: vec![member], next_id: config.next_id };
-            ConfigHistory::from_entries(vec![(slot, Arc::new(config))], options.engine().alpha)
-                .unwrap_or(configs)
-        }
-        _ => configs,
-    }
+    Instant::now() + NEWLY_FOUNDED.saturating_sub(age)
 }
 
 fn log_start(replica: &Replica, own: event::Identity, takes_clients: bool) {

@@ -2,6 +2,7 @@
 
 use loggos_trust::stream::{Stream, handshake_advice, starts_with_tls};
 use loggos_trust::{Credentials, Subject, Trust};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 
@@ -20,7 +21,7 @@ pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>
         })?;
     // A client with Nagle's algorithm holds its first request back until the end of its handshake is
     // acknowledged.
-    let _ = stream.tcp().set_quickack(true);
+    loggos_platform::socket::acknowledge_now(stream.tcp().as_fd());
     Ok(stream)
 }
 

@@ -8,7 +8,7 @@ image:
 
 # The number of brokers. Lowering it drains the last pods first.
 replicas: 3
-# The first pods also run the coordinator. Fixed at installation.
+# The first pods also run the coordinator. An upgrade can raise their number, but not lower it.
 voters: 3
 
 storage:
@@ -37,6 +37,12 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
+# Merged into all pods, those of the hooks and agents too, as by `kubectl patch`. The chart's container is named loggos.
+podTemplate: {}
+servers:
+  # Merged into the servers' pods, after podTemplate.
+  podTemplate: {}
+
 # What happens to a pod that would make the spread uneven: DoNotSchedule or ScheduleAnyway.
 spread:
   nodes: DoNotSchedule
@@ -51,6 +57,8 @@ spread:
 secure: false
 # A Secret with the cluster secret under the key `secret`. Empty generates one, with `secure`.
 existingSecret: ""
+# Creates the Secrets that are missing. Turn it off under Argo CD or `helm template`, which can't see those that exist.
+generateSecrets: true
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, for the Kafka and HTTP ports. Empty uses the cluster's own authority.
   secret: ""
@@ -97,6 +105,8 @@ agent:
   tolerations: []
   resources:
     requests: {cpu: 50m, memory: 32Mi}
+  # Merged into the agents' pods, after podTemplate.
+  podTemplate: {}
 
 # NAME: {partitions, replicationFactor, config}
 topics: {}
@@ -110,3 +120,5 @@ hooks:
   timeoutSeconds: 240
   resources:
     requests: {cpu: 50m, memory: 32Mi}
+  # Merged into the hooks' pods, after podTemplate.
+  podTemplate: {}

@@ -4,6 +4,12 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: loggos
+  labels:
+    app.kubernetes.io/name: loggos
+    app.kubernetes.io/instance: "loggos"
+    app.kubernetes.io/component: server
+    app.kubernetes.io/part-of: loggos
+    app.kubernetes.io/version: "0.4.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -13,7 +19,12 @@ apiVersion: v1
 kind: Service
 metadata:
   name: loggos
-  labels: {app.kubernetes.io/name: loggos}
+  labels:
+    app.kubernetes.io/name: loggos
+    app.kubernetes.io/instance: "loggos"
+    app.kubernetes.io/component: server
+    app.kubernetes.io/part-of: loggos
+    app.kubernetes.io/version: "0.4.0"
 spec:
   clusterIP: None
   # No server is ready before it has found the others, and one that is not ready may still serve clients.
@@ -30,6 +41,12 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: loggos
+  labels:
+    app.kubernetes.io/name: loggos
+    app.kubernetes.io/instance: "loggos"
+    app.kubernetes.io/component: server
+    app.kubernetes.io/part-of: loggos
+    app.kubernetes.io/version: "0.4.0"
 spec:
   serviceName: loggos
   replicas: 3
@@ -40,10 +57,106 @@ spec:
     matchLabels: {app.kubernetes.io/name: loggos}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: loggos}
+      labels:
+        app.kubernetes.io/component: server
+        app.kubernetes.io/instance: loggos
+        app.kubernetes.io/name: loggos
+        app.kubernetes.io/part-of: loggos
+        app.kubernetes.io/version: 0.4.0
     spec:
-      terminationGracePeriodSeconds: 35
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchExpressions:
+                - key: statefulset.kubernetes.io/pod-name
+                  operator: In
+                  values:
+                  - loggos-0
+                  - loggos-1
+                  - loggos-2
+              topologyKey: kubernetes.io/hostname
+            weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchExpressions:
+                - key: statefulset.kubernetes.io/pod-name
+                  operator: In
+                  values:
+                  - loggos-0
+                  - loggos-1
+                  - loggos-2
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - kubernetes
+        - serve
+        - --pod=$(POD)
+        - --domain=$(DOMAIN)
+        - --voters=3
+        - --
+        - --set=default.replication.factor=3
+        - --set=min.insync.replicas=2
+        env:
+        - name: POD
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        - name: NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              fieldPath: status.hostIP
+        - name: DOMAIN
+          value: loggos.$(NAMESPACE).svc
+        - name: LOGGOS_RACK
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: LOGGOS_HTTP_HOST
+          value: loggos,loggos.$(NAMESPACE),$(DOMAIN),$(DOMAIN).cluster.local
+        - name: LOGGOS_LOG_FORMAT
+          value: json
+        - name: LOGGOS_CLIENT_CONFIG
+          value: /dev/null
+        image: loggos:0.4.0
+        livenessProbe:
+          failureThreshold: 6
+          httpGet:
+            path: /healthz
+            port: http
+          timeoutSeconds: 5
+        name: loggos
+        ports:
+        - containerPort: 9092
+          name: kafka
+        - containerPort: 9644
+          name: http
+        readinessProbe:
+          httpGet:
+            path: /readyz/in-sync
+            port: http
+          periodSeconds: 2
+        resources:
+          requests:
+            cpu: 500m
+            memory: 256Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /data
+          name: data
       enableServiceLinks: false
       securityContext:
         fsGroup: 999
@@ -53,80 +166,23 @@ spec:
         runAsUser: 999
         seccompProfile:
           type: RuntimeDefault
-      # Only the voters count, or the other brokers could even out a node or a zone that has a majority of the votes.
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchExpressions:
-                    - {key: statefulset.kubernetes.io/pod-name, operator: In, values: ["loggos-0","loggos-1","loggos-2"]}
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: topology.kubernetes.io/zone
-                labelSelector:
-                  matchExpressions:
-                    - {key: statefulset.kubernetes.io/pod-name, operator: In, values: ["loggos-0","loggos-1","loggos-2"]}
+      terminationGracePeriodSeconds: 35
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: loggos}
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          nodeTaintsPolicy: Honor
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: loggos}
-      containers:
-        - name: loggos
-          image: "loggos:0.4.0"
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          args:
-            - kubernetes
-            - serve
-            - --pod=$(POD)
-            - --domain=$(DOMAIN)
-            - --voters=3
-            - --
-            - "--set=default.replication.factor=3"
-            - "--set=min.insync.replicas=2"
-          env:
-            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-            - {name: DOMAIN, value: "loggos.$(NAMESPACE).svc"}
-            - {name: LOGGOS_RACK, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
-            - {name: LOGGOS_HTTP_HOST, value: "loggos,loggos.$(NAMESPACE),$(DOMAIN),$(DOMAIN).cluster.local"}
-            - {name: LOGGOS_LOG_FORMAT, value: json}
-            # Tools in this pod would log in with the voters' secret, which the other brokers lack.
-            - {name: LOGGOS_CLIENT_CONFIG, value: /dev/null}
-          ports:
-            - {name: kafka, containerPort: 9092}
-            - {name: http, containerPort: 9644}
-          # Updates and evictions go on only when this server's replicas are in sync.
-          readinessProbe:
-            httpGet: {path: /readyz/in-sync, port: http}
-            periodSeconds: 2
-          # /healthz also responds during recovery, without a quorum and on a sick disk, when a restart would not help.
-          livenessProbe:
-            httpGet: {path: /healthz, port: http}
-            timeoutSeconds: 5
-            failureThreshold: 6
-          resources:
-            requests:
-              cpu: 500m
-              memory: 256Mi
-          volumeMounts:
-            - {name: data, mountPath: /data}
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: loggos
+        maxSkew: 1
+        nodeTaintsPolicy: Honor
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: DoNotSchedule
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: loggos
+        maxSkew: 1
+        nodeTaintsPolicy: Honor
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+  # Kubernetes allows no change here, not even a label.
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -139,6 +195,12 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: loggos
+  labels:
+    app.kubernetes.io/name: loggos
+    app.kubernetes.io/instance: "loggos"
+    app.kubernetes.io/component: server
+    app.kubernetes.io/part-of: loggos
+    app.kubernetes.io/version: "0.4.0"
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: loggos}

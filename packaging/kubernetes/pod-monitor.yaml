@@ -4,6 +4,12 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: loggos
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: loggos
+    app.kubernetes.io/name: loggos
+    app.kubernetes.io/part-of: loggos
+    app.kubernetes.io/version: 0.4.0
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: loggos}

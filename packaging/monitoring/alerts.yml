@@ -91,11 +91,13 @@ groups:
           summary: 'A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.'
           console: 'http://127.0.0.1:9644/ui/groups'
       - alert: LoggosDiskFull
-        expr: predict_linear(loggos_disk_bytes{kind="free"}[6h], 86400) <= 0
-        for: 30m
+        expr: loggos_disk_full_seconds < 86400
+        for: 15m
         labels: {severity: page}
         annotations:
-          summary: 'The disk of {{ $labels.instance }} will be full within a day. Lower the retention or add space.'
+          summary: >-
+            The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}. Add space, or lower the retention of:
+            {{- range printf "sort_desc(loggos_disk_growth_bytes{job=%q,instance=%q})" $labels.job $labels.instance | query }} {{ .Labels.topic }}{{ end }}.
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosDiskAlmostFull
         expr: loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.02
@@ -164,7 +166,14 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: '{{ $value }} brokers that hold replicas are not in the cluster. Start them, or drain them.'
+          summary: '{{ $value }} brokers that hold replicas are not in the cluster. Start them, or retire them.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosBalanceStalled
+        expr: max by (job) (loggos_balance_stalled_seconds) > 600
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Replicas are due to move, and none has for over 10 minutes. loggos balance status has the reason.'
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosVoterOutOfSync
         expr: max by (job) (loggos_coordinator_voters_out_of_sync) > 0

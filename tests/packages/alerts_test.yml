@@ -11,6 +11,13 @@ tests:
       - {series: 'loggos_group_offsets{job="loggos",instance="a"}', values: 70x9 90x120}
       - {series: 'loggos_group_offsets_max{job="loggos",instance="a"}', values: 100x130}
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: 1000x9 1000-5x120}
+      - {series: 'loggos_disk_full_seconds{job="loggos",instance="a"}', values: _x10 7200x120}
+      - {series: 'loggos_disk_full_seconds{job="loggos",instance="b"}', values: 900000x130}
+      - {series: 'loggos_disk_growth_bytes{topic="audit",job="loggos",instance="a"}', values: _x10 100x120}
+      - {series: 'loggos_disk_growth_bytes{topic="clicks",job="loggos",instance="a"}', values: _x10 900x120}
+      - {series: 'loggos_disk_growth_bytes{topic="orders",job="loggos",instance="b"}', values: 900x130}
+      - {series: 'loggos_balance_stalled_seconds{job="loggos",instance="a"}', values: 0+60x130}
+      - {series: 'loggos_balance_stalled_seconds{job="loggos",instance="b"}', values: 0x130}
       - {series: 'loggos_broker_log_dir_offline{job="loggos",instance="a"}', values: 0x9 1x120}
       - {series: 'loggos_disk_fault{role="broker",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
       - {series: 'loggos_disk_fault{role="coordinator",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
@@ -72,9 +79,16 @@ tests:
       - alertname: LoggosDiskFull
         eval_time: 60m
         exp_alerts:
-          - exp_labels: {job: loggos, severity: page, kind: free, instance: a}
+          - exp_labels: {job: loggos, severity: page, instance: a}
             exp_annotations:
-              summary: The disk of a will be full within a day. Lower the retention or add space.
+              summary: 'The disk of a will be full in 2h 0m 0s. Add space, or lower the retention of: clicks audit.'
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosBalanceStalled
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: Replicas are due to move, and none has for over 10 minutes. loggos balance status has the reason.
               console: http://127.0.0.1:9644/ui/brokers
       - alertname: LoggosLogDirOffline
         eval_time: 60m
@@ -169,7 +183,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: loggos, severity: page}
             exp_annotations:
-              summary: '1 brokers that hold replicas are not in the cluster. Start them, or drain them.'
+              summary: '1 brokers that hold replicas are not in the cluster. Start them, or retire them.'
               console: http://127.0.0.1:9644/ui/brokers
       - alertname: LoggosVoterOutOfSync
         eval_time: 30m

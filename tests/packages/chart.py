@@ -18,6 +18,7 @@ from nodes import ZONES, Nodes
 LOGGOS, IMAGE, PREVIOUS_IMAGE, NETWORK = sys.argv[1:5]
 WORK = Path(sys.argv[5])
 CHART = "packaging/helm"
+RELEASE = "c5d2196"
 POLICY = "pod-security.kubernetes.io/enforce"
 
 
@@ -41,8 +42,8 @@ class Release:
     def helm(self, line: str, **changes: object) -> str:
         return run("helm", "-n", self.namespace, *line.split(), stdin=json.dumps(self.values | changes))
 
-    def upgrade(self, flags: str = "", **changes: object) -> None:
-        self.helm(f"upgrade --install loggos {CHART} -f - {flags}", **changes)
+    def upgrade(self, flags: str = "", chart: str = CHART, **changes: object) -> None:
+        self.helm(f"upgrade --install loggos {chart} -f - {flags}", **changes)
         self.values |= changes
         self.await_rollout()
 
@@ -54,6 +55,13 @@ class Release:
             if why in output:
                 return print(f"ok: {changes} is refused", flush=True)
         raise AssertionError(f"{changes} is not refused with '{why}': {output}")
+
+    def admitted(self, **changes: object) -> dict[str, Json]:
+        """What the API server makes of the rendered chart, by kind and name."""
+        manifest = self.helm(f"template loggos {CHART} -f -", **changes)
+        printed = self.kubectl("create --dry-run=server -o json -f -", manifest)
+        objects = json.loads("[" + printed.replace("\n}\n{", "\n},{") + "]")
+        return {f"{one['kind']}/{one['metadata']['name']}": one for one in objects}
 
     def await_rollout(self) -> None:
         def is_done() -> bool:
@@ -84,6 +92,9 @@ class Release:
         """Those that hold its replicas."""
         partitions = json.loads(self.loggos(f"topic describe {topic} --json"))["partitions"]
         return {broker for partition in partitions for broker in partition["replicas"]}
+
+    def voters(self) -> int:
+        return [row.split()[1] for row in self.loggos("coordinator members").splitlines()[1:]].count("voter")
 
     def records(self, topic: str) -> list[str]:
         return self.loggos(f"consume {topic} --from beginning --stop-at-end").splitlines()
@@ -177,6 +188,103 @@ def single(release: Release) -> None:
     release.upgrade("--force-conflicts")
     release.upgrade(replicas=1)
     check("an undrained broker comes back, and is drained", sorted(release.records("orders")) == records)
+    release.uninstall()
+
+
+def named(items: list[Json]) -> dict[str, Json]:
+    return {item["name"]: item for item in items}
+
+
+def adapted(release: Release) -> None:
+    """Starts no pod."""
+    container = {
+        "name": "loggos",
+        "imagePullPolicy": "Always",
+        "env": [{"name": "LOGGOS_RACK", "value": "r"}],
+        "volumeMounts": [{"name": "extra", "mountPath": "/extra"}],
+    }
+    affinity = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]}
+    template = {
+        "metadata": {"labels": {"team": "data"}, "annotations": {"mesh": "on"}},
+        "spec": {
+            "affinity": {"nodeAffinity": affinity},
+            "securityContext": {"runAsUser": 1000650000},
+            "containers": [{"name": "proxy", "image": "proxy"}, container],
+            "volumes": [{"name": "extra", "emptyDir": {}}],
+        },
+    }
+    zone_spread = {"topologyKey": "topology.kubernetes.io/zone", "$patch": "delete"}
+    objects = release.admitted(
+        secure=True,
+        external={"type": "NodePort"},
+        podTemplate=template,
+        servers={"podTemplate": {"spec": {"topologySpreadConstraints": [zone_spread]}}},
+        hooks={"podTemplate": {"metadata": {"annotations": {"mesh": "off"}}}},
+        agent={"enabled": True, "podTemplate": {"spec": {"affinity": None}}},
+    )
+    owners = ["StatefulSet/loggos", "Job/loggos-drain", "Job/loggos-apply", "DaemonSet/loggos-agent"]
+    pods = [objects[owner]["spec"]["template"] for owner in owners]
+    for owner, pod in zip(owners, pods, strict=True):
+        own = pod["spec"]["containers"][0]
+        found = [pod["metadata"]["labels"]["team"], own["imagePullPolicy"], pod["spec"]["securityContext"]["runAsUser"]]
+        check(f"{owner} takes the template", found, ["data", "Always", 1000650000])
+        mounts, volumes = named(own["volumeMounts"]).keys(), named(pod["spec"]["volumes"]).keys()
+        check(f"{owner} has its own volumes and the added one", {"extra"} < mounts and {"extra"} < volumes)
+
+    server, drain, _, agent = (pod["spec"] for pod in pods)
+    check("hooks have their own annotation", [pod["metadata"]["annotations"]["mesh"] for pod in pods], ["on", "off", "off", "on"])
+    check("affinities are merged, and null removes one", [len(server["affinity"]), "affinity" in agent], [2, False])
+    check("an item can be deleted", len(server["topologySpreadConstraints"]), 1)
+    check("a variable is replaced", named(server["containers"][0]["env"])["LOGGOS_RACK"], container["env"][0])
+    check("a server gets the sidecar", list(named(server["containers"])), ["loggos", "proxy"])
+    check(
+        "no sidecar keeps a hook running", [len(drain["containers"]), drain["initContainers"][0]["restartPolicy"]], [1, "Always"]
+    )
+    usual = {f"app.kubernetes.io/{key}" for key in ["name", "instance", "component", "part-of", "managed-by"]}
+    check("all have the usual labels", all(usual <= one["metadata"]["labels"].keys() for one in [*objects.values(), *pods]))
+
+    release.refuses("selects the pods", podTemplate={"metadata": {"labels": {"app.kubernetes.io/name": "loggos"}}})
+    release.refuses("selects the pods", podTemplate={"metadata": {"labels": None}})
+    release.refuses("has no image", podTemplate={"spec": {"containers": [{"name": "server"}]}})
+    release.refuses("can't be removed", podTemplate={"spec": {"containers": [{"name": "loggos", "$patch": "delete"}]}})
+    release.refuses("needs name", podTemplate={"spec": {"volumes": [{"emptyDir": {}}]}})
+    release.refuses("labels", podTemplate={"labels": {"team": "data"}})
+    release.refuses("into config", env=[{"name": "LOGGOS_SET", "value": "num.partitions=2"}])
+
+    values = {"secure": True, "generateSecrets": False, "users": {"shop": {}}, "agent": {"enabled": True}}
+    first, second = (release.helm(f"template loggos {CHART} -f -", **values) for _ in range(2))
+    check("without generateSecrets, renderings are equal and have no Secret", first == second and "kind: Secret" not in first)
+
+
+def growth(release: Release) -> None:
+    """From the released chart with one server to five voters, and from six brokers back to five."""
+    run("git", "archive", "--output", WORK / "released.tar", RELEASE, CHART)
+    run("tar", "-xf", WORK / "released.tar", "-C", WORK)
+    release.upgrade(chart=str(WORK / CHART), voters=1, replicas=1, topics={"orders": {"partitions": 6}})
+    with release.traffic():
+        release.helm(f"upgrade loggos {CHART} --reuse-values")
+        release.await_rollout()
+        check("the released chart is upgraded", release.pods()[0]["metadata"]["labels"]["app.kubernetes.io/instance"], "loggos")
+
+        release.upgrade(voters=3, replicas=3, podTemplate={"metadata": {"labels": {"team": "data"}}})
+        check("one voter grows to three", release.voters(), 3)
+        wait_for("the topic's growth", lambda: release.brokers("orders") == {0, 1, 2})
+        release.refuses("can only grow", voters=1)
+
+        release.upgrade(replicas=6)
+        release.loggos("balance --execute")
+        check("the balancer fills new pods", release.brokers("orders"), set(range(6)))
+        release.upgrade(voters=5, replicas=5)
+        check("two brokers become voters, and one is drained", (release.voters(), release.brokers("orders")), (5, set(range(5))))
+    release.uninstall()
+
+
+def secured_growth(release: Release) -> None:
+    acl = {"user": "shop", "operations": ["write"], "resource": "topic", "name": "orders"}
+    release.upgrade(secure=True, voters=1, replicas=2, topics={"orders": {"partitions": 2}}, users={"shop": {}}, acls=[acl])
+    with release.traffic(*login_of(release, "shop", release.loggos("kubernetes authority"))):
+        release.upgrade(voters=3, replicas=3, generateSecrets=False)
+        check("a broker and a new pod become voters of a secured cluster", release.voters(), 3)
     release.uninstall()
 
 
@@ -284,12 +392,14 @@ def secured(release: Release) -> None:
 
 
 if __name__ == "__main__":
-    scenarios = {scenario.__name__: scenario for scenario in [defaults, single, adoption, secured]}
+    scenarios = {
+        scenario.__name__: scenario for scenario in [adapted, defaults, single, growth, secured_growth, adoption, secured]
+    }
     with ExitStack() as stack:
         nodes = Nodes(ControlPlane(WORK, stack), WORK, NETWORK, stack)
         try:
             for name in sys.argv[6:] or scenarios:
-                scenarios[name](Release(nodes, name))
+                scenarios[name](Release(nodes, name.replace("_", "-")))
         except Exception:
             print(run("tail", "-n", 8, *sorted(WORK.glob("*-loggos-*")), WORK / "kube-controller-manager.log"))
             raise

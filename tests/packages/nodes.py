@@ -29,7 +29,7 @@ class Nodes:
             labels = {"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone}
             capacity = {"cpu": "16", "memory": "16Gi", "pods": "99"}
             api.request("POST", "nodes", {"metadata": {"name": node, "labels": labels}, "status": {"capacity": capacity}})
-        for number in range(20):
+        for number in range(30):
             # Like a fresh file system under fsGroup.
             path = work / f"volume-{number}"
             run("install", "-d", "-g", 999, "-m", 2775, path)

@@ -33,8 +33,10 @@ def offered(exe, path=()):
     named = set(re.findall(r"^\s+(?:-\w, )?(--[a-z][a-z0-9-]*)", text, re.M)) - {"--help", "--version"}
     # A wrapped line may begin with another command's flag.
     out = {" ".join(path): sorted(flag for flag in named if is_accepted(exe, path, flag))}
-    commands = re.search(r"^Commands:\n((?:  .*\n?)+)", text, re.M)
-    for name in re.findall(r"^  ([a-z][a-z-]*)\s", commands[1], re.M) if commands else []:
+    # The top level has a heading for each task, before its options.
+    heading = "Commands" if path else "(?!Options|Examples)[A-Z][a-z ]+"
+    commands = "".join(re.findall(rf"^{heading}:\n((?:  .*\n?)+)", text, re.M))
+    for name in re.findall(r"^  ([a-z][a-z-]*)\s", commands, re.M):
         if name != "help":
             out |= offered(exe, (*path, name))
     return out

@@ -71,6 +71,11 @@ impl Key {
         self.kind.validate(self.name, value)
     }
 
+    /// Whether Apache Kafka lacks this config.
+    pub fn is_extension(&self) -> bool {
+        self.name.starts_with("loggos.") || self.name.starts_with("confluent.")
+    }
+
     /// Whether `configs` itself sets this boolean config to true. Defaults don't count.
     pub fn is_enabled(&self, configs: &Configs) -> bool {
         debug_assert!(matches!(self.kind, Kind::Boolean), "{} is not a boolean", self.name);

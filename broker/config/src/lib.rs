@@ -7,6 +7,7 @@
 //! | [`value`] | validates text, with Kafka's rules and messages |
 //! | `typed`, `throttled`, `offset_reset` | convert valid text to a field's type |
 //! | `sources` | precedence: topic, broker, cluster default, startup, built-in default |
+//! | [`layers`] | a topic's overrides, and the configs that Loggos adds below them |
 //! | `resolve` | builds the typed configs from the sources |
 //! | `group` | a group's overrides, within the broker's bounds |
 //! | [`scope`] | overrides for one listener |
@@ -16,6 +17,7 @@ pub mod change;
 mod group;
 mod key;
 pub mod keys;
+pub mod layers;
 mod offset_reset;
 mod resolve;
 pub mod scope;
@@ -28,7 +30,9 @@ use std::collections::BTreeMap;
 
 pub use change::ChangeError;
 pub use key::{Key, UpdateMode};
-pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER};
+pub use keys::broker::{
+    AuditLevel, BalanceMode, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER,
+};
 pub use keys::group::{AcquireMode, GroupConfig, IsolationLevel};
 pub use keys::listener::{ClientAuth, ListenerConfig};
 pub use keys::topic::{

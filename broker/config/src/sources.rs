@@ -1,6 +1,6 @@
 //! The sources of a config's value, and their precedence.
 
-use crate::{Configs, Key};
+use crate::{Configs, Key, layers};
 
 /// Where a value comes from. The numbers are Kafka's `ConfigSource`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,7 +11,7 @@ pub enum Source {
     Broker = 2,
     /// The dynamic configs of all brokers.
     ClusterDefault = 3,
-    /// The static configs of this process.
+    /// The static configs of this process, or a topic's implied configs.
     Startup = 4,
     /// The built-in default.
     Default = 5,
@@ -71,8 +71,10 @@ impl ConfigSources {
     }
 
     /// The values of a topic config, the effective one first.
-    pub fn topic_synonyms(&self, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
-        self.with_override(Source::Topic, overrides, key)
+    pub fn topic_synonyms(&self, stored: &Configs, key: &'static Key) -> Vec<Synonym> {
+        // Tools neither remove nor copy a broker's static config, as they would an override.
+        let source = if layers::is_implied(stored, key.name) { Source::Startup } else { Source::Topic };
+        self.with_override(source, stored, key)
     }
 
     /// The values of a group config, the effective one first.

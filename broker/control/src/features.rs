@@ -1,6 +1,8 @@
 //! The features that a broker names in its registration, so that a cluster of mixed versions can wait until
 //! all of its brokers support one (KIP-584).
 
+/// The balancer, brokers' states, and the pins and throttles in a topic's node.
+pub const BALANCE: &str = "loggos.balance";
 /// Following a log that compaction has rewritten.
 pub const COMPACTION: &str = "loggos.compaction";
 /// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
@@ -31,6 +33,7 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The features of this broker, each with its highest level.
 pub const SUPPORTED: &[(&str, i16)] = &[
+    (BALANCE, 1),
     (COMPACTION, 1),
     (ELR, 1),
     (LARGE_MEMBERS, 1),
@@ -47,6 +50,7 @@ pub const SUPPORTED: &[(&str, i16)] = &[
 /// What no broker may use before all support it; see `Admin::require`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    Balance,
     Compaction,
     /// Share groups, streams groups and group configs.
     GroupTypes,
@@ -63,6 +67,7 @@ impl Feature {
     /// extension needs a name of its own.
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Balance => BALANCE,
             Self::Compaction => COMPACTION,
             // Schema validation was released together with share groups, and without a name.
             Self::GroupTypes | Self::SchemaValidation => SHARE_VERSION,
@@ -76,6 +81,7 @@ impl Feature {
 
     pub const fn description(self) -> &'static str {
         match self {
+            Self::Balance => "balancing, maintenance, retirement and throttled moves",
             Self::Compaction => "compaction",
             Self::GroupTypes => "share groups, streams groups and group configs",
             Self::LargeMembers => "group members of over 1 MiB",

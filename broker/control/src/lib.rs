@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`metadata`] | this broker's view of the cluster |
 //! | [`controller`] | leader elections and admin operations |
+//! | [`balancer`] | moves replicas to where they belong |
 //! | [`group`] | consumer groups |
 //! | [`transaction`] | the transaction coordinator |
 //! | [`security`] | ACLs, quotas, the audit log |
@@ -17,6 +18,7 @@
 //! | [`client_text`] | bounds text that clients chose |
 
 pub mod authentication;
+pub mod balancer;
 pub mod client_metrics;
 pub mod client_text;
 pub mod controller;

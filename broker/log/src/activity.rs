@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use loggos_sync::{Condvar, Mutex};
 
 #[derive(Default)]
 pub(super) struct Activity {

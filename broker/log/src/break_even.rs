@@ -5,11 +5,11 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loggos_storage::disk::Disk;
 use loggos_storage::probe::AppendCost;
-use parking_lot::Mutex;
+use loggos_sync::{Instant, Mutex};
 
 loggos_metrics::declare! {
     JOURNAL_BYPASS_THRESHOLD_BYTES: Gauge(Bytes) = "loggos_journal_bypass_threshold_bytes",

@@ -5,12 +5,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
 use loggos_storage::reserve::Reserve;
-use parking_lot::Mutex;
+use loggos_sync::{Instant, Mutex};
 
 use crate::activity::Activity;
 use crate::break_even::BreakEven;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use loggos_storage::disk::FileSystem;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 pub(super) struct FileSystemSync {
     file_system: Box<dyn FileSystem>,

@@ -11,11 +11,12 @@
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Lsn;
+use loggos_sync::Instant;
 
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
@@ -108,7 +109,16 @@ impl Unflushed {
         let is_read = log.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         self.is_direct = !is_read
             && config.flushes_each_append()
-            && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes));
+            && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
+            // `config` was read before the writer's lock, and so perhaps before `cancel_direct_write`.
+            && !log.config().exposes_appended();
+    }
+
+    /// Moves the batches that wait for a direct write to the page cache and the journal.
+    pub(super) fn cancel_direct_write(&mut self, log: &Log) {
+        if self.is_direct {
+            self.journal_held(log);
+        }
     }
 
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {

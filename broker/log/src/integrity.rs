@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use loggos_protocol::ids::Offset;
-use parking_lot::{Mutex, MutexGuard};
+use loggos_sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::commit::Commit;

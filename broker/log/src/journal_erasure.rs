@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use loggos_storage::journal::{Journal, Lsn};
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 #[derive(Default)]
 pub(super) struct JournalErasure(Arc<Mutex<ErasureProgress>>);

@@ -298,6 +298,11 @@ impl Log {
     pub fn set_config(&self, config: impl Into<Arc<TopicConfig>>) {
         let config = config.into();
         let before = self.core.replace_config(Arc::clone(&config));
+        if config.exposes_appended() && !before.exposes_appended() {
+            // Exposed records must survive a kill, and those that wait for a direct write are only in memory.
+            self.writer.lock().unflushed.cancel_direct_write(self);
+        }
+
         let flush_policy =
             |config: &TopicConfig| (config.flush_messages, config.flush_ms, config.loggos_expose);
         if flush_policy(&before) != flush_policy(&config) {

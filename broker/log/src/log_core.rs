@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::Order;
-use parking_lot::{Mutex, RwLock};
+use loggos_sync::{Mutex, RwLock};
 
 use crate::open_files::OpenFiles;
 use crate::{LogError, LogId, LogListener, TopicConfig};

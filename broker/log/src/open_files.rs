@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use loggos_storage::contention::STEP_BYTES;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors, read_lossy};
 use loggos_storage::write_behind::WriteBehind;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use crate::file_system_sync::FileSystemSync;
 

@@ -1,6 +1,6 @@
 //! Spreads the recovery of many logs over threads, which use several cores and keep the disk's queue filled.
 
-use parking_lot::Mutex;
+use loggos_sync::{Mutex, thread};
 
 /// The items that a thread takes at once. Fewer than this get no thread.
 const CHUNK: usize = 256;
@@ -11,10 +11,10 @@ pub(super) fn for_each<T: Send>(items: &mut [T], inline: bool, work: impl Fn(&mu
     let threads = if inline { 1 } else { items.len().div_ceil(CHUNK).min(THREADS) };
     let chunks = Mutex::new(items.chunks_mut(CHUNK));
     let run = || std::iter::from_fn(|| chunks.lock().next()).flatten().for_each(&work);
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 1..threads {
             // If a thread can't start, the others do its share.
-            let _ = std::thread::Builder::new().name("log-recovery".to_owned()).spawn_scoped(scope, run);
+            let _ = thread::Builder::new().name("log-recovery".to_owned()).spawn_scoped(scope, run);
         }
         run();
     });

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
-use parking_lot::{Mutex, MutexGuard};
+use loggos_sync::{Mutex, MutexGuard};
 
 use crate::commit::Commit;
 use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, ProducerState, Producers};

@@ -21,10 +21,10 @@
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loggos_storage::journal::{Claim, Entry, JournalError, Lsn, Order};
-use parking_lot::{Mutex, MutexGuard};
+use loggos_sync::{Instant, Mutex, MutexGuard};
 
 use crate::LogError;
 use crate::commit::Commit;
@@ -50,6 +50,7 @@ impl<T> CheckpointLock<T> {
     }
 
     #[inline]
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(super) fn lock(&self) -> CheckpointGuard<'_, T> {
         CheckpointGuard::new(self.0.lock())
     }

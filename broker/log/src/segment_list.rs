@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::Offset;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::commit::Commit;
 use crate::policy::{BatchFacts, SegmentFacts};

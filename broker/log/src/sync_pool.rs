@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 
 use futures::channel::oneshot;
-use parking_lot::{Condvar, Mutex};
+use loggos_sync::thread::{self, JoinHandle};
+use loggos_sync::{Condvar, Instant, Mutex};
 
 use crate::{Log, LogError};
 
@@ -50,7 +50,7 @@ impl SyncPool {
         let pool = Arc::new(Self::default());
         for _ in 0..threads {
             let theirs = Arc::clone(&pool);
-            let spawned = std::thread::Builder::new().name("log-sync".to_owned()).spawn(move || theirs.run());
+            let spawned = thread::Builder::new().name("log-sync".to_owned()).spawn(move || theirs.run());
             let thread = spawned.inspect_err(|_| pool.close())?;
             pool.state.lock().threads.push(thread);
         }
@@ -79,7 +79,7 @@ impl SyncPool {
             state.running.insert(number);
             assert!(state.running.len() <= THREADS, "each thread runs one sync");
             drop(state);
-            let began = std::time::Instant::now();
+            let began = Instant::now();
             log.finish_sync(log.sync_held());
             times.record(began.elapsed());
             self.state.lock().running.remove(&number);

@@ -1,5 +1,5 @@
 //! Transactions in a log on the simulated disk. After every step and every crash, the last stable offset and
-//! the aborted transactions must be those that a scan of the batches gives. `LOGGOS_SIM_SEEDS` sets the
+//! the aborted transactions must be those that a scan of the batches gives. `LOGGOS_SEEDS` sets the
 //! number of histories.
 
 use std::collections::BTreeMap;
@@ -137,7 +137,7 @@ fn abort(log: &Log, count: usize) {
 
 #[test]
 fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
-    let seeds = Seeds::from_env("LOGGOS_LOG_SEED", "LOGGOS_SIM_SEEDS", 6);
+    let seeds = Seeds::first(6);
     // In these two, a crash brings back an index from before a truncation.
     let kept = [22, 89].into_iter().filter(|_| !seeds.is_replay());
     seeds.run(seeds.all().chain(kept), |seed| {

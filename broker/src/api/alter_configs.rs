@@ -40,7 +40,7 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
             let sets = changes(&all, sets)?;
             let entity = entity(context, resource.resource_type, &resource.resource_name).await?;
             let configs = entity.of().change(Configs::new(), sets.iter().copied())?;
-            context.change_configs(&entity, |_| Ok(configs.clone()), request.validate_only).await
+            context.change_configs(&entity, |_| Ok(configs.clone()), &[], request.validate_only).await
         };
         responses.push(result_for(resource, replaced.await));
     }

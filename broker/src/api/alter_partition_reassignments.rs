@@ -1,8 +1,9 @@
 //! AlterPartitionReassignments (KIP-455): starts or cancels reassignments. It responds once the registry has
-//! the change, which the controller then carries out.
+//! the change, which the controller then carries out. A tagged field carries a request to the balancer.
 
 use std::collections::BTreeMap;
 
+use loggos_planner::messages::{self, Request};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::ReassignableTopic;
@@ -12,14 +13,14 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_response::{
 use loggos_protocol::kafka::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
 };
-
+use loggos_protocol::tiering::Tagged;
 use tokio::time::Instant;
 
 use super::audit::{Audited, failure, topic_failures};
 use super::results::{WithError, WithPartitions};
-use super::{RequestContext, admin_timeout, names};
-use crate::controller::{AdminError, Target};
-use crate::metadata::View;
+use super::{RequestContext, admin_timeout, invalid_request, names};
+use crate::controller::{AdminError, Target, Terms};
+use crate::metadata::{PartitionView, View};
 
 impl Audited for AlterPartitionReassignmentsRequest {
     fn actions(&self) -> Vec<String> {
@@ -27,6 +28,17 @@ impl Audited for AlterPartitionReassignmentsRequest {
             .topics
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(|requested| (topic.name.as_str(), requested)));
+        let of_balancer = match balancer_request(self) {
+            Ok(Some(Request::SetState { broker, state })) => {
+                Some(format!("set the state of broker {broker} to {state}"))
+            }
+            Ok(Some(Request::BalanceOnce)) => Some("balance the cluster".to_owned()),
+            Ok(Some(Request::EndBalanceOnce)) => Some("stop balancing the cluster".to_owned()),
+            Ok(Some(Request::Reassign { throttle: Some(rate), .. })) => {
+                Some(format!("throttle to {rate} bytes per second"))
+            }
+            Ok(Some(Request::Reassign { .. }) | None) | Err(_) => None,
+        };
         partitions
             .map(|(topic, requested)| match &requested.replicas {
                 Some(replicas) => {
@@ -34,6 +46,7 @@ impl Audited for AlterPartitionReassignmentsRequest {
                 }
                 None => format!("cancel the reassignment of {topic:.249}-{}", requested.partition_index),
             })
+            .chain(of_balancer)
             .collect()
     }
 
@@ -46,6 +59,54 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
+    let mut response = match serve_balancer_request(context, &request).await {
+        Ok(terms) => reassign(context, &request, terms).await,
+        Err(error) => AlterPartitionReassignmentsResponse::failed(error),
+    };
+
+    // The tag tells the client that its request was not ignored.
+    if request.unknown_tagged_fields.contains_key(&messages::TAG) {
+        response.unknown_tagged_fields.insert(messages::TAG, bytes::Bytes::new());
+    }
+    response
+}
+
+fn balancer_request(request: &AlterPartitionReassignmentsRequest) -> Result<Option<Request>, AdminError> {
+    let Some(field) = request.unknown_tagged_fields.get(&messages::TAG) else { return Ok(None) };
+    match Request::from_bytes(field) {
+        Some(Request::Reassign { throttle: Some(0), .. }) => {
+            Err(invalid_request("A throttle must be above 0."))
+        }
+        Some(request) => Ok(Some(request)),
+        None => Err(invalid_request("This broker doesn't know the request to its balancer.")),
+    }
+}
+
+/// Does what the tagged field requests, and returns the terms of the request's reassignments.
+async fn serve_balancer_request(
+    context: &RequestContext,
+    request: &AlterPartitionReassignmentsRequest,
+) -> Result<Terms, AdminError> {
+    match balancer_request(request)? {
+        None => {}
+        Some(Request::SetState { broker, state }) => context.balancer.set_state(broker, state).await?,
+        Some(Request::BalanceOnce) => context.balancer.set_balance_requested(true).await?,
+        Some(Request::EndBalanceOnce) => context.balancer.set_balance_requested(false).await?,
+        Some(Request::Reassign { pin, throttle }) => {
+            if throttle.is_some() {
+                context.balancer.require_support().await?;
+            }
+            return Ok(Terms { pin, throttle });
+        }
+    }
+    Ok(Terms::default())
+}
+
+async fn reassign(
+    context: &RequestContext,
+    request: &AlterPartitionReassignmentsRequest,
+    terms: Terms,
+) -> AlterPartitionReassignmentsResponse {
     let may_resize = context.version() == 0 || request.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(request.topics.len());
     let deadline = Instant::now() + admin_timeout(request.timeout_ms);
@@ -54,7 +115,7 @@ pub(super) async fn handle(
         context.offsets_topic.create_if_named(name.as_str()).await;
         let (targets, mut results) = targets(&context.metadata.view(), topic, &name, may_resize);
         if !targets.is_empty() {
-            results.extend(context.admin.reassign(&name, &targets, deadline).await);
+            results.extend(context.admin.reassign(&name, &targets, terms, deadline).await);
         }
         let done = |id: &PartitionId| results.get(id).is_some_and(Result::is_ok);
         let moved: Vec<(PartitionId, Target)> = targets.into_iter().filter(|(id, _)| done(id)).collect();
@@ -91,7 +152,7 @@ fn targets(
             .as_ref()
             .map(|replicas| replicas.iter().map(|broker| BrokerId::new(broker.0)).collect());
         let known = view.topics.get(name).and_then(|topic| topic.partitions.get(&id));
-        let before = known.map(|known| known.replicas.len() - known.adding.len());
+        let before = known.map(PartitionView::replication_factor);
         match (&target, before) {
             (Some(target), Some(before)) if !may_resize && target.len() != before => {
                 let message = format!("The replication factor is changed from {before} to {}", target.len());

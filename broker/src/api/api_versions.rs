@@ -29,7 +29,8 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     }
     context.connection.client.set_software(&request.client_software_name, &request.client_software_version);
     context.departed.subscribe(&request.client_software_name, &context.connection.knows_silent);
-    let offered = super::served().filter(|api| super::telemetry::is_offered(context, &request, api.key));
+    let hidden = super::telemetry::hidden_apis(context, &request);
+    let offered = super::served().filter(|api| !hidden.contains(&api.key));
     let keys = offered.map(|api| {
         ApiVersion::default()
             .with_api_key(loggos_protocol::kafka::api::number(api.key))

@@ -12,7 +12,8 @@ use loggos_protocol::kafka::RequestHeader;
 use loggos_registry::Registry;
 
 use super::{Connection, ConsumerSessions, DepartedBrokers, FarFollowers};
-use crate::config::{Configs, keys};
+use crate::balancer::Balancer;
+use crate::config::{Configs, keys, layers};
 use crate::controller::{Admin, AdminError, Entity};
 use crate::dialer::Dialer;
 use crate::facts::Collector;
@@ -40,6 +41,7 @@ pub struct Context {
     pub far_followers: FarFollowers,
     pub registry: Registry,
     pub admin: Admin,
+    pub balancer: Arc<Balancer>,
     pub security: Arc<Security>,
     pub table: Arc<Table>,
     pub tier: Arc<Tier>,
@@ -104,11 +106,13 @@ impl Context {
         tokio::time::timeout(deadline, applied.wait_for(|version| *version >= view.version)).await.is_ok()
     }
 
-    /// Changes configs, and waits until this broker applies them.
+    /// Changes configs, and waits until this broker applies them. `change` sees only a topic's overrides, so
+    /// `deleted` names the configs that the request removes even if Loggos has implied them.
     pub(super) async fn change_configs(
         &self,
         entity: &Entity,
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        deleted: &[&str],
         validate_only: bool,
     ) -> Result<(), AdminError> {
         let topic = if let Entity::Topic(name) = entity {
@@ -117,13 +121,19 @@ impl Context {
             None
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
-        let change = |before: Configs| {
-            if let Entity::Group(_) = entity {
+        let change = |mut before: Configs| match entity {
+            Entity::Broker(_) => change(before),
+            Entity::Group(_) => {
                 let after = change(before.clone())?;
-                return super::group_configs::check(self, &before, &after).map(|()| after);
+                super::group_configs::check(self, &before, &after).map(|()| after)
             }
-            let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
-            disabling::check(change(before)?, must_stay)
+            Entity::Topic(name) => {
+                let own = layers::overrides(&before);
+                layers::mark_overrides(&mut before, |name| own.contains_key(name) || deleted.contains(&name));
+                let overrides = change(own)?;
+                let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
+                disabling::check(self.admin.with_overrides(name, &before, &overrides), must_stay)
+            }
         };
         if let Some(topic) = topic.as_ref().filter(|_| has_history == Some(true) && !validate_only)
             && let Ok(after) = change(Configs::clone(&topic.configs))

@@ -143,18 +143,25 @@ async fn create(
         [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
     });
     let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
+
+    let requested = spec.configs.clone();
     let source = forker.source_of(&mut spec).await?;
-    let (checked, mut report) = (admin.check_topic(&spec).await?, None);
+    let mut checked = admin.check_topic(&spec).await?;
+    if let Some(source) = &source {
+        source.keep_layers(&mut checked.topic, &requested);
+    }
+
+    let mut report = None;
     if !validate_only {
         context.check_mutation_quota()?;
         match &source {
             Some(source) => report = Some(forker.create(&checked, source).await?),
             None => admin.create_topic(&checked).await?,
         }
-        context.charge_mutations(checked.replicas.len());
-        tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic created");
+        context.charge_mutations(checked.topic.replicas.len());
+        tracing::info!(topic = %checked.topic.name, partitions = checked.topic.replicas.len(), "topic created");
     }
-    Ok((checked, report))
+    Ok((checked.topic, report))
 }
 
 fn described(

@@ -105,22 +105,7 @@ fn describe(
             let view = context.metadata.view();
             let topic = TopicName::new(name);
             let found = offsets_topic::listed(&view, &topic).ok_or_else(|| no_topic(&topic))?;
-            let mut entries = of_topic(&found.configs, &brokers);
-            // As an override, tools that compare a topic with its declaration would try to remove it.
-            if view
-                .brokers
-                .get(&context.me)
-                .is_some_and(|me| me.features.contains(crate::features::TIER_STORE))
-            {
-                let enabling =
-                    entries.iter_mut().filter(|entry| entry.name == keys::topic::remote_storage_enable.name);
-                for synonym in
-                    enabling.flat_map(|entry| &mut entry.synonyms).filter(|synonym| synonym.value == "true")
-                {
-                    synonym.source = Source::Startup;
-                }
-            }
-            Ok(entries)
+            Ok(of_topic(&found.configs, &brokers))
         }
         BROKER if name.is_empty() => {
             let entries = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(|key| {
@@ -204,10 +189,13 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
         let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
         // As in Kafka, a value set only under a secondary name (`log.retention.hours`) isn't listed.
         let first = key.synonyms.first().map(|synonym| synonym.name);
-        let is_secondary = |synonym: &Synonym| synonym.source != Source::Topic && synonym.name != first;
+        let is_secondary = |synonym: &Synonym| synonym.name != Some(key.name) && synonym.name != first;
         let synonyms =
             all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
-        ConfigEntry { name: key.name.to_owned(), key, value, read_only: false, synonyms }
+        // MirrorMaker hands every writable override to its target. Kafka rejects a topic with a config that
+        // it doesn't know, and MirrorMaker then writes to a copy without any of its configs.
+        let read_only = key.is_extension() && own.contains_key(key.name);
+        ConfigEntry { name: key.name.to_owned(), key, value, read_only, synonyms }
     });
     entries.filter(|entry| entry.value.is_some()).collect()
 }

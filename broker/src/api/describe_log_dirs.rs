@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_control::balancer::DiskCondition;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
@@ -48,7 +49,11 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         DescribeLogDirsTopic::default().with_name(names::wire_topic(&name)).with_partitions(partitions)
     });
     let with_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
-    let health = with_health.then(|| (HEALTH_TAG, context.table.disk_health().borrow().to_bytes().into()));
+    let health = with_health.then(|| {
+        let health = context.table.disk_health().borrow().clone();
+        let condition = DiskCondition { health, refuses_writes: dir.disk_status().is_full };
+        (HEALTH_TAG, condition.to_bytes().into())
+    });
     let mut result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
         .with_log_dir(names::text(&context.log_dir().display().to_string()))

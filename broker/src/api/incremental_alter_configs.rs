@@ -99,7 +99,9 @@ async fn alter(
     let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
     let of = entity.of();
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);
-    context.change_configs(&entity, change, validate_only).await
+    let deletions = changes.iter().filter(|(_, change)| matches!(change, Change::Delete));
+    let deleted: Vec<&str> = deletions.map(|(name, _)| *name).collect();
+    context.change_configs(&entity, change, &deleted, validate_only).await
 }
 
 fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {

@@ -1,5 +1,7 @@
-//! ListPartitionReassignments (KIP-455): the ongoing reassignments.
+//! ListPartitionReassignments (KIP-455): the ongoing reassignments. A tagged field carries the balancer's
+//! status.
 
+use loggos_planner::messages::{self, Query};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
@@ -7,12 +9,29 @@ use loggos_protocol::kafka::messages::list_partition_reassignments_response::{
 use loggos_protocol::kafka::messages::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
+use loggos_protocol::tiering::Tagged;
 
+use super::results::WithError;
 use super::{RequestContext, names};
 
-pub(super) fn handle(
+pub(super) async fn handle(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
+    let response = list(context, &request);
+    let Some(query) = request.unknown_tagged_fields.get(&messages::TAG).and_then(Query::from_bytes) else {
+        return response;
+    };
+
+    match context.balancer.status(query).await {
+        Ok(status) => response.with_unknown_tagged_field(messages::TAG, status.to_bytes()),
+        Err(error) => response.with_error(error),
+    }
+}
+
+fn list(
+    context: &RequestContext,
+    request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let is_requested = |name: &TopicName, id: PartitionId| match &request.topics {
         None => true,

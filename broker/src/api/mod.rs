@@ -170,7 +170,7 @@ table::api_keys! {
     AlterPartitionReassignmentsRequest:
         alter_partition_reassignments([Alter CLUSTER], async handle) throttled audited;
     ListPartitionReassignmentsRequest:
-        list_partition_reassignments([Describe CLUSTER], sync handle) throttled;
+        list_partition_reassignments([Describe CLUSTER], async handle) throttled;
     OffsetDeleteRequest: offset_delete(guard, async handle) throttled audited;
     DescribeClientQuotasRequest: client_quotas([DescribeConfigs CLUSTER], async describe) throttled;
     AlterClientQuotasRequest: client_quotas(guard_alter, async alter) throttled audited;

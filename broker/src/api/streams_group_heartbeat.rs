@@ -138,7 +138,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
         let checked = context.admin.check_topic(&spec).await?;
         context.check_mutation_quota()?;
         context.admin.create_topic(&checked).await?;
-        context.charge_mutations(checked.replicas.len());
+        context.charge_mutations(checked.topic.replicas.len());
         tracing::info!(topic = %name, partitions = topic.partitions, "internal topic of a streams group created");
         let actions = vec![format!("create topic {name}")];
         access.audit(audit::Event { actions, ..access.event(EventKind::Change, API) });

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{Context, RequestContext, names};
 use crate::client_metrics::subscription::{self, Client, Terms};
-use crate::client_metrics::{self, Push};
+use crate::client_metrics::{self, Offer, Push};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
@@ -22,11 +22,25 @@ fn client(context: &RequestContext, instance_id: Uuid) -> Client {
     Client { instance_id, client_id, software_name, software_version, address: context.connection.peer }
 }
 
-/// Whether ApiVersions offers `key` to the client that sent `request`.
-pub(super) fn is_offered(context: &Context, request: &ApiVersionsRequest, key: ApiKey) -> bool {
-    !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
-        || (context.table.configs().loggos_client_metrics_enable
-            && client_metrics::can_push(&request.client_software_name, &request.client_software_version))
+/// The APIs that ApiVersions hides from the client that sent `request`.
+pub(super) fn hidden_apis(context: &Context, request: &ApiVersionsRequest) -> &'static [ApiKey] {
+    let is_offered = context.table.configs().loggos_client_metrics_enable
+        && match Offer::to(&request.client_software_name, &request.client_software_version) {
+            Offer::Always => true,
+            Offer::IfSubscribed => is_subscribed(context),
+            Offer::Never => false,
+        };
+    if is_offered { &[] } else { &[ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry] }
+}
+
+/// Whether an operator has created a subscription. A handshake never waits for the registry, so a stale
+/// answer is refreshed for later connections.
+fn is_subscribed(context: &Context) -> bool {
+    if context.facts.pushed.is_stale() {
+        let facts = context.facts.clone();
+        tokio::spawn(async move { facts.pushed.subscriptions().await });
+    }
+    context.facts.pushed.is_subscribed()
 }
 
 fn max_bytes(context: &Context) -> i32 {

@@ -20,10 +20,12 @@ use super::incarnations::Incarnations;
 use super::previous_session::PreviousSession;
 use super::registration::Registration;
 use super::replaced_directory::Distrusted;
+use super::server_names::ServerNames;
+use crate::balancer::DefaultMode;
 use crate::error::{BrokerError, IdentityError};
 use crate::listeners::ListenerSpec;
 use crate::log::LogDir;
-use crate::metadata::{Metadata, View};
+use crate::metadata::{BrokerStates, Metadata, View};
 use crate::options::BrokerOptions;
 use crate::tasks;
 
@@ -42,6 +44,7 @@ pub struct Joined {
     /// The session of its registration.
     pub session: i64,
     pub metadata: Metadata,
+    pub balance_default: DefaultMode,
 }
 
 /// What a broker knows before it joins.
@@ -126,12 +129,16 @@ async fn try_join(
             "the cluster keeps its id: --cluster-id is for a new one of combined servers"
         );
     }
+    let balance_default = DefaultMode::read(registry, &options.configs).await?;
     let is_alone =
         options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
     let mut found = files.load(is_alone)?;
     promote(&mut found, registry).await?;
-    let id = match known_id(options, found.known.as_ref(), &cluster_id)?.or(*assigned) {
+    let server = options.local_coordinator.as_ref();
+    let server_names = ServerNames::read(registry).await?;
+    let inherited = server.and_then(|server| server_names.inherited_by(server));
+    let id = match known_id(options, found.known.as_ref(), &cluster_id)?.or(*assigned).or(inherited) {
         Some(id) => id,
         None => *assigned.insert(registry.next_broker_id().await?),
     };
@@ -178,7 +185,9 @@ async fn try_join(
         files.record_rejection(Rejection { broker_id: id });
     }
     let (epoch, session) = registered?;
+    BrokerStates::note_start(registry, id, is_newcomer).await?;
     files.commit()?;
+    server_names.record(registry, id, server).await?;
     let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
     let metadata = match early {
         Some(early) if renewing(registry, early.wait_for(VIEW_TIMEOUT, is_registered)).await.is_some() => {
@@ -187,7 +196,7 @@ async fn try_join(
         _ => read_metadata().await?,
     };
     start.dir.clear_suspicion()?;
-    Ok(Joined { registration, epoch, session, metadata })
+    Ok(Joined { registration, epoch, session, metadata, balance_default })
 }
 
 /// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would

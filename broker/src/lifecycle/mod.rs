@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `join` | finds the broker's id and registers it at startup |
 //! | [`deferred_logs`] | the logs that are recovered after the log directory is open |
+//! | `server_names` | the id that a replaced server inherits |
 //! | `identity` | the identity file in the data directory |
 //! | [`incarnations`] | which incarnations of the broker a data directory has the data of |
 //! | `previous_session` | the session that a restart after a crash may close |
@@ -21,3 +22,4 @@ pub(crate) mod join;
 mod previous_session;
 pub(crate) mod registration;
 pub mod replaced_directory;
+mod server_names;

@@ -13,7 +13,6 @@ use loggos_storage::reserve::Reserve;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "session.json";
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
@@ -36,8 +35,7 @@ impl PreviousSession {
     /// Takes the file's lock; `None` if another process holds it or the boot id is unknown. Creates the
     /// directory if needed.
     pub fn open(dir: &Path) -> Option<Self> {
-        let boot = std::fs::read_to_string(BOOT_ID).ok()?.trim().to_owned();
-        Self::open_in(dir, boot)
+        Self::open_in(dir, loggos_platform::machine::boot_id()?)
     }
 
     fn open_in(dir: &Path, boot: String) -> Option<Self> {

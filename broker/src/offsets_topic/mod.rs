@@ -90,16 +90,16 @@ impl OffsetsTopic {
         let placement = Placement::Automatic { partitions: 1, factor: -1 };
         let spec =
             TopicSpec { name: NAME.clone(), placement, configs: shown.configs.clone(), is_internal: true };
-        let mut topic = self.admin.check_topic(&spec).await?;
-        topic.id = ID;
+        let mut checked = self.admin.check_topic(&spec).await?;
+        checked.topic.id = ID;
         // Clients already know the placeholder's leader.
         let leader = shown.partitions[&PARTITION].leader;
-        for replicas in topic.replicas.values_mut() {
+        for replicas in checked.topic.replicas.values_mut() {
             let at = replicas.iter().position(|replica| *replica == leader).unwrap_or(0);
             replicas.swap(0, at);
             replicas[0] = leader;
         }
-        self.admin.create_topic(&topic).await?;
+        self.admin.create_topic(&checked).await?;
         tracing::info!(topic = TOPIC, "created the topic for its first reader");
         self.metadata.wait_for(DEADLINE, |view| view.topics.contains_key(&*NAME)).await;
         while leader == self.table.me()

@@ -34,12 +34,19 @@ impl<'a> ChangedTopic<'a> {
 /// What `view` has and `other` lacks, or has differently.
 pub(super) fn changed_topics<'a>(other: &'a View, view: &'a View) -> Vec<ChangedTopic<'a>> {
     let changed = view.topic_changes(other).filter_map(|change| match (change.before, change.after?) {
-        (Some(known), topic) if known.id == topic.id && known.configs == topic.configs => {
+        (Some(known), topic) if has_same_settings(known, topic) => {
             Some(ChangedTopic { topic, partitions: topic.partitions_unlike(known) })
         }
         (_, topic) => Some(ChangedTopic::whole(topic)),
     });
     changed.collect()
+}
+
+/// Whether two views of a topic agree on all that applies to each of its partitions.
+fn has_same_settings(known: &TopicView, topic: &TopicView) -> bool {
+    known.id == topic.id
+        && known.configs == topic.configs
+        && known.placement.throttle == topic.placement.throttle
 }
 
 /// Collects the partitions that are created, changed or closed, until it is dropped.

@@ -108,8 +108,10 @@ impl Replica {
     }
 
     pub(super) fn configure(&self, config: Arc<TopicConfig>) {
-        let policy =
-            Policy { exposes_appended: config.exposes_appended(), min_in_sync: config.min_insync_replicas };
+        let policy = Policy {
+            exposes_appended: self.log.exposes_appended(&config),
+            min_in_sync: config.min_insync_replicas,
+        };
         self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));

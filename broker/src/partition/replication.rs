@@ -25,6 +25,8 @@ pub struct Role {
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
     pub replicas: Vec<BrokerId>,
+    /// How many replicas there are without those that a reassignment is adding.
+    pub replication_factor: usize,
     /// The version of the partition state, by which late views are ignored.
     pub version: i32,
 }
@@ -147,6 +149,7 @@ impl Replication {
             isr: BTreeSet::new(),
             elr: Elr::NONE,
             replicas: Vec::new(),
+            replication_factor: 0,
             version: -1,
         };
         Self {
@@ -256,8 +259,10 @@ impl Replication {
         }
     }
 
+    /// A replica that is being added raises no requirement, or each move of a partition with few replicas
+    /// would stop its writes until the copy is complete.
     fn min_in_sync(&self) -> usize {
-        self.policy.min_in_sync.min(self.role.replicas.len())
+        self.policy.min_in_sync.min(self.role.replication_factor)
     }
 
     /// The other in-sync replicas.

@@ -17,6 +17,7 @@ fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
         isr,
         elr: Elr::NONE,
         replicas,
+        replication_factor: 3,
         version,
     }
 }
@@ -50,6 +51,18 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     replica.appended(Offset::new(12), AT);
     let held = Progress { high_watermark: Offset::new(9), enough: false, is_resigning: false };
     assert_eq!(replica.progress(), held, "below the minimum nothing is committed");
+}
+
+#[test]
+fn replicas_that_are_being_added_raise_the_minimum_only_once_the_reassignment_is_complete() {
+    let mut replica = replica(5, 5);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+
+    replica.set_role(Role { replication_factor: 1, ..role(1, 0, &[1], 0) }, AT);
+    assert!(replica.progress().enough);
+
+    replica.set_role(role(1, 0, &[1], 1), AT);
+    assert!(!replica.progress().enough);
 }
 
 /// The leader of three replicas, of which two must be in sync, after both followers have lagged at offset 10.

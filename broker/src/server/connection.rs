@@ -2,6 +2,7 @@
 //! disconnects, the broker stops, or the client's credentials are revoked.
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use super::gate::{Client, Gate};
 use super::limits::Slot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
-use super::round_trip;
 use crate::api::{Connection, Context, LocalEndpoint};
 use crate::authentication::{Authenticator, Grant};
 use crate::rejection_log::{self, Kind, Reason};
@@ -47,7 +47,7 @@ impl Port {
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let local = LocalEndpoint { address: tcp.local_addr().ok(), listener: self.index };
-        let round_trip = round_trip::of(&tcp);
+        let round_trip = loggos_platform::socket::round_trip(tcp.as_fd());
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();

@@ -15,7 +15,7 @@ pub(crate) struct Descriptors(usize);
 
 impl Descriptors {
     pub fn of_process(options: &BrokerOptions) -> Self {
-        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        let limit = loggos_platform::process::descriptor_limit();
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         Self(limit.saturating_sub(options.local_coordinator.as_ref().map_or(0, |local| local.descriptors)))
     }

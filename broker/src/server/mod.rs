@@ -10,7 +10,6 @@
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `window` | the requests in flight on a connection, and their bounds |
-//! | `round_trip` | how far away a client is |
 //! | `open_connections` | closing all of them from another thread |
 //! | `output` | finished responses, until they are sent together |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
@@ -26,7 +25,6 @@ mod open_connections;
 mod output;
 mod pipeline;
 mod request_metrics;
-mod round_trip;
 mod send;
 mod window;
 

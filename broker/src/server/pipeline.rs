@@ -272,8 +272,7 @@ fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
 
 /// Detects the client's close despite unread requests, so that its stale commits rewind no group.
 async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible {
-    // Unlike `READABLE`, this interest is met by the close but not by unread data.
-    if stream.tcp().ready(Interest::PRIORITY).await.is_ok_and(|ready| ready.is_read_closed()) {
+    if loggos_platform::socket::wait_for_hang_up(stream.tcp()).await.is_ok() {
         connection.hang_up();
     }
     std::future::pending().await

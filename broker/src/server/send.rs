@@ -3,14 +3,15 @@
 //! CPU's cache. A slice that was read by direct I/O is sent from its memory.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use loggos_platform::socket;
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_trust::stream::Stream;
-use rustix::net::SendFlags;
 use tokio::io::Interest;
 
 use crate::log::LogSlice;
@@ -85,10 +86,9 @@ impl Sender<'_> {
             return Ok(());
         }
         let stream = self.stream.tcp();
-        let flags = if more { SendFlags::NOSIGNAL | SendFlags::MORE } else { SendFlags::NOSIGNAL };
         let mut sent = 0;
         while sent < bytes.len() {
-            let send = || rustix::net::send(stream, &bytes[sent..], flags).map_err(io::Error::from);
+            let send = || socket::send(stream.as_fd(), &bytes[sent..], more);
             sent += match stream.try_io(Interest::WRITABLE, send) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.in_time(stream.async_io(Interest::WRITABLE, send)).await?
@@ -133,10 +133,10 @@ impl Sender<'_> {
         if self.stream.is_tls() {
             return self.encrypt_file(slice, offset, count).await;
         }
-        let (stream, mut next) = (self.stream.tcp(), offset);
+        let stream = self.stream.tcp();
         let sending = stream.async_io(Interest::WRITABLE, || {
             let descriptor = slice.file().descriptor().ok_or(io::ErrorKind::Unsupported)?;
-            Ok(rustix::fs::sendfile(stream, descriptor, Some(&mut next), count)?)
+            socket::send_file(stream.as_fd(), descriptor, offset, count)
         });
         let sent = self.in_time(sending).await?;
         if sent == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(sent as u64) }

@@ -38,7 +38,7 @@ const REQUEST_TIMEOUT_MS: i64 = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Never retries, and sometimes sends `acks=1`.
+    /// Never retries, and sometimes sends `acks=1` or `acks=0`.
     Plain,
     Idempotent,
     Transactional,
@@ -229,7 +229,8 @@ pub fn filter(bytes: Bytes, mut aborted: Vec<AbortedTransaction>, from: Offset) 
 
 impl World {
     pub fn produce(&mut self, id: PartitionId) {
-        let delay = self.rng.random_range(if self.scenario == Scenario::Storm { 5..50 } else { 20..120 });
+        let delay =
+            self.rng.random_range(if self.plan.scenario == Scenario::Storm { 5..50 } else { 20..120 });
         self.after(delay, Event::Produce(id));
         self.check_progress(id);
         // Clients may know an old leader, so any broker that takes itself for the leader gets requests.
@@ -296,7 +297,9 @@ impl World {
             builder.push(&RecordView { timestamp: now, key: Some(&key), value, headers: &[] });
             producer.sequence += 1;
         }
-        let acks = if producer.kind == Kind::Plain && self.scenario == Scenario::Storm && self.rng.random() {
+        let acks = if producer.kind == Kind::Plain && self.plan.mixes_acks {
+            self.plan.draw_acks()
+        } else if producer.kind == Kind::Plain && self.plan.scenario == Scenario::Storm && self.rng.random() {
             Acks::Leader
         } else {
             Acks::All
@@ -408,7 +411,11 @@ impl World {
                     Ok(Ok(())) => {
                         let attempt = request.attempt.take().unwrap();
                         request.is_done = true;
-                        self.acknowledged(producer.partition, request, &attempt);
+                        if request.acks == Acks::None {
+                            self.count("sent with acks=0");
+                        } else {
+                            self.acknowledged(producer.partition, request, &attempt);
+                        }
                     }
                     _ => has_failed = true,
                 }

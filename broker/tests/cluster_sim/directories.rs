@@ -62,7 +62,8 @@ impl World {
 
     /// Takes a block-level snapshot of a directory in use, which is indistinguishable from the original.
     pub fn take_snapshot(&mut self, broker: BrokerId) {
-        if self.running.contains_key(&broker) {
+        let keeps_older = self.plan.keeps_first_snapshot && !self.spare_directories.is_empty();
+        if self.running.contains_key(&broker) && !keeps_older {
             self.spare_directories =
                 vec![(broker, Directory { is_copy: false, ..self.directories[&broker].copy() })];
         }
@@ -117,7 +118,7 @@ impl World {
         let delay = if self.is_healing { 600 } else { self.rng.random_range(300..1_200) };
         self.after(delay, Event::Operate);
         self.brokers().into_iter().for_each(|broker| self.recover(broker));
-        if self.scenario == Scenario::Corruption {
+        if self.plan.scenario == Scenario::Corruption {
             self.take_snapshot(self.faults.victim);
         }
         let mut states = self.registry.states.values();

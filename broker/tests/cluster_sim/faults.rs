@@ -29,7 +29,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    pub const fn of(seed: u64) -> Self {
+    pub const fn of(seed: u64, is_tiered: bool) -> Self {
         let all = [
             Self::Storm,
             Self::Network,
@@ -38,7 +38,7 @@ impl Scenario {
             Self::Unclean,
             Self::Reconfiguration,
         ];
-        all[(seed % if seed < crate::FIRST_TIERED { 4 } else { 6 }) as usize]
+        all[(seed % if is_tiered { 6 } else { 4 }) as usize]
     }
 
     /// Whether only one broker is ever faulty.
@@ -73,6 +73,42 @@ pub enum DiskFault {
     Full,
     Failed,
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StormFault {
+    Crash,
+    PowerCutOfAll,
+    Pause,
+    BrokenLink,
+    Isolation,
+    LostQuorum,
+    Healing,
+    Stop,
+    IdleProducers,
+    DeleteRecords,
+    Backup,
+    ReplacedDirectory,
+    SickDisk,
+    Administration,
+}
+
+/// The faults of a storm, with their weights.
+const STORM: [(StormFault, usize); 14] = [
+    (StormFault::Crash, 5),
+    (StormFault::PowerCutOfAll, 1),
+    (StormFault::Pause, 2),
+    (StormFault::BrokenLink, 3),
+    (StormFault::Isolation, 2),
+    (StormFault::LostQuorum, 1),
+    (StormFault::Healing, 5),
+    (StormFault::Stop, 1),
+    (StormFault::IdleProducers, 1),
+    (StormFault::DeleteRecords, 1),
+    (StormFault::Backup, 2),
+    (StormFault::ReplacedDirectory, 5),
+    (StormFault::SickDisk, 1),
+    (StormFault::Administration, 3),
+];
 
 /// The faults in force.
 #[derive(Debug)]
@@ -124,7 +160,7 @@ impl World {
     pub fn inject_fault(&mut self) {
         self.faults.changed_at = self.now;
         let victim = self.faults.victim;
-        let pause = match self.scenario {
+        let pause = match self.plan.scenario {
             Scenario::Storm => self.storm(),
             Scenario::Network => self.network_fault(victim),
             Scenario::SickDisk => self.next_disk_fault(victim),
@@ -135,28 +171,40 @@ impl World {
         self.after(pause, Event::Fault);
     }
 
+    fn draw_storm_fault(&mut self) -> StormFault {
+        let planned = STORM
+            .into_iter()
+            .filter(|(fault, _)| *fault == StormFault::Healing || self.plan.has_fault(fault));
+        let weighted: Vec<_> =
+            planned.flat_map(|(fault, weight)| std::iter::repeat_n(fault, weight)).collect();
+
+        let fault = self.any(&weighted);
+        loggos_seeds::reached(format_args!("storm: {fault:?}"), 1);
+        fault
+    }
+
     /// Injects one fault; returns the time until the next.
     fn storm(&mut self) -> i64 {
         let (broker, other) = (self.any(&self.brokers()), self.any(&self.brokers()));
         let (downtime, is_power_cut) = (self.rng.random_range(20..600), self.rng.random());
-        match self.rng.random_range(0..33) {
-            0..5 => self.crash(broker, is_power_cut, downtime),
-            5 => self.cut_all_power(),
-            6..8 => self.pause(broker, downtime),
-            8..11 => self
+        match self.draw_storm_fault() {
+            StormFault::Crash => self.crash(broker, is_power_cut, downtime),
+            StormFault::PowerCutOfAll => self.cut_all_power(),
+            StormFault::Pause => self.pause(broker, downtime),
+            StormFault::BrokenLink => self
                 .faults
                 .broken_links
                 .extend([(broker, other), if is_power_cut { (other, broker) } else { (broker, other) }]),
-            11..13 => self.faults.isolated.extend([broker]),
-            13 => self.faults.has_quorum = false,
-            14..19 => self.heal(),
-            19 => self.stop(broker, downtime),
-            20 => self.faults.idle_until = self.now + downtime,
-            21 => self.delete_records(broker),
-            22..24 => self.back_up(broker),
-            24..29 => self.replace_directory(broker),
-            29 => self.break_disk(broker),
-            _ => self.administer(broker),
+            StormFault::Isolation => self.faults.isolated.extend([broker]),
+            StormFault::LostQuorum => self.faults.has_quorum = false,
+            StormFault::Healing => self.heal(),
+            StormFault::Stop => self.stop(broker, downtime),
+            StormFault::IdleProducers => self.faults.idle_until = self.now + downtime,
+            StormFault::DeleteRecords => self.delete_records(broker),
+            StormFault::Backup => self.back_up(broker),
+            StormFault::ReplacedDirectory => self.replace_directory(broker),
+            StormFault::SickDisk => self.break_disk(broker),
+            StormFault::Administration => self.administer(broker),
         }
         self.rng.random_range(20..260)
     }
@@ -197,11 +245,13 @@ impl World {
             3 => self.stop(victim, downtime),
             _ => self.crash(victim, is_power_cut, downtime),
         }
-        if self.rng.random_bool(0.2) && !self.running.contains_key(&victim) {
+        let corrupts_files = self.plan.has_fault("corrupt files");
+        if self.rng.random_bool(if corrupts_files { 0.2 } else { 0.8 }) && !self.running.contains_key(&victim)
+        {
             self.restore_snapshot();
         }
         // A second restart must not lose what the first one found.
-        if self.faults.corrupted.is_none() || self.rng.random() {
+        if corrupts_files && (self.faults.corrupted.is_none() || self.rng.random()) {
             self.corrupt(victim);
         }
         self.rng.random_range(100..1_500)
@@ -305,7 +355,7 @@ impl World {
             self.directories.get_mut(&broker).unwrap().incarnations.complete();
         }
         self.crash(broker, false, downtime);
-        if self.scenario == Scenario::Storm && self.rng.random() {
+        if self.plan.scenario == Scenario::Storm && self.rng.random() {
             self.back_up(broker);
         }
     }

@@ -4,20 +4,22 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `plan` | the kind of topic, the configs and the faults that a seed draws |
 //! | `world` | time, events, the network, and the course of a run |
 //! | `registry` | the coordinator: sessions, registrations and versioned states |
 //! | `process` | a broker's start, registration and background tasks |
 //! | `disk_health` | its watch over its disk |
 //! | `replication` | fetch sessions between brokers |
 //! | `clients`, `direct_reads` | producers and consumers |
+//! | `transient_topics` | other topics, which come and go |
 //! | `faults`, `directories`, `corruption`, `clocks` | what goes wrong |
 //! | `oracle`, `invariant` | what must hold, and its names |
 //! | `queue` | a share group on the topic, with seeds and an oracle of its own |
 //! | `planted` | deliberate bugs, and the invariant that each must break |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
 //!
-//! `LOGGOS_REPLICA_SEED` replays one seed with a trace. `LOGGOS_REPLICA_SEEDS` is a number of seeds, or a
-//! range `A..B`, and `LOGGOS_REPLICA_SCENARIO` keeps to one [`Scenario`].
+//! `LOGGOS_SEED` replays one seed with a trace. `LOGGOS_SEEDS` is a number of seeds, or a
+//! range `A..B`, and `LOGGOS_REPLICA_SCENARIO` keeps to one [`faults::Scenario`].
 
 #![expect(clippy::print_stderr, reason = "the line that replays a failure is for whoever runs it")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the seed")]
@@ -31,18 +33,20 @@ mod disk_health;
 mod faults;
 mod invariant;
 mod oracle;
+mod plan;
 mod planted;
 mod process;
 mod queue;
 mod registry;
 mod replication;
 mod tier;
+mod transient_topics;
 mod world;
 
 use std::ops::Range;
 
-use faults::Scenario;
-use loggos_seeds::Seeds;
+use loggos_seeds::{FRESH_SEEDS, Seeds, reached};
+use plan::Plan;
 use planted::Bug;
 use world::{Counts, World};
 
@@ -58,7 +62,7 @@ const FIRST_TIERED: u64 = 10_000_000_000;
 const WRONG_CLOCK_SEEDS: [Range<u64>; 2] = [1_000_000_000..2_000_000_000, 20_000_000_000..30_000_000_000];
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_REPLICA_SEED", "LOGGOS_REPLICA_SEEDS", 80)
+    Seeds::first(80)
 }
 
 /// Seeds that only a run from seed 0 has.
@@ -75,10 +79,13 @@ fn tiered_seeds() -> impl Iterator<Item = u64> {
 fn simulate(chosen: impl Iterator<Item = u64>, expected: &[&str]) {
     let (seeds, only) = (seeds(), std::env::var("LOGGOS_REPLICA_SCENARIO").ok());
     let is_chosen =
-        |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
+        |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Plan::of(*seed).scenario) == *only);
     let runs = seeds.run(chosen.filter(is_chosen), |seed| {
         let world = World::new(seed, None);
-        if seeds.is_replay() { world.tracing().run() } else { world.run() }
+        let counts = if seeds.is_replay() { world.tracing().run() } else { world.run() };
+        world::EXPECTED.iter().for_each(|name| reached(name, 0));
+        counts.iter().for_each(|(name, count)| reached(name, *count));
+        counts
     });
     let mut counts = Counts::new();
     runs.into_iter().flatten().for_each(|(name, count)| *counts.entry(name).or_default() += count);
@@ -102,6 +109,11 @@ fn acknowledged_records_stay_and_every_fault_occurs_with_many_seeds() {
     if !seeds().is_replay() {
         simulate(seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds()), world::EXPECTED);
     }
+}
+
+#[test]
+fn drawn_configs_and_faults_lose_nothing_with_many_seeds() {
+    simulate(from_zero(FRESH_SEEDS.take(8)), &["topic deleted"]);
 }
 
 fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
@@ -128,8 +140,12 @@ fn seeds_that_have_found_bugs() {
 
 /// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.
 #[test]
-fn a_seed_always_gives_the_same_run() {
-    for seed in [0, FIRST_TIERED + 2] {
-        assert_eq!(World::new(seed, None).run(), World::new(seed, None).run(), "seed {seed}");
-    }
+fn a_seed_gives_the_same_trace_twice() {
+    seeds().run([FRESH_SEEDS.start, FIRST_TIERED + 2], |seed| {
+        let [first, second] = [(); 2].map(|()| World::new(seed, None).run_for_trace());
+        for (first, second) in first.iter().zip(&second) {
+            assert_eq!(first, second);
+        }
+        assert_eq!(first.len(), second.len());
+    });
 }

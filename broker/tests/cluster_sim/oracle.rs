@@ -187,7 +187,7 @@ impl World {
             );
         }
         let copies = history.flushed.values().filter(|flushed| **flushed >= appended.end).count();
-        let needed = self.min_in_sync.min(partition.replica.role().replicas.len());
+        let needed = self.min_in_sync.min(partition.replica.role().replication_factor);
         ensure!(
             AcknowledgedByMinInSync,
             copies >= needed,
@@ -275,7 +275,7 @@ impl World {
     /// A partition takes writes again soon after the last change of the faults.
     pub fn check_progress(&self, id: PartitionId) {
         let gap = self.now - self.histories[&id].acknowledged_at.max(self.faults.changed_at);
-        let is_promised = self.scenario.has_one_victim() && !self.is_healing;
+        let is_promised = self.plan.scenario.has_one_victim() && !self.is_healing;
         let state = &self.registry.states[&id];
         ensure!(
             WritesContinue,

@@ -2,8 +2,8 @@
 
 use loggos_seeds::assert_bugs_are_caught;
 
-use crate::faults::Scenario;
 use crate::invariant::Invariant;
+use crate::plan::Plan;
 use crate::world::World;
 use crate::{FIRST_TIERED, WRONG_CLOCK_SEEDS};
 
@@ -91,7 +91,7 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
 fn same_scenario(pinned: u64) -> impl Iterator<Item = u64> {
     let firsts = WRONG_CLOCK_SEEDS.map(|seeds| seeds.start).into_iter().chain([FIRST_TIERED]);
     let first = firsts.filter(|first| *first <= pinned).max().unwrap_or(0);
-    (first..).filter(move |seed| Scenario::of(*seed) == Scenario::of(pinned)).take(SEARCHED_SEEDS)
+    (first..).filter(move |seed| Plan::of(*seed).scenario == Plan::of(pinned).scenario).take(SEARCHED_SEEDS)
 }
 
 fn breaks(bug: Bug, invariant: Invariant, seed: u64) -> bool {

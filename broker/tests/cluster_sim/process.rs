@@ -11,7 +11,7 @@ use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
 use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
-use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Prefetched, Scrubbed};
+use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
 use loggos_clock::Agreement;
@@ -46,6 +46,10 @@ pub struct Process {
     pub watchdog: Watchdog,
     pub agreement: Agreement,
     pub tier: Tasks,
+    /// For how many ticks it has kept the log of a deleted topic.
+    pub deletion_ticks: u32,
+    /// Whether a transient topic was written since the last flush.
+    pub has_transient_appends: bool,
     /// Whether it has a registration in `session`.
     is_registered: bool,
     /// The version of its incarnations node after it has fenced its earlier incarnations, and after it has
@@ -78,10 +82,11 @@ impl World {
             return;
         }
         let options = LogDirOptions {
-            journal_bytes: 512 << 10,
-            bypass_bytes: self.rng.random_bool(0.3).then_some(200),
+            journal: if self.plan.one_in(10) { JournalMode::None } else { JournalMode::Journal },
+            journal_bytes: self.plan.vary(&[512, 128, 256, 1024]) << 10,
+            bypass_bytes: self.rng.random_bool(0.3).then_some(self.plan.vary(&[200, 0, 1_000])),
             open_files: self.rng.random_range(2..40),
-            defer_from: 0,
+            defer_from: self.plan.vary(&[0, usize::MAX]),
             inline: true,
             ..LogDirOptions::default()
         };
@@ -112,6 +117,8 @@ impl World {
             direct_reads: BTreeMap::new(),
             watchdog: Watchdog::new(),
             agreement: Agreement::default(),
+            deletion_ticks: 0,
+            has_transient_appends: false,
             is_registered: false,
             fenced: None,
             disowned: None,
@@ -153,8 +160,8 @@ impl World {
     pub fn run_due_work(&mut self, broker: BrokerId) {
         let Some(process) = self.running.get_mut(&broker) else { return };
         let (address, partitions) = (process.address, process.partitions());
-        let is_unflushed =
-            partitions.iter().any(|partition| partition.log().flushed_end() < partition.log().log_end());
+        let is_unflushed = process.has_transient_appends
+            || partitions.iter().any(|partition| partition.log().flushed_end() < partition.log().log_end());
         if is_unflushed && !std::mem::replace(&mut process.is_flush_scheduled, true) {
             let is_slow =
                 self.faults.disk_faults.get(&broker).is_some_and(|disk_fault| *disk_fault != DiskFault::Full);
@@ -177,6 +184,7 @@ impl World {
     fn flush(&mut self, broker: BrokerId) {
         self.process(broker).is_flush_scheduled = false;
         if !self.is_hung(broker) {
+            self.process(broker).has_transient_appends = false;
             let dir = self.process(broker).table.dir();
             dir.step_sync();
             dir.step_journal();
@@ -295,7 +303,7 @@ impl World {
     fn change_isr(&mut self, broker: BrokerId, view: &View) {
         for partition in self.process(broker).partitions() {
             if let Some(isr::Due { state, unchanged, checks, .. }) =
-                isr::due(view, &partition, self.scenario.lag_ms())
+                isr::due(view, &partition, self.plan.scenario.lag_ms())
             {
                 self.request(broker, Some(Write::State(Due { state, checks }, Some(unchanged))));
             }
@@ -323,6 +331,9 @@ impl World {
         let table = Arc::clone(&self.process(broker).table);
         let partitions = self.process(broker).partitions();
         table.retry();
+        if self.plan.has_transient_topics {
+            self.tend_transient_logs(broker);
+        }
         if self.wrong_clock.is_some() && !self.is_healing && self.rng.random_bool(0.1) {
             self.check_retention(broker);
         }

@@ -33,6 +33,7 @@ pub struct Registry {
     pub states: BTreeMap<PartitionId, PartitionState>,
     /// When a partition's state or a registration changed last.
     pub changed_at: i64,
+    pub deleted_topics: Vec<TopicId>,
     /// Each session's deadline.
     sessions: BTreeMap<u64, i64>,
     /// The session of each registration.
@@ -44,9 +45,9 @@ pub struct Registry {
     bug: Option<Bug>,
 }
 
-/// The one topic of a view.
+/// The topic that the oracle follows.
 pub fn topic(view: &View) -> &TopicView {
-    view.topics.values().next().unwrap()
+    view.topics.values().find(|topic| topic.id == TOPIC_ID).unwrap()
 }
 
 impl Registry {
@@ -61,6 +62,7 @@ impl Registry {
             id: TOPIC_ID,
             configs,
             partitions: partitions.clone().into(),
+            placement: Default::default(),
             version: 0,
         };
         let (names, topics) = (vec![(TOPIC_ID, name.clone())].into(), vec![(name, Arc::new(topic))].into());
@@ -68,6 +70,7 @@ impl Registry {
             view: Arc::new(View { session: Some(1), names, topics, ..View::default() }),
             states: BTreeMap::new(),
             changed_at: 0,
+            deleted_topics: Vec::new(),
             sessions: BTreeMap::new(),
             owners: BTreeMap::new(),
             incarnations: BTreeMap::new(),
@@ -99,6 +102,38 @@ impl Registry {
 
     pub fn set_config(&mut self, name: &str, value: &str) {
         self.edit_topic().configs.insert(name.to_owned(), value.to_owned());
+    }
+
+    /// Creates a topic with one partition on each of `brokers`, and without leaders.
+    pub fn create_topic(&mut self, name: &str, id: TopicId, brokers: &[BrokerId], configs: Configs) {
+        let name = TopicName::new(name);
+        let partition =
+            |broker: &BrokerId| PartitionView { replicas: vec![*broker], ..PartitionView::default() };
+        let partitions: BTreeMap<_, _> =
+            (0..).map(PartitionId::new).zip(brokers.iter().map(partition)).collect();
+        let topic = TopicView {
+            name: name.clone(),
+            id,
+            configs,
+            partitions: partitions.into(),
+            placement: Default::default(),
+            version: 0,
+        };
+
+        let view = self.edit();
+        view.names.insert(id, name.clone());
+        view.topics.insert(name, Arc::new(topic));
+    }
+
+    /// Returns whether the topic existed.
+    pub fn delete_topic(&mut self, name: &str) -> bool {
+        let Some(topic) = self.view.topics.get(&TopicName::new(name)).cloned() else { return false };
+        self.deleted_topics.push(topic.id);
+
+        let view = self.edit();
+        view.names.remove(&topic.id);
+        view.topics.remove(&topic.name);
+        true
     }
 
     pub fn connect(&mut self, now: i64) -> u64 {

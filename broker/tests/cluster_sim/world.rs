@@ -1,5 +1,6 @@
 //! Time, events, the network, and the course of a run: faults, then peace until the cluster has healed.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use crate::directories::Directory;
 use crate::faults::{Faults, Scenario};
 use crate::invariant::ensure;
 use crate::oracle::History;
+use crate::plan::Plan;
 use crate::process::Process;
 use crate::registry::{Registry, Write, topic};
 use crate::tier::{self, HeadRequest, Tier};
@@ -84,6 +86,7 @@ pub enum Event {
     Operate,
     Fault,
     ClockStep,
+    TransientTopic,
     /// A request at the coordinator: a write, or else a probe of the session that was sent at this time.
     Coordinator {
         from: Address,
@@ -120,10 +123,17 @@ pub struct Address {
     pub incarnation: u64,
 }
 
+/// Where the steps of a run go.
+enum Trace {
+    Off,
+    Printed,
+    Kept(RefCell<Vec<String>>),
+}
+
 pub struct World {
     pub rng: SmallRng,
     pub now: i64,
-    pub scenario: Scenario,
+    pub plan: Plan,
     pub bug: Option<Bug>,
     /// Off for the seeds that find bugs, whose course it would change.
     pub has_direct_reads: bool,
@@ -148,14 +158,19 @@ pub struct World {
     /// The version of the view that brokers were last notified of.
     published: u64,
     counts: Counts,
-    traces: bool,
+    trace: Trace,
 }
 
 impl World {
     pub fn new(seed: u64, bug: Option<Bug>) -> Self {
+        Self::planned(Plan::of(seed), bug)
+    }
+
+    pub fn planned(mut plan: Plan, bug: Option<Bug>) -> Self {
         clock::VIRTUAL_MS.set(Some(0));
         clock::VIRTUAL_WALL.set((0, Reference::Unchecked));
-        let (mut rng, scenario) = (SmallRng::seed_from_u64(seed), Scenario::of(seed));
+        let Plan { seed, scenario, is_tiered, has_wrong_clock, .. } = plan;
+        let mut rng = SmallRng::seed_from_u64(seed);
         let (count, factor, min_in_sync) = match scenario {
             Scenario::Storm => (rng.random_range(3..=4), rng.random_range(2..=3), rng.random_range(1..=2)),
             _ => (3, 3, 2),
@@ -163,15 +178,13 @@ impl World {
         let brokers: Vec<BrokerId> = (1..=count).map(BrokerId::new).collect();
         let assignment = |first| brokers.iter().copied().cycle().skip(first).take(factor).collect();
         let is_compacted = rng.random_bool(0.5);
-        let mut configs = topic_configs(min_in_sync, is_compacted, bug);
-        let is_tiered = seed >= crate::FIRST_TIERED;
-        let is_copy = seed >= crate::COPY_SEEDS.start
-            && (!is_tiered || (scenario != Scenario::Unclean && rng.random_bool(0.1)));
+        let mut configs = topic_configs(&mut plan, min_in_sync, is_compacted, bug);
+        let is_copy =
+            plan.may_be_copy && (!is_tiered || (scenario != Scenario::Unclean && rng.random_bool(0.1)));
         if is_tiered {
             configs.extend(tier::topic_configs(scenario, is_compacted, &mut rng));
         }
         configs.extend(is_copy.then(|| ("loggos.append.offsets".to_owned(), "given".to_owned())));
-        let has_wrong_clock = crate::WRONG_CLOCK_SEEDS.iter().any(|seeds| seeds.contains(&seed));
         if has_wrong_clock && !is_tiered {
             configs.insert("retention.ms".to_owned(), clocks::RETENTION_MS.to_string());
         }
@@ -193,7 +206,7 @@ impl World {
             tier: Tier::new(is_tiered),
             rng,
             now: 0,
-            scenario,
+            plan,
             bug,
             has_direct_reads: bug.is_none() && !crate::FOUND.contains(&seed),
             min_in_sync,
@@ -204,7 +217,7 @@ impl World {
             serial: 0,
             published: 0,
             counts: Counts::new(),
-            traces: false,
+            trace: Trace::Off,
         };
         if has_wrong_clock {
             world.wrong_clock = Some(WrongClock { broker: world.any(&brokers), ahead_ms: 0 });
@@ -217,17 +230,22 @@ impl World {
             world.after(scenario.calm_ms(), Event::StoreFault);
             world.after(0, Event::Backup);
         }
+        if world.plan.has_transient_topics {
+            world.after(0, Event::TransientTopic);
+        }
         world
     }
 
-    pub const fn tracing(mut self) -> Self {
-        self.traces = true;
+    pub fn tracing(mut self) -> Self {
+        self.trace = Trace::Printed;
         self
     }
 
     pub fn trace(&self, text: std::fmt::Arguments<'_>) {
-        if self.traces {
-            eprintln!("{:>6} {text}", self.now);
+        match &self.trace {
+            Trace::Off => {}
+            Trace::Printed => eprintln!("{:>6} {text}", self.now),
+            Trace::Kept(lines) => lines.borrow_mut().push(format!("{} {} {text}", self.now, self.serial)),
         }
     }
 
@@ -248,7 +266,7 @@ impl World {
 
     /// Sends an event over a network that may delay it, and in a storm lose it.
     pub fn send(&mut self, event: Event) {
-        let is_stormy = self.scenario == Scenario::Storm && !self.is_healing;
+        let is_stormy = self.plan.scenario == Scenario::Storm && !self.is_healing;
         if is_stormy && self.faults.is_lossy && self.rng.random_bool(0.03) {
             return;
         }
@@ -290,8 +308,22 @@ impl World {
     }
 
     pub fn run(mut self) -> Counts {
-        self.trace(format_args!("{:?}: {:?}", self.scenario, topic(&self.registry.view).configs));
-        self.run_until(self.scenario.duration_ms());
+        self.run_to_end();
+        self.counts
+    }
+
+    pub fn run_for_trace(mut self) -> Vec<String> {
+        self.trace = Trace::Kept(RefCell::default());
+        self.run_to_end();
+        self.trace(format_args!("{:?}", self.counts));
+
+        let Trace::Kept(lines) = self.trace else { unreachable!("a run keeps its kind of trace") };
+        lines.into_inner()
+    }
+
+    fn run_to_end(&mut self) {
+        self.trace(format_args!("{:?}: {:?}", self.plan.scenario, topic(&self.registry.view).configs));
+        self.run_until(self.plan.scenario.duration_ms());
         self.is_healing = true;
         self.heal();
         let (since, deadline) = (self.now, self.now + HEALING_MS);
@@ -303,7 +335,7 @@ impl World {
             } else if let Err(reason) = self.check_collected() {
                 ensure!(OrphansAreCollected, self.now < deadline, "{reason}");
             } else {
-                return self.counts;
+                return;
             }
         }
     }
@@ -327,6 +359,7 @@ impl World {
         match event {
             Event::Start(broker) => self.on_clock_of(broker, |world| world.start(broker)),
             Event::ClockStep => self.step_clock(),
+            Event::TransientTopic => self.create_or_delete_topic(),
             Event::Produce(partition) => self.produce(partition),
             Event::Consume => self.consume(),
             Event::Operate => self.operate(),
@@ -393,17 +426,17 @@ impl World {
     }
 }
 
-fn topic_configs(min_in_sync: usize, is_compacted: bool, bug: Option<Bug>) -> Configs {
+fn topic_configs(plan: &mut Plan, min_in_sync: usize, is_compacted: bool, bug: Option<Bug>) -> Configs {
     let min_in_sync = if bug == Some(Bug::IgnoresMinInSync) { 1 } else { min_in_sync }.to_string();
     let configs = [
         ("min.insync.replicas", min_in_sync.as_str()),
         ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
         ("loggos.expose", if bug == Some(Bug::ExposesUnflushedRecords) { "appended" } else { "flushed" }),
-        ("segment.bytes", "1200"),
-        ("index.interval.bytes", "300"),
+        ("segment.bytes", plan.vary(&["1200", "1200", "14", "300", "5000"])),
+        ("index.interval.bytes", plan.vary(&["300", "0", "4096"])),
         ("retention.ms", "-1"),
         ("delete.retention.ms", "200"),
-        ("min.cleanable.dirty.ratio", "0.1"),
+        ("min.cleanable.dirty.ratio", plan.vary(&["0.1", "0", "0.5"])),
     ];
     configs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

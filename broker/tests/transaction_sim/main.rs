@@ -10,7 +10,7 @@
 //! | `faults` | crashes, pauses, moves and zombies |
 //! | `history` | the invariants |
 //!
-//! `LOGGOS_TRANSACTION_SEEDS` sets the number of seeds, and `LOGGOS_TRANSACTION_SEED` replays one.
+//! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 mod broker;
 mod connection;
@@ -56,7 +56,7 @@ fn run(seed: u64, bug: Option<Bug>) -> History {
 }
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_TRANSACTION_SEED", "LOGGOS_TRANSACTION_SEEDS", 30)
+    Seeds::first(30)
 }
 
 /// Returns the rare events that occurred.
@@ -64,6 +64,7 @@ fn simulate(chosen: Range<u64>) -> BTreeSet<&'static str> {
     let runs = seeds().run(chosen, |seed| {
         let history = run(seed, None);
         assert!(history.violations.is_empty(), "{:?}", history.violations);
+        history.seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
         history.seen
     });
     runs.into_iter().flatten().collect()

@@ -434,7 +434,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Invariant> {
 
 #[test]
 fn what_is_promised_is_restored_and_all_that_is_missing_is_listed() {
-    let seeds = Seeds::from_env("LOGGOS_OPERATOR_SEED", "LOGGOS_OPERATOR_SEEDS", 20);
+    let seeds = Seeds::first(20);
     seeds.run(seeds.all(), |seed| assert_eq!(run(seed, None), Ok(()), "seed {seed}"));
 }
 

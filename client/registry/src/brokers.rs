@@ -73,6 +73,8 @@ impl Registry {
             self.session().create_if_absent(root, b"").await?;
         }
         self.session().create_if_absent(path::CONTROLLER_EPOCH, b"0").await?;
+        // An upgraded or imported cluster has an id already, and so never gets this node.
+        self.session().create_if_absent(path::BALANCED_BY_DEFAULT, b"").await?;
         let record = ClusterIdRecord::new(fresh.to_owned());
         self.session().create_if_absent(path::CLUSTER_ID, &record.to_bytes()).await?;
         // Another broker may have won the race, so read the id back.

@@ -65,16 +65,14 @@ pub fn moment() -> Moment {
     VIRTUAL_MS.get().map_or_else(boot_time, Moment::new)
 }
 
-/// `Instant` stands still while Linux is suspended.
-#[cfg(target_os = "linux")]
+/// `Instant` stands still during suspension, on Linux and on macOS, so a lock would seem held after waking.
 fn boot_time() -> Moment {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Moment::new(time.tv_sec.saturating_mul(1000).saturating_add(time.tv_nsec / 1_000_000))
-}
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    // On macOS this one counts sleep.
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
 
-/// It counts suspension only if this system's `Instant` does.
-#[cfg(not(target_os = "linux"))]
-fn boot_time() -> Moment {
-    static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
-    Moment::new(0).plus(START.get_or_init(std::time::Instant::now).elapsed())
+    let time = rustix::time::clock_gettime(clock);
+    Moment::new(time.tv_sec.saturating_mul(1000).saturating_add(time.tv_nsec / 1_000_000))
 }

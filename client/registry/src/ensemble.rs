@@ -106,7 +106,7 @@ fn field<'a>(response: &'a str, name: &str) -> Option<&'a str> {
 
 /// Reads lines like `server.4=host:2888:3888:participant;host:2181`. A ZooKeeper that is configured by
 /// `clientPort` lists no client addresses at all: its servers are taken to have `default_port`.
-fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleServer> {
+pub(crate) fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleServer> {
     let default_port = default_port.filter(|_| !config.contains(';'));
     let member = |line: &str| {
         let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;

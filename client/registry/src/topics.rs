@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::path;
+use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_protocol::registry::record::{
     ConfigChangeRecord, ConfigRecord, PartitionState, Record, TopicRecord,
 };
@@ -94,6 +95,15 @@ impl Registry {
     /// A topic, if there is one.
     #[boxed]
     pub async fn topic(&self, name: &TopicName) -> Result<Option<StoredTopic>, RegistryError> {
+        Ok(self.topic_with_notes(name).await?.map(|(topic, _)| topic))
+    }
+
+    /// A topic with the notes on its placement, if there is one.
+    #[boxed]
+    pub async fn topic_with_notes(
+        &self,
+        name: &TopicName,
+    ) -> Result<Option<(StoredTopic, PlacementNotes)>, RegistryError> {
         let Some((record, node)) = self.record::<TopicRecord>(&path::topic(name)).await? else {
             return Ok(None);
         };
@@ -109,12 +119,13 @@ impl Registry {
             let (adding, removing) = (of(&record.adding_replicas), of(&record.removing_replicas));
             partitions.insert(partition, StoredPartition { replicas, adding, removing, state });
         }
-        Ok(Some(StoredTopic {
+        let topic = StoredTopic {
             id: record.id().unwrap_or_default(),
             partitions,
             configs: configs.map(|(record, _)| record.config).unwrap_or_default(),
             version: node.version,
-        }))
+        };
+        Ok(Some((topic, record.placement)))
     }
 
     /// Only the id and the partition ids of a topic, if it exists.
@@ -150,7 +161,25 @@ impl Registry {
         checks: &[Op],
         fence: &Fence,
     ) -> Result<(), RegistryError> {
-        let record = TopicRecord::new(topic.id, topic.replicas.clone()).to_bytes();
+        self.create_topic_with_notes(topic, &PlacementNotes::default(), epoch, checks, fence).await
+    }
+
+    /// Creates a topic as [`Registry::create_topic_in`] does, with notes on its placement.
+    ///
+    /// # Errors
+    /// `Exists`; `Refused` for a check.
+    #[boxed]
+    pub async fn create_topic_with_notes(
+        &self,
+        topic: &NewTopic,
+        notes: &PlacementNotes,
+        epoch: LeaderEpoch,
+        checks: &[Op],
+        fence: &Fence,
+    ) -> Result<(), RegistryError> {
+        let mut record = TopicRecord::new(topic.id, topic.replicas.clone());
+        record.placement = notes.clone();
+        let record = record.to_bytes();
         let config = ConfigRecord::new(topic.configs.clone()).to_bytes();
         let config_path = path::topic_config(&topic.name);
         // An earlier topic of this name, or a write in advance, may have left this node.
@@ -184,10 +213,28 @@ impl Registry {
         added: &BTreeMap<PartitionId, Vec<BrokerId>>,
         fence: &Fence,
     ) -> Result<(), RegistryError> {
+        self.add_placed_partitions(name, added, false, fence).await
+    }
+
+    /// Adds partitions to a topic, and notes whether a user has chosen their replicas.
+    ///
+    /// # Errors
+    /// `Absent`, `Conflict`.
+    #[boxed]
+    pub async fn add_placed_partitions(
+        &self,
+        name: &TopicName,
+        added: &BTreeMap<PartitionId, Vec<BrokerId>>,
+        are_pinned: bool,
+        fence: &Fence,
+    ) -> Result<(), RegistryError> {
         let found: Option<(TopicRecord, _)> = self.record(&path::topic(name)).await?;
-        let (record, node) = found.ok_or(RegistryError::Absent)?;
-        let mut record = record;
+        let (mut record, node) = found.ok_or(RegistryError::Absent)?;
         record.partitions.extend(added.clone());
+        for partition in added.keys() {
+            record.placement.pinned.set(*partition, are_pinned);
+        }
+
         let guards = [fence.check(), check_identity(name, record.id().unwrap_or_default())];
         let mut ops = Vec::new();
         for (partition, replicas) in added {
@@ -297,8 +344,24 @@ impl Registry {
     #[boxed]
     pub async fn reassign(
         &self,
+        topic: (&TopicName, TopicId, i32),
+        changed: &BTreeMap<PartitionId, Assignment>,
+        states: &[NewState],
+        fence: &Fence,
+    ) -> Result<(), RegistryError> {
+        self.reassign_with_notes(topic, changed, None, states, fence).await
+    }
+
+    /// Reassigns as [`Registry::reassign`] does, and replaces the topic's `notes` if any are given.
+    ///
+    /// # Errors
+    /// `Conflict` or `Refused` after a concurrent change.
+    #[boxed]
+    pub async fn reassign_with_notes(
+        &self,
         (name, id, version): (&TopicName, TopicId, i32),
         changed: &BTreeMap<PartitionId, Assignment>,
+        notes: Option<&PlacementNotes>,
         states: &[NewState],
         fence: &Fence,
     ) -> Result<(), RegistryError> {
@@ -319,6 +382,11 @@ impl Registry {
             keep(&mut record.adding_replicas, &assignment.adding);
             keep(&mut record.removing_replicas, &assignment.removing);
         }
+        if let Some(notes) = notes {
+            record.placement = notes.clone();
+        }
+        forget_ended_moves(&mut record);
+
         let topic = Op::Set { path: path::topic(name), data: record.to_bytes(), version: Some(version) };
         let ops: Vec<Op> = states.iter().map(NewState::op).chain([topic]).collect();
         self.in_steps(&[fence.check(), check_identity(name, id)], &ops).await
@@ -424,6 +492,15 @@ impl Registry {
             all.insert(id, configs);
         }
         Ok(all)
+    }
+}
+
+/// A reason and a throttle end with their reassignments, whether those were completed or cancelled.
+fn forget_ended_moves(record: &mut TopicRecord) {
+    let TopicRecord { adding_replicas, removing_replicas, placement, .. } = record;
+    placement.reasons.retain(|id, _| adding_replicas.contains_key(id) || removing_replicas.contains_key(id));
+    if adding_replicas.is_empty() && removing_replicas.is_empty() {
+        placement.throttle = None;
     }
 }
 

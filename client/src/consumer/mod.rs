@@ -9,8 +9,10 @@
 //! | `prefetch` | cursors, fetching and delivery, also for [`Reader`](crate::Reader) |
 //! | `planted` | bugs that the simulation must find |
 //! | `mailbox` | commands to a member's task |
+//! | `closing` | the deadline of `close` |
 //! | `received`, `error`, `metrics` | the records, errors and counters that consumers return |
 
+pub(crate) mod closing;
 mod error;
 mod group;
 mod mailbox;

@@ -12,8 +12,8 @@ use super::group::SESSION_TIMEOUT;
 use super::model::TOPIC;
 use super::simulate;
 use crate::{
-    ClientError, ConsumerError, GroupConfig, GroupConsumer, Message, Offset, OffsetReset, OffsetSpec,
-    PartitionId, Reader, SimpleConsumer, Subscription, TransactionalConsumer,
+    ClientError, ClusterConfig, ConsumerError, GroupConfig, GroupConsumer, Message, Offset, OffsetReset,
+    OffsetSpec, PartitionId, Reader, SimpleConsumer, Subscription, TransactionalConsumer,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -94,6 +94,67 @@ fn hooks_seek_before_the_first_record_and_commit_at_close() {
         assert_eq!((consumer.metrics().records, consumer.metrics().lag), (2, 2));
         consumer.close().await.expect("closed");
         assert_eq!(world.lock().group.offsets[&0].0, 6);
+    });
+}
+
+/// A member on the default request timeout that has processed two records, and has committed neither.
+async fn member_with_work_to_commit() -> GroupConsumer {
+    write(3).await;
+    let mut config = GroupConfig { auto_commit: Some(Duration::MAX), ..config("a") };
+    config.fetch.cluster.request_timeout = ClusterConfig::default().request_timeout;
+    let mut consumer = join(config).await;
+    for _ in 0..3 {
+        next(&mut consumer).await;
+    }
+    consumer
+}
+
+#[test]
+fn close_without_a_broker_ends_in_time_and_reports_its_commit() {
+    for is_silent in [true, false] {
+        simulate(0, |world| async move {
+            let consumer = member_with_work_to_commit().await;
+            if is_silent {
+                world.lock().silent.insert("a".to_owned(), Instant::now() + 100 * SECOND);
+            } else {
+                world.lock().noise = 1.0;
+            }
+
+            let began = Instant::now();
+            let error = consumer.close_within(2 * SECOND).await.expect_err("no commit");
+            assert!(began.elapsed() <= 2 * SECOND);
+            let expected = format!("the last commit of {} at offset 2", partition(0));
+            assert!(error.to_string().starts_with(&expected), "{error}");
+        });
+    }
+}
+
+#[test]
+fn close_reports_the_loss_of_partitions_that_it_was_to_commit() {
+    simulate(0, |world| async move {
+        let consumer = member_with_work_to_commit().await;
+        consumer.on_revoke(|_| sleep(SESSION_TIMEOUT)).await.expect("set");
+        world.lock().silent.insert("a".to_owned(), Instant::now() + 100 * SECOND);
+        let closed = consumer.close_within(Duration::MAX).await;
+        assert!(matches!(closed, Err(ConsumerError::Fenced { .. })), "{closed:?}");
+    });
+}
+
+#[test]
+fn close_waits_ten_seconds_for_a_hook_and_commits_nothing_before_its_end() {
+    simulate(0, |world| async move {
+        write(3).await;
+        let config =
+            GroupConfig { auto_commit: Some(Duration::MAX), rebalance_timeout: Duration::MAX, ..config("a") };
+        let mut consumer = join(config).await;
+        consumer.on_revoke(|_| std::future::pending()).await.expect("set");
+        assert_eq!([next(&mut consumer).await, next(&mut consumer).await], [0, 1]);
+
+        let began = Instant::now();
+        let error = consumer.close().await.expect_err("no commit").to_string();
+        assert_eq!(began.elapsed().as_secs(), 10);
+        assert!(error.contains("at offset 1") && error.contains("the revoke hook"), "{error}");
+        assert_eq!(world.lock().group.offsets[&0].0, 0);
     });
 }
 

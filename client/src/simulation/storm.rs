@@ -118,7 +118,7 @@ async fn caught_up(world: &World) {
 
 #[test]
 fn nothing_is_skipped_and_no_partition_has_two_owners() {
-    let seeds = Seeds::from_env("LOGGOS_CLIENT_SEED", "LOGGOS_CLIENT_SEEDS", 16);
+    let seeds = Seeds::first(16);
     let processed = seeds.run(seeds.all(), |seed| {
         let oracle = run(seed, None);
         assert_eq!(oracle.violation, None);

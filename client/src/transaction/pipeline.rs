@@ -10,6 +10,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::error::TransactionError;
 use super::producer::{TransactionalProducer, is_fenced, is_rejected};
+use crate::consumer::closing::{CLOSE_TIMEOUT, Closing};
 use crate::consumer::{ConsumerError, Received, Subscription, TransactionalConsumer};
 use crate::error::ClientError;
 use crate::message::Message;
@@ -113,16 +114,29 @@ impl Pipeline {
         Err(error)
     }
 
-    /// Ends an unfinished transaction, and leaves the group.
+    /// Ends an unfinished transaction, and leaves the group. It takes at most 10 s.
     ///
     /// # Errors
     /// The producer's or the consumer's. The brokers then end the transaction and the membership after their
     /// timeouts.
-    pub async fn close(mut self) -> Result<(), crate::AnyError> {
-        let ended = self.end_transaction().await;
+    pub async fn close(self) -> Result<(), crate::AnyError> {
+        self.close_within(CLOSE_TIMEOUT).await
+    }
+
+    /// As [`close`](Self::close), with another timeout.
+    pub async fn close_within(mut self, timeout: Duration) -> Result<(), crate::AnyError> {
+        let closing = Closing::within(timeout);
+        let what = match self.producer.is_committing() {
+            true => "committing the last transaction",
+            false => "aborting the last transaction",
+        };
+        let ended = closing.step(what, self.end_transaction()).await;
+
+        // Lets the revoke hook finish.
         self.unfinished = None;
-        let left = self.consumer.close().await;
-        ended?;
+        let left = self.consumer.close_within(closing.time_left()).await;
+
+        ended.map_err(TransactionError::Retry)??;
         Ok(left?)
     }
 

@@ -110,6 +110,32 @@ async fn the_next_owner_of_a_stream_starts_at_the_chosen_offset() {
     assert_eq!(next(&mut stream).await.offset(), chosen);
 }
 
+#[test]
+fn closing_streams_without_a_coordinator_reports_the_commit_and_ends_them() {
+    let runtime = || tokio::runtime::Runtime::new().expect("a runtime");
+    let (servers, clients) = (runtime(), runtime());
+    let server = servers.block_on(Server::start());
+    let (_stub, connector, mut stream) = clients.block_on(async {
+        let stub = broker(1, 10, &[]).await;
+        stub.grow();
+        let mut config = server.config(&stub);
+        config.group.auto_commit = Some(Duration::MAX);
+        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        let mut stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
+        next(&mut stream).await;
+        next(&mut stream).await;
+        (stub, connector, stream)
+    });
+    servers.shutdown_timeout(DEADLINE);
+
+    clients.block_on(async {
+        let error = connector.close_within(Duration::from_millis(200)).await.expect_err("no commit");
+        let expected = format!("the last commit of {} at offset 1", partition(0));
+        assert!(error.to_string().starts_with(&expected), "{error}");
+        assert!(timeout(DEADLINE, stream.next()).await.expect("in time").is_none());
+    });
+}
+
 #[tokio::test]
 async fn a_rewind_right_after_subscribing_waits_for_the_partitions() {
     let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);

@@ -167,7 +167,7 @@ async fn record_history(address: &str, seed: u64, link: Option<Link>) -> Vec<Ent
 }
 
 pub fn check_seeds(runtime: &Runtime, address: &str) {
-    let seeds = Seeds::from_env("LOGGOS_CACHE_SEED", "LOGGOS_CACHE_SEEDS", 1);
+    let seeds = Seeds::first(1);
     seeds.run(seeds.all(), |seed| {
         for link in [None, Some(Link::NoRequests), Some(Link::NoResponses), Some(Link::Closed)] {
             let history = without_ineffective_writes(&runtime.block_on(record_history(address, seed, link)));

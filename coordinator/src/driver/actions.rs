@@ -5,12 +5,13 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Driver;
+use super::fingerprints::Fingerprints;
 use super::lock_delays::LockDelays;
 use super::membership::{config_text, summary};
-use crate::error::DriverError;
+use crate::error::{DriverError, UnusableCause};
 use crate::metrics;
 use crate::paxos::ballot::{Ballot, Slot};
-use crate::paxos::event::{Action, LeaderView};
+use crate::paxos::event::{Action, LeaderView, Violation};
 use crate::paxos::value::Value;
 use crate::tree::{Command, Entry};
 
@@ -23,7 +24,11 @@ impl Driver {
                 self.links.flush();
                 self.storage.persist(write);
             }
-            Action::Send(envelope) => self.links.send(&envelope),
+            Action::Send(envelope) => {
+                if self.roster.admits(envelope.to, envelope.to_incarnation.raw()) {
+                    self.links.send(&envelope);
+                }
+            }
             Action::Apply { slot, value } => self.apply(slot, value),
             Action::Leader(view) => self.on_leader(view),
             Action::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
@@ -36,6 +41,7 @@ impl Driver {
             }
             Action::Reconfigured { id, outcome } => self.membership.on_outcome(replica, id, outcome),
             Action::Peers(config) => {
+                self.publish_position();
                 self.links.set(&config);
                 self.update_witness_membership();
             }
@@ -55,6 +61,10 @@ impl Driver {
                 );
             }
             Action::Restore { slot } => self.install_snapshot(slot),
+            Action::Stop(violation @ Violation::StateDiffers { .. }) => {
+                tracing::error!("{violation}; check this machine's memory, and please report it");
+                self.fail_as_unusable(UnusableCause::Diverged);
+            }
             Action::Stop(violation) => self.fail(DriverError::Violation(violation)),
         }
     }
@@ -78,6 +88,8 @@ impl Driver {
         tracing::info!(%slot, zxid = tree.zxid().raw(), "caught up by a snapshot of another server");
         (self.replica.tree, self.replica.configs, self.replica.applied) = (tree, configs, slot);
         self.lock_delays = LockDelays::restore(&self.replica.tree, self.replica.uptime());
+        self.fingerprints = Fingerprints::new(slot, &self.replica.tree);
+        self.roster.on_snapshot_installed();
         self.clients.disconnect_all();
         self.check_removal();
     }
@@ -106,6 +118,7 @@ impl Driver {
                 batch.entries.iter().for_each(|bytes| self.apply_entry(batch.time.raw(), bytes))
             }
         }
+        self.fingerprints.push(slot, &self.replica.tree);
         self.storage.digest_if_due(&self.replica);
         self.clients.resume_handshakes(&self.replica);
     }

@@ -12,6 +12,8 @@
 //! | `clock_survey`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
 //! | `health` | the leader's report on its members |
+//! | `roster`, `fingerprints` | each server's introduction, and the history that it is compared with |
+//! | `peer_events` | handles what other servers send |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
@@ -24,13 +26,16 @@
 mod actions;
 mod clients;
 mod clock_survey;
+mod fingerprints;
 mod health;
 mod lock_delays;
 mod membership;
+mod peer_events;
 mod policy_feed;
 mod replica;
 mod report;
 mod restored;
+mod roster;
 mod sessions;
 mod status;
 mod storage;
@@ -47,14 +52,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::client_log::ClientLog;
-use crate::error::{DriverError, LedgerError};
-use crate::ledger::{IdentityFile, Ledger};
+use crate::error::{DriverError, LedgerError, Unusable, UnusableCause};
+use crate::ledger::{CALLED, IdentityFile, Ledger, SUPERSEDED};
 use crate::metrics;
-use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::event::{Actions, Event, Ticket};
+use crate::peer::calls::Calls;
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::PendingRequest;
-use crate::peer::notice::Notice;
+use crate::peer::notice::Introduction;
 use crate::peer::{Links, PeerEvent};
 use crate::session_expiry::TICK;
 use crate::watches::ConnectionId;
@@ -63,6 +68,7 @@ use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Transport};
 use clients::{Clients, Output};
 use clock_survey::ClockSurvey;
+use fingerprints::Fingerprints;
 use health::HealthReports;
 use lock_delays::LockDelays;
 pub(crate) use membership::config_text;
@@ -70,6 +76,7 @@ use membership::{Membership, PeerReply};
 pub(crate) use policy_feed::PolicyFeed;
 use replica::clocks;
 pub(crate) use replica::{Replica, Restored};
+use roster::Roster;
 use sessions::Sessions;
 pub use status::{EnsembleStatus, MemberStatus};
 use storage::{Completion, Storage};
@@ -127,6 +134,10 @@ pub(crate) struct Start {
     pub info: ServerInfo,
     pub ledger: Arc<Ledger>,
     pub links: Links,
+    pub introduction: Introduction,
+    pub calls: Arc<Calls>,
+    /// Until when a lone server counts as newly founded.
+    pub new_until: Instant,
     pub policy_feed: PolicyFeed,
     /// A witness's identity file. It stores the membership there, because it has no snapshots.
     pub stateless: Option<IdentityFile>,
@@ -153,6 +164,10 @@ struct Driver {
     membership: Membership,
     storage: Storage,
     links: Links,
+    roster: Roster,
+    fingerprints: Fingerprints,
+    calls: Arc<Calls>,
+    new_until: Instant,
     policy_feed: PolicyFeed,
     stall_probed: Instant,
     gauges_set: Instant,
@@ -255,6 +270,10 @@ impl Driver {
             clock_survey: ClockSurvey::default(),
             health: HealthReports::default(),
             lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
+            fingerprints: Fingerprints::new(start.replica.applied, &start.replica.tree),
+            roster: Roster::default(),
+            calls: start.calls,
+            new_until: start.new_until,
             replica: start.replica,
             clients: Clients::new(start.client_log),
             sessions: Sessions::default(),
@@ -268,6 +287,7 @@ impl Driver {
             trace_mask: TRACE_MASK,
             failure: None,
         };
+        driver.roster.introduce(driver.replica.identity.server, start.introduction);
         driver.check_removal();
         driver.feed(Event::Start);
         driver.end_turn();
@@ -344,48 +364,6 @@ impl Driver {
         self.route_client_outputs();
     }
 
-    fn on_peer_event(&mut self, event: PeerEvent) {
-        match event {
-            PeerEvent::Frame(envelope) => self.feed(Event::Received(envelope)),
-            PeerEvent::Connected { peer, connection } => self.links.on_connected(peer, connection),
-            PeerEvent::Notice { from, notice } => self.on_notice(from, notice),
-            PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
-            PeerEvent::Superseded => {
-                self.fail(LedgerError::Superseded { path: self.replica.options.data_dir.clone() }.into());
-            }
-        }
-    }
-
-    fn on_notice(&mut self, from: ServerId, notice: Notice) {
-        if self.membership.is_retired() {
-            return;
-        }
-
-        match notice {
-            Notice::Address(address) => self.links.on_address(from, address),
-            Notice::Health { ballot, health } => {
-                let ballot = Ballot::from_raw(ballot);
-                self.feed(health::silences(ballot, &health));
-                self.health.on_report(ballot, health);
-            }
-        }
-    }
-
-    fn on_peer_reply(&mut self, reply: PeerReply) {
-        match reply {
-            PeerReply::Reconfig(connection, response) => {
-                self.clients.on_reconfig_response(&self.replica, connection, response)
-            }
-            PeerReply::Info(info) => {
-                if self.membership.retire_if_removed(&self.replica, &info) {
-                    self.clients.stop_serving();
-                    self.links.close_all();
-                }
-            }
-        }
-        self.route_client_outputs();
-    }
-
     fn check_removal(&mut self) {
         if self.membership.check_removal(&self.replica) {
             self.clients.stop_serving();
@@ -410,7 +388,12 @@ impl Driver {
         }
         self.clients.tick(&self.replica, self.links.lossless_for(self.replica.view.leader));
         self.route_client_outputs();
-        self.membership.tick(&self.replica);
+        self.membership.tick(&self.replica, &self.calls);
+        self.tick_roster();
+        self.check_calls();
+        if self.replica.leaderless.is_none() {
+            self.storage.store_last_membership(&self.replica);
+        }
         self.policy_feed.tick(&self.replica);
         let upkeep = self.storage.tick(&self.replica);
         self.feed(upkeep);
@@ -489,13 +472,27 @@ impl Driver {
 
     async fn finish(self) -> Result<(), DriverError> {
         self.clients.close_all();
-        if let Some(error) = &self.failure {
-            tracing::error!(%error, "the coordinator failed; it closes all client connections and stops");
+        let mark = match &self.failure {
+            Some(DriverError::Unusable(Unusable { cause: UnusableCause::Superseded, .. })) => {
+                Some(SUPERSEDED)
+            }
+            Some(DriverError::Ledger(LedgerError::Called { .. })) => Some(CALLED),
+            _ => None,
+        };
+        if let Some(name) = mark {
+            self.storage.mark(self.replica.options.data_dir.clone(), name).await;
         }
-        if let Some(DriverError::Ledger(LedgerError::Superseded { path })) = &self.failure {
-            self.storage.mark_superseded(path.clone()).await;
+
+        match &self.failure {
+            Some(DriverError::Unusable(_)) => {
+                self.storage.close_and_await_writers(&self.replica.options.data_dir).await?
+            }
+            Some(error) => {
+                tracing::error!(%error, "the coordinator failed; it closes all client connections and stops");
+                self.storage.close().await;
+            }
+            None => self.storage.close().await,
         }
-        self.storage.close().await;
         self.failure.map_or(Ok(()), Err)
     }
 }

@@ -110,11 +110,9 @@ impl Replica {
 
 /// Reads the wall clock, and the monotonic clock that counts suspension.
 pub(super) fn clocks() -> Now {
-    let boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let seconds = u64::try_from(boot.tv_sec).unwrap_or_default();
-    let micros = u64::try_from(boot.tv_nsec / 1000).unwrap_or_default();
+    let since_boot = loggos_platform::machine::time_since_boot();
     Now {
-        at: Moment::from_micros(seconds * 1_000_000 + micros),
+        at: Moment::from_micros(since_boot.as_secs() * 1_000_000 + u64::from(since_boot.subsec_micros())),
         wall: Timestamp::from_system(SystemTime::now()),
     }
 }

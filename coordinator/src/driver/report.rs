@@ -1,11 +1,10 @@
 //! Collects the figures for four-letter words and gauges from the replica and the owners.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use loggos_protocol::address;
-use loggos_storage::disk::{Disk as _, FsDisk};
+use loggos_storage::disk::FsDisk;
 
 use super::{Driver, Replica, clocks, config_text};
 use crate::paxos::ballot::ServerId;
@@ -151,7 +150,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
 
 /// The process's open file descriptors, and their limit.
 fn descriptors() -> (u64, u64) {
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
-    let open = FsDisk.list(Path::new("/proc/self/fd")).map_or(0, |entries| entries.len() as u64);
+    let most = loggos_platform::process::descriptor_limit().unwrap_or(u64::MAX);
+    let open = loggos_platform::process::open_descriptors().unwrap_or(0);
     (open, most)
 }

@@ -1,11 +1,16 @@
 //! The status of a server and its ensemble, as operators see it.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use loggos_protocol::registry::path::BROKER_SERVERS;
 use serde::Serialize;
 
 use super::Driver;
 use super::membership::role_name;
 use crate::health::EnsembleHealth;
-use crate::paxos::membership::{Member, Role};
+use crate::paxos::membership::{Member, Role, Standing};
+use crate::tree::Tree;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
@@ -19,6 +24,10 @@ pub struct MemberStatus {
     pub client: String,
     /// Its zone, or empty.
     pub zone: String,
+    /// The id of the broker that last ran under its name.
+    pub broker: Option<i32>,
+    /// Whether an operator has removed its former id, so that it gets no vote by itself.
+    pub dismissed: bool,
 }
 
 /// The status of a server and its ensemble, as that server sees it.
@@ -84,6 +93,7 @@ impl Driver {
     pub(super) fn status(&self) -> EnsembleStatus {
         let (replica, engine) = (&self.replica, self.replica.engine.status());
         let lease_left = replica.lease_left().unwrap_or_default();
+        let brokers = brokers_by_name(&replica.tree);
         let member = |member: &Member| MemberStatus {
             server: member.id.raw(),
             role: role_name(member.role),
@@ -92,6 +102,8 @@ impl Driver {
             bulk_port: member.bulk_port,
             client: member.client.clone(),
             zone: member.zone.clone(),
+            broker: brokers.get(member.peer.as_bytes()).copied(),
+            dismissed: member.standing == Standing::Dismissed,
         };
         EnsembleStatus {
             ensemble: replica.identity.ensemble.to_string(),
@@ -118,4 +130,11 @@ impl Driver {
             health: self.health.current(replica),
         }
     }
+}
+
+fn brokers_by_name(tree: &Tree) -> BTreeMap<Bytes, i32> {
+    let ids = tree.children(BROKER_SERVERS, &[]).map(|(ids, _)| ids).unwrap_or_default();
+    ids.iter()
+        .filter_map(|id| Some((tree.data(&format!("{BROKER_SERVERS}/{id}"))?, id.parse().ok()?)))
+        .collect()
 }

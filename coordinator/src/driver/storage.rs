@@ -4,12 +4,12 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_storage::disk::FsDisk;
+use loggos_storage::disk::{Disk, FsDisk};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -17,7 +17,8 @@ use tokio::task::spawn_blocking;
 use super::replica::Replica;
 use crate::error::LedgerError;
 use crate::ledger::{
-    Identity, IdentityFile, JournalPosition, Ledger, Received, Snapshot, VotesScrubbed, mark_superseded,
+    Identity, IdentityFile, JournalPosition, Ledger, Received, Snapshot, VotesScrubbed, mark,
+    read_last_membership, store_last_membership,
 };
 use crate::metrics;
 use crate::paxos::ballot::Slot;
@@ -41,6 +42,10 @@ const NODE_BYTES: usize = 128;
 /// How long a full disk's ledger is left alone after a snapshot has failed.
 const REWRITE_BACKOFF: Duration = Duration::from_secs(5);
 
+/// How long an unusable member waits for its background work, and the interval at which it looks.
+const WRITERS_DEADLINE: Duration = Duration::from_secs(60);
+const WRITERS_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The result of work on a blocking thread.
 pub(super) enum Completion {
     /// A result that concerns the engine only.
@@ -58,6 +63,7 @@ pub(super) enum Completion {
     ReserveKept {
         is_whole: bool,
     },
+    LastMembershipStored,
     /// The driver continues the panic, because it would wait for the result for ever.
     Panicked(Box<dyn Any + Send>),
 }
@@ -100,6 +106,9 @@ pub(super) struct Storage {
     reserve_due: Option<Instant>,
     /// The end of the votes when the reserve was last found whole.
     reserve_whole_at: Option<JournalPosition>,
+    /// What was last handed to the file `members`, and whether that write is still running.
+    last_membership: Arc<Config>,
+    stores_last_membership: bool,
     digesting: bool,
     /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same
     /// slot.
@@ -126,6 +135,8 @@ impl Storage {
             snapshot_failed_at: None,
             reserve_due: Some(Instant::now() + RESERVE_INTERVAL),
             reserve_whole_at: None,
+            last_membership: Arc::default(),
+            stores_last_membership: false,
             digesting: false,
             to_digest: None,
         }
@@ -169,6 +180,31 @@ impl Storage {
             if let Err(error) = file.store(identity) {
                 tracing::error!(%error, "failed to store the membership; the leader sends it again after a restart");
             }
+        });
+    }
+
+    /// Keeps the file current by which this server finds its ensemble if its ledger becomes unusable.
+    pub fn store_last_membership(&mut self, replica: &Replica) {
+        let own = replica.identity;
+        let is_new = !Arc::ptr_eq(&self.last_membership, replica.config());
+        let is_worth_storing =
+            !replica.config().was_always_alone() && replica.config().member(own.server).is_some();
+        if !is_new || !is_worth_storing || self.stores_last_membership {
+            return;
+        }
+
+        self.last_membership = Arc::clone(replica.config());
+        self.stores_last_membership = true;
+        let config = Arc::clone(replica.config());
+        let dir = replica.options.data_dir.clone();
+        self.spawn(move |_ledger| {
+            let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+            let is_stored = read_last_membership(&disk, &dir)
+                .is_some_and(|last| (last.ensemble, last.server, &last.entry) == (own.ensemble, own.server, &*config));
+            if !is_stored && let Err(error) = store_last_membership(&disk, &dir, own, &config) {
+                tracing::warn!(%error, "failed to store the members' names; the next change or start tries again");
+            }
+            Completion::LastMembershipStored
         });
     }
 
@@ -315,6 +351,10 @@ Completion::Chunk(envelope)
                 self.reserve_whole_at = is_whole.then(|| self.ledger.durable_end());
                 None
             }
+            Completion::LastMembershipStored => {
+                self.stores_last_membership = false;
+                None
+            }
             Completion::Panicked(panic) => resume_unwind(panic),
             Completion::Chunk(envelope) => {
                 links.send(&envelope);
@@ -336,8 +376,8 @@ Completion::Chunk(envelope)
         }
     }
 
-    pub async fn mark_superseded(&self, dir: PathBuf) {
-        if let Ok(Err(error)) = spawn_blocking(move || mark_superseded(&FsDisk, &dir)).await {
+    pub async fn mark(&self, dir: PathBuf, name: &'static str) {
+        if let Ok(Err(error)) = spawn_blocking(move || mark(&FsDisk, &dir, name)).await {
             tracing::error!(%error, "failed to mark the directory; never start a server on it again");
         }
     }
@@ -345,6 +385,22 @@ Completion::Chunk(envelope)
     pub async fn close(self) {
         // A failure loses nothing: every acknowledged write is durable already.
         let _ = spawn_blocking(move || self.ledger.close()).await;
+    }
+
+    /// Closes the ledger, and waits for all background work on it. A snapshot that was written later would
+    /// land among the files of this server's next id.
+    pub async fn close_and_await_writers(self, dir: &Path) -> Result<(), LedgerError> {
+        let ledger = Arc::downgrade(&self.ledger);
+        self.close().await;
+
+        let began = Instant::now();
+        while ledger.strong_count() > 0 {
+            if began.elapsed() > WRITERS_DEADLINE {
+                return Err(LedgerError::io("close", dir, &std::io::ErrorKind::TimedOut.into()));
+            }
+            tokio::time::sleep(WRITERS_INTERVAL).await;
+        }
+        Ok(())
     }
 
     fn decode_snapshot(&mut self, replica: &Replica, slot: Slot, snapshot: Snapshot) -> Event {

@@ -19,6 +19,9 @@ use crate::paxos::membership::Config;
 
 /// Enough for memberships of the maximum size.
 const COPY_LEN: usize = 64 << 10;
+/// A second identity, whose `entry` is the last membership that the server has seen itself in. It outlives
+/// the other files, so that an unusable member finds its ensemble. A server that was always alone has none.
+pub(super) const MEMBERS_FILE: &str = "members";
 
 /// The identity stored in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +113,39 @@ impl IdentityFile {
         self.current = identity;
         Ok(())
     }
+}
+
+/// Reads [`MEMBERS_FILE`]. A member can run without it, so an unreadable one counts as none.
+pub(crate) fn read_last_membership(disk: &Arc<dyn Disk>, dir: &Path) -> Option<Identity> {
+    let path = dir.join(MEMBERS_FILE);
+    if !disk.exists(&path).ok()? {
+        return None;
+    }
+
+    let (_, found) = Block::open(disk, &path, COPY_LEN).ok()?;
+    Identity::decode(found?.into())
+}
+
+/// Replaces [`MEMBERS_FILE`] durably.
+pub(crate) fn store_last_membership(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    own: event::Identity,
+    config: &Config,
+) -> Result<(), LedgerError> {
+    let path = dir.join(MEMBERS_FILE);
+    let (mut block, _) = match Block::open(disk, &path, COPY_LEN) {
+        Err(LedgerError::Corrupt { .. }) => {
+            disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
+            Block::open(disk, &path, COPY_LEN)?
+        }
+        opened => opened?,
+    };
+
+    let last =
+        Identity { ensemble: own.ensemble, server: own.server, entry: config.clone(), ..Identity::default() };
+    block.write(&last.encode())?;
+    disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `identity` | the ensemble and the server that own this directory |
+//! | `aside` | the files of this server's former ids |
 //! | `block` | the few bytes of promise and identity, in two copies |
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `seed` | an imported tree, until the ensemble is formed |
@@ -12,6 +13,7 @@
 //! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
 //! become durable in the order in which they were handed over.
 
+pub(crate) mod aside;
 mod block;
 mod identity;
 mod seed;
@@ -38,6 +40,7 @@ use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{Record, SnapshotMeta, Ticket, Write};
 use block::Block;
 pub use identity::{Identity, IdentityFile};
+pub(crate) use identity::{read_last_membership, store_last_membership};
 pub use seed::write_seed;
 pub(crate) use seed::{read_seed, remove_seed, seed_path};
 use snapshot::SnapshotStore;
@@ -50,7 +53,9 @@ const PROMISE_COPY_LEN: usize = 4096;
 /// The part of the reserve that is for a start, and for the small files.
 const RESERVE_BASE_BYTES: u64 = 2 << 20;
 /// An empty file: the directory's ensemble was replaced by a recovered one.
-const SUPERSEDED: &str = "superseded";
+pub(crate) const SUPERSEDED: &str = "superseded";
+/// An empty file: another ensemble has called this newly founded server as its member.
+pub(crate) const CALLED: &str = "called";
 
 /// The callback for when a write and all before it are durable, or have failed. It must not block.
 pub type OnDurable = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
@@ -103,9 +108,9 @@ pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), Ledg
     }
 }
 
-/// Makes every later start on `dir` fail. Blocks on the disk.
-pub fn mark_superseded(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
-    let path = dir.join(SUPERSEDED);
+/// Creates the empty file `name`, which every later start on `dir` heeds. Blocks on the disk.
+pub(crate) fn mark(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), LedgerError> {
+    let path = dir.join(name);
     let created = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
     created.and_then(|_| disk.sync_dir(dir)).map_err(|e| LedgerError::io("make", &path, &e))
 }

@@ -123,19 +123,16 @@ fn run_history(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: 
     Ok(())
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    Seeds::from_env("LOGGOS_LEDGER_SEED", "LOGGOS_SIM_SEEDS", 4).all()
-}
-
 #[test]
 fn what_was_acknowledged_survives_a_crash_at_every_step() {
-    for seed in seeds() {
+    let seeds = Seeds::first(4);
+    seeds.run(seeds.all(), |seed| {
         let healthy = SimDisk::new(seed, Faults::default());
         let (ledger, _) = open(&healthy).expect("a healthy disk");
         let mut rng = SmallRng::seed_from_u64(seed);
         run_history(&ledger, &mut rng, &mut Model::default(), &mut 0).expect("a healthy disk");
         for crash_at in 1..=healthy.steps() {
-            let context = format!("LOGGOS_LEDGER_SEED={seed}, step {crash_at}");
+            let context = format!("seed {seed}, step {crash_at}");
             let disk = SimDisk::new(seed, Faults { crash_at: Some(crash_at), ..Faults::default() });
             let (mut model, mut at) = (Model::default(), 0);
             let mut rng = SmallRng::seed_from_u64(seed);
@@ -164,7 +161,7 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
             assert!(memory.records.len() + memory.snapshot.map_or(0, |s| s.meta.slot.raw() as usize) >= kept);
             assert!(memory.promised >= promised);
         }
-    }
+    });
 }
 
 fn accepted(slot: u64) -> Write {

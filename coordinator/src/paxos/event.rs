@@ -182,10 +182,7 @@ pub enum Violation {
     #[error("two values at ballot {ballot} in slot {slot}")]
     TwoValues { ballot: Ballot, slot: Slot },
     /// This server's state differs from the majority's, though it applied the same values.
-    #[error(
-        "the state here differs from the majority's after slot {slot}: move this directory away and start with an \
-         empty one"
-    )]
+    #[error("the state here differs from the majority's after slot {slot}")]
     StateDiffers { slot: Slot },
     /// A second value was reported for a chosen slot.
     #[error("another value at ballot {ballot} for the chosen slot {slot}")]

@@ -208,6 +208,7 @@ mod tests {
             client: String::new(),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         };
         ConfigHistory::founding(Config::founding(ids.iter().map(member).collect()), 64)
     }

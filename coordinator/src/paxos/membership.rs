@@ -13,6 +13,8 @@ use super::quorum::majority;
 pub const VOTERS_LIMIT: usize = 7;
 /// The most members of all kinds.
 pub const MEMBERS_LIMIT: usize = 64;
+/// The longest name of a zone in bytes.
+pub const ZONE_LIMIT: usize = 255;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
@@ -38,11 +40,24 @@ impl Role {
     }
 }
 
+/// What a member's record keeps about a removal, which the membership would otherwise forget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Standing {
+    #[default]
+    Ordinary,
+    /// The leader gave it the vote of this silent server, which may therefore return as a spare.
+    Replaces(ServerId),
+    /// An operator has removed its former id, so only an operator gives it a vote.
+    Dismissed,
+}
+
+/// Who a server is (docs/decisions/0071).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     pub id: ServerId,
     pub role: Role,
-    /// Its peer address, `host:port`.
+    /// Its name: the peer address, `host:port`. A replacement joins under its predecessor's spelling of it,
+    /// so names can be compared as text.
     pub peer: String,
     /// The port of its bulk channel, on the same host.
     pub bulk_port: u16,
@@ -52,6 +67,7 @@ pub struct Member {
     pub zone: String,
     /// Drawn by a joining server, so that a repeated join request gets the same id. 0 for founders.
     pub token: u64,
+    pub standing: Standing,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -89,6 +105,36 @@ impl Config {
         self.role(id).is_some_and(Role::votes)
     }
 
+    /// Whether `id` was a member of an earlier membership, and is none of this one. Ids are assigned once and
+    /// in ascending order.
+    pub fn has_removed(&self, id: ServerId) -> bool {
+        self.member(id).is_none() && self.next_id > id
+    }
+
+    /// Whether the ensemble has never had a second server.
+    pub fn was_always_alone(&self) -> bool {
+        self.next_id <= ServerId::FIRST.next()
+    }
+
+    /// Whether a spare has taken the vote of `id` without an operator.
+    pub fn has_replaced(&self, id: ServerId) -> bool {
+        self.members.iter().any(|member| member.standing == Standing::Replaces(id))
+    }
+
+    /// Records whose vote a spare has taken in the automatic change from `before` to this membership.
+    pub fn record_replacement(&mut self, before: &Self) {
+        let Some(old) = before.members.iter().find(|old| self.has_removed(old.id)) else { return };
+        let promoted = self.members.iter_mut().find(|new| new.role.votes() && !before.is_voter(new.id));
+        match promoted {
+            // A namesake carries on the record of an earlier replacement.
+            Some(new) if new.peer == old.peer && old.standing != Standing::Ordinary => {
+                new.standing = old.standing
+            }
+            Some(new) => new.standing = Standing::Replaces(old.id),
+            None => {}
+        }
+    }
+
     /// Whether `id` may lead.
     pub fn may_lead(&self, id: ServerId) -> bool {
         self.role(id) == Some(Role::Voter)
@@ -104,6 +150,8 @@ pub enum Change {
         /// Its addresses, token, and whether it holds a state; its id is ignored.
         member: Member,
     },
+    /// Gives the member with this id these addresses and this zone.
+    Update { member: Member },
     /// Makes these ids the voters; aspirants among them become witnesses. Members that lose their vote leave
     /// the ensemble.
     Voters(BTreeSet<ServerId>),
@@ -244,9 +292,18 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             if next.members.len() >= MEMBERS_LIMIT {
                 return Err(ChangeError::Invalid("the ensemble is full"));
             }
+            if next.next_id.raw() == u16::MAX {
+                return Err(ChangeError::Invalid("the ensemble has used up its server ids"));
+            }
             let role = if member.role.holds_state() { Role::Learner } else { Role::Aspirant };
             next.members.push(Member { id: next.next_id, role, ..member.clone() });
             next.next_id = next.next_id.next();
+        }
+        Change::Update { member } => {
+            let known = next.members.iter_mut().find(|known| known.id == member.id);
+            let known = known.ok_or(ChangeError::Invalid("no such server"))?;
+            *known =
+                Member { role: known.role, token: known.token, standing: known.standing, ..member.clone() };
         }
         Change::Voters(ids) => {
             next.members.retain(|m| !m.role.votes() || ids.contains(&m.id));
@@ -261,7 +318,13 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             let voters = config.voters().union(add).filter(|id| !remove.contains(id)).copied().collect();
             return apply_change(config, &Change::Voters(voters));
         }
-        Change::Remove(ids) => next.members.retain(|m| !ids.contains(&m.id)),
+        Change::Remove(ids) => {
+            // Repeating a removal is harmless, but a number that was never given out is a mistake.
+            if ids.iter().any(|id| *id >= config.next_id) {
+                return Err(ChangeError::Invalid("no such server"));
+            }
+            next.members.retain(|m| !ids.contains(&m.id));
+        }
         Change::Roles(roles) => {
             next.members.retain(|m| roles.iter().any(|(id, _)| *id == m.id));
             for (id, role) in roles {
@@ -276,6 +339,13 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             }
         }
     }
+
+    for voter in next.members.iter_mut().filter(|member| member.role.votes()) {
+        if voter.standing == Standing::Dismissed {
+            voter.standing = Standing::Ordinary;
+        }
+    }
+
     // ZooKeeper's tools change one server at a time, and so pass through even numbers.
     let even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
     check_shape(&next, even)?;

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::ballot::ServerId;
-use super::membership::{Change, Config, Member};
+use super::membership::{Change, Config, Member, Standing};
 
 /// The members' health, from which a leader decides on automatic changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,9 +54,9 @@ impl<'a> Planner<'a> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
 
-    /// The members without a vote.
+    /// The members without a vote that may get one.
     fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
-        let members = self.config.members.iter();
+        let members = self.config.members.iter().filter(|member| member.standing != Standing::Dismissed);
         members.filter(move |member| !member.role.votes() && member.role.holds_state() == with_state)
     }
 
@@ -120,7 +120,16 @@ mod tests {
     fn member(id: u16, role: Role, zone: &str) -> Member {
         let client = if role.holds_state() { format!("host{id}:2181") } else { String::new() };
         let (peer, zone) = (format!("host{id}:2888"), zone.to_owned());
-        Member { id: ServerId::new(id), role, peer, bulk_port: 3888, client, zone, token: 0 }
+        Member {
+            id: ServerId::new(id),
+            role,
+            peer,
+            bulk_port: 3888,
+            client,
+            zone,
+            token: 0,
+            standing: Default::default(),
+        }
     }
 
     fn ids(numbers: &[u16]) -> BTreeSet<ServerId> {
@@ -175,6 +184,15 @@ mod tests {
         let new = Member { peer: "host2:2888".to_owned(), ..member(4, Role::Learner, "c") };
         members.extend([new, member(5, Role::Learner, "b")]);
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 3, 4])));
+    }
+
+    #[test]
+    fn a_server_that_an_operator_removed_is_no_spare() {
+        let mut members = three(["", "", ""]);
+        members.push(Member { standing: Standing::Dismissed, ..member(4, Role::Learner, "") });
+        members.push(member(5, Role::Learner, ""));
+        assert_eq!(voters(members.clone(), &[4], &[3]), None);
+        assert_eq!(voters(members, &[4, 5], &[]), None);
     }
 
     #[test]

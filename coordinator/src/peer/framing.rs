@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     // A peer can vanish and return at another address. Without this the kernel would retransmit to the old
     // one for a quarter of an hour, and for up to two minutes after a partition heals.
-    sockopt::set_tcp_user_timeout(tcp, WRITE_DEADLINE.as_millis() as u32)?;
+    loggos_platform::socket::set_retransmission_timeout(tcp.as_fd(), WRITE_DEADLINE)?;
     sockopt::set_tcp_keepidle(tcp, KEEPALIVE)?;
     Ok(sockopt::set_socket_keepalive(tcp, true)?)
 }

@@ -67,6 +67,16 @@ pub(crate) enum PeerRequest {
     Seed { offset: u64 },
     /// Requests the server's wall clock.
     Clock,
+    /// Requests the [`Resolution`] of a host name.
+    Resolve { host: String },
+}
+
+/// Where a host name leads the server that was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Resolution {
+    Caller,
+    Elsewhere,
+    Nowhere,
 }
 
 /// Identifies an imported tree.
@@ -202,6 +212,10 @@ impl PeerRequest {
             Self::Policy { for_witness } => out.put_slice(&[6, u8::from(*for_witness)]),
             Self::Unauthenticated => out.put_u8(7),
             Self::Clock => out.put_u8(9),
+            Self::Resolve { host } => {
+                out.put_u8(10);
+                put_bytes(&mut out, host.as_bytes());
+            }
             Self::Seed { offset } => {
                 out.put_u8(8);
                 out.put_u64(*offset);
@@ -233,6 +247,7 @@ impl PeerRequest {
             7 => Self::Unauthenticated,
             8 => Self::Seed { offset: reader.try_get_u64()? },
             9 => Self::Clock,
+            10 => Self::Resolve { host: reader.text()? },
             _ => return Err(CodecError::Range("a request")),
         };
         reader.end(request)
@@ -265,6 +280,10 @@ fn put_change(out: &mut BytesMut, change: &Change) {
     match change {
         Change::Join { member } => {
             out.put_u8(1);
+            put_member(out, member);
+        }
+        Change::Update { member } => {
+            out.put_u8(6);
             put_member(out, member);
         }
         Change::Voters(ids) => {
@@ -300,6 +319,7 @@ fn take_change(reader: &mut Bytes) -> Result<Change, CodecError> {
             add: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
             remove: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
         },
+        6 => Change::Update { member: take_member(reader)? },
         _ => return Err(CodecError::Range("a change")),
     })
 }
@@ -406,6 +426,7 @@ mod tests {
             client: format!("host{id}:2181"),
             zone: String::new(),
             token: 77,
+            standing: Default::default(),
         }
     }
 

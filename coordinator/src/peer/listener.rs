@@ -3,6 +3,7 @@
 //! Until the server belongs to an ensemble, it serves only requests for its description and its seed.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +16,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::PeerEvent;
+use super::calls::{Call, Calls};
 use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
-use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, SeedId, ServerInfo, Welcome};
+use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, Resolution, SeedId, ServerInfo, Welcome};
 use super::notice::Notice;
 use crate::client_log::{ClientLog, Reason};
 use crate::config::descriptor_limit;
@@ -74,6 +76,7 @@ pub(crate) struct Shared {
     pub state: RwLock<ListenerState>,
     pub exchange: Arc<SecretExchange>,
     pub log: ClientLog,
+    pub calls: Arc<Calls>,
 }
 
 impl ListenerState {
@@ -140,6 +143,7 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let trust = &shared.exchange.trust;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     framing::configure(&tcp)?;
+    let caller = SocketAddr::new(tcp.peer_addr()?.ip().to_canonical(), tcp.local_addr()?.port());
     let accepted = timeout(HELLO_DEADLINE, tls::accept(tcp, trust.peer_credentials())).await.map_err(late)?;
     let stream = Arc::new(accepted.map_err(End::Rejected)?);
     let is_server = || tls::subject(&stream, trust.peer_credentials()) == Some(Subject::Server);
@@ -148,10 +152,18 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let mut socket = FramedSocket::new(Arc::clone(&stream), limit);
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
+    let is_call = hello.channel == Channel::Agreement && !hello.from.is_none();
+    if is_call && (is_allowed() || admits_strangers(trust)) {
+        shared.calls.push(Call { hello, from: caller });
+    }
+    // A server that has just joined connects before it is given the secret. That deserves no warning.
+    let awaits_secret = !is_allowed() && admits_strangers(trust) && !hello.from.is_none();
+    let refused = || if awaits_secret { Ok(()) } else { Err(End::Rejected(Reason::NoServer)) };
+
     if hello.channel != Channel::Request {
         return tokio::select! {
             biased;
-            () = tls::until_disallowed(trust, is_allowed) => Err(End::Rejected(Reason::NoServer)),
+            () = tls::until_disallowed(trust, is_allowed) => refused(),
             ended = receive(socket, hello, shared) => Ok(ended?),
         };
     }
@@ -159,9 +171,9 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let request = PeerRequest::decode(request).map_err(io::Error::other)?;
     if !is_public(&request, trust) && !is_server() {
         socket.send(&PeerResponse::Rejected(NEEDS_SECRET.to_owned()).encode()).await?;
-        return Err(End::Rejected(Reason::NoServer));
+        return refused();
     }
-    let response = timeout(RESPONSE_DEADLINE, handle(request, shared)).await.map_err(late)?;
+    let response = timeout(RESPONSE_DEADLINE, handle(request, caller.ip(), shared)).await.map_err(late)?;
     Ok(socket.send(&response.encode()).await?)
 }
 
@@ -172,13 +184,16 @@ fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
         PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => false,
         PeerRequest::Seed { .. } if trust.mode() == Mode::Required => false,
         _ if trust.peer_tls() < PeerTls::Required => true,
-        // An open ensemble that made its own secret lets servers join, and gives it to them once they are
-        // members.
-        PeerRequest::Info | PeerRequest::Change(Change::Join { .. }) => {
-            trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
+        PeerRequest::Info | PeerRequest::Resolve { .. } | PeerRequest::Change(Change::Join { .. }) => {
+            admits_strangers(trust)
         }
         _ => false,
     }
+}
+
+/// An open ensemble that made its own secret lets servers join, and gives it to them once they are members.
+fn admits_strangers(trust: &Trust) -> bool {
+    trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
 }
 
 /// Passes a peer's messages to the driver.
@@ -231,16 +246,22 @@ async fn next_envelope(socket: &mut FramedSocket) -> io::Result<Envelope> {
     decode_envelope(socket.frame().await?).map_err(io::Error::other)
 }
 
-async fn handle(request: PeerRequest, shared: &Shared) -> PeerResponse {
+async fn handle(request: PeerRequest, caller: IpAddr, shared: &Shared) -> PeerResponse {
     let exchange = &shared.exchange;
     let response = match request {
         PeerRequest::Announcement { needs_secret } => {
             exchange.announce(needs_secret).map(|own| PeerResponse::json(&own))
         }
         PeerRequest::Policy { for_witness } => exchange.record(for_witness).map(PeerResponse::Data),
+        PeerRequest::Resolve { host } => return PeerResponse::json(&resolve(&host, caller).await),
         _ => return forward_to_driver(request, shared).await,
     };
     response.unwrap_or_else(|| PeerResponse::Rejected("it has no cluster secret".to_owned()))
+}
+
+async fn resolve(host: &str, caller: IpAddr) -> Resolution {
+    let Ok(mut addresses) = tokio::net::lookup_host((host, 0)).await else { return Resolution::Nowhere };
+    if addresses.any(|address| address.ip() == caller) { Resolution::Caller } else { Resolution::Elsewhere }
 }
 
 async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerResponse {

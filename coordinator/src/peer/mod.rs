@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `listener` | incoming connections |
+//! | `calls` | the callers that show a lone server to be mistaken |
 //! | `handshake` | the first frames, and requests |
 //! | `notice` | one-way messages outside of Paxos |
 //! | `exchange` | sharing the cluster secret, and changing to mutual TLS |
@@ -17,6 +18,7 @@
 //! A server also keeps a link to every server of its ensemble that is connected to it. The caller may have
 //! joined while this server was down, or be a leader that is completing its own removal.
 
+pub(crate) mod calls;
 pub(crate) mod exchange;
 mod framing;
 pub(crate) mod handshake;
@@ -35,6 +37,7 @@ use std::time::Duration;
 use loggos_protocol::address;
 use loggos_trust::stream::Stream;
 use loggos_trust::{Credentials, PeerTls, Trust};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -46,7 +49,7 @@ use crate::paxos::message::Envelope;
 use crate::tls;
 use framing::FramedSocket;
 use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
-use notice::{Notice, PeerAddress};
+use notice::{Introduction, Notice, PeerAddress, Position};
 use send_queue::SendQueue;
 
 /// The deadline for connecting and for the welcome. After it the peer is dialled again.
@@ -108,12 +111,19 @@ pub(crate) struct Links {
     members: BTreeMap<ServerId, PeerAddress>,
     /// The servers that have connected to this one, each with its latest connection.
     callers: BTreeMap<ServerId, Weak<()>>,
-    /// This server's address in the last membership that had it.
-    own_address: Option<PeerAddress>,
+    /// The addresses at which servers have last been found. They override the membership's, which can change
+    /// only while a majority is connected.
+    found_at: BTreeMap<ServerId, PeerAddress>,
+    introduction: Arc<Mutex<Introduction>>,
 }
 
 impl Links {
-    pub fn new(trust: Trust, identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
+    pub fn new(
+        trust: Trust,
+        identity: Identity,
+        introduction: Introduction,
+        events: mpsc::Sender<PeerEvent>,
+    ) -> Self {
         Self {
             trust,
             identity,
@@ -121,20 +131,17 @@ impl Links {
             links: BTreeMap::new(),
             members: BTreeMap::new(),
             callers: BTreeMap::new(),
-            own_address: None,
+            found_at: BTreeMap::new(),
+            introduction: Arc::new(Mutex::new(introduction)),
         }
     }
 
     /// Keeps links to all other members, at their current addresses.
     pub fn set(&mut self, config: &Config) {
         self.members.clear();
-        for member in &config.members {
-            let address = PeerAddress { peer: member.peer.clone(), bulk_port: member.bulk_port };
-            if member.id == self.identity.server {
-                self.own_address = Some(address);
-            } else {
-                self.members.insert(member.id, address);
-            }
+        for member in config.members.iter().filter(|member| member.id != self.identity.server) {
+            let recorded = PeerAddress { peer: member.peer.clone(), bulk_port: member.bulk_port };
+            self.members.insert(member.id, self.found_at.get(&member.id).cloned().unwrap_or(recorded));
         }
 
         for (id, address) in self.members.clone() {
@@ -147,6 +154,7 @@ impl Links {
     pub fn close_unused(&mut self) {
         self.callers.retain(|_, connection| connection.strong_count() > 0);
         self.links.retain(|id, _| self.members.contains_key(id) || self.callers.contains_key(id));
+        self.found_at.retain(|id, _| self.links.contains_key(id));
     }
 
     /// Closes all links, upon which the peers close their links back.
@@ -156,23 +164,22 @@ impl Links {
     }
 
     fn connect(&mut self, to: ServerId, address: PeerAddress) {
-        if self.links.get(&to).is_none_or(|link| link.address != address) {
+        if self.links.get(&to).is_none_or(|link| link.address.peer != address.peer) {
             self.links.insert(to, self.link(to, address));
         }
     }
 
     fn link(&self, to: ServerId, address: PeerAddress) -> Link {
-        let introduction =
-            self.own_address.clone().map(|own| Notice::Address(own).to_envelope(self.identity));
         // The membership's bulk port may be outdated; the peer's welcome has the current one.
         let port = Arc::new(AtomicU16::new(address.bulk_port));
-        let start = |channel, introduction| {
+        let start = |channel| {
             let queue = Arc::new(SendQueue::new());
             let dialler = Dialler {
                 trust: self.trust.clone(),
                 to,
                 peer: address.peer.clone(),
-                introduction,
+                identity: self.identity,
+                introduction: Arc::clone(&self.introduction),
                 bulk_port: Arc::clone(&port),
                 hello: Hello {
                     channel,
@@ -185,8 +192,8 @@ impl Links {
             };
             (queue, tokio::spawn(dialler.run()))
         };
-        let (agreement, first) = start(Channel::Agreement, introduction);
-        let (bulk, second) = start(Channel::Bulk, None);
+        let (agreement, first) = start(Channel::Agreement);
+        let (bulk, second) = start(Channel::Bulk);
         Link { address, agreement, bulk, tasks: [first, second] }
     }
 
@@ -220,11 +227,46 @@ impl Links {
         }
     }
 
-    /// Handles [`Notice::Address`]: links back to a caller that is no member here.
+    /// Links to a server at the address with which it has introduced itself, even if it is no member here.
     pub fn on_address(&mut self, peer: ServerId, address: PeerAddress) {
-        let is_known = peer == self.identity.server || self.members.contains_key(&peer);
-        if !is_known && self.links.len() < self.members.len() + MEMBERS_LIMIT {
+        let has_room =
+            self.links.contains_key(&peer) || self.links.len() < self.members.len() + MEMBERS_LIMIT;
+        if peer != self.identity.server && has_room {
+            self.found_at.insert(peer, address.clone());
             self.connect(peer, address);
+        }
+    }
+
+    /// Links to a member that a poll has found at `address`, unless it is connected and has said better.
+    pub fn on_found(&mut self, peer: ServerId, address: PeerAddress) {
+        if self.members.contains_key(&peer) && !self.callers.contains_key(&peer) {
+            self.on_address(peer, address);
+        }
+    }
+
+    /// The peer addresses of all linked servers.
+    pub fn addresses(&self) -> Vec<String> {
+        self.links.values().map(|link| link.address.peer.clone()).collect()
+    }
+
+    /// Sets the position with which this server introduces itself on new connections.
+    pub fn set_position(&self, position: Option<Position>) {
+        self.introduction.lock().position = position;
+    }
+
+    pub fn is_connected(&self, peer: ServerId) -> bool {
+        self.links.get(&peer).is_some_and(|link| link.agreement.is_connected())
+    }
+
+    pub fn introduce_again(&self, peer: ServerId) {
+        let introduction = self.introduction.lock().clone();
+        self.notify(peer, &Notice::Introduction(introduction));
+    }
+
+    /// Queues a notice for one server.
+    pub fn notify(&self, peer: ServerId, notice: &Notice) {
+        if let Some(link) = self.links.get(&peer) {
+            link.bulk.send(&notice.to_envelope(self.identity));
         }
     }
 
@@ -260,8 +302,9 @@ struct Dialler {
     peer: String,
     bulk_port: Arc<AtomicU16>,
     hello: Hello,
+    identity: Identity,
     /// The first frame after each handshake.
-    introduction: Option<Envelope>,
+    introduction: Arc<Mutex<Introduction>>,
     queue: Arc<SendQueue>,
     events: mpsc::Sender<PeerEvent>,
 }
@@ -285,7 +328,7 @@ impl Dialler {
                         () = tls::until_disallowed(&self.trust, is_current) => None,
                         error = self.pump(stream) => Some(error),
                     };
-                    self.queue.set_stream(None);
+                    self.queue.on_disconnected();
                     // With new credentials the link is replaced at once.
                     let Some(error) = error else { continue };
                     tracing::debug!(peer = %self.to, address = self.address(), %error, "disconnected");
@@ -328,7 +371,12 @@ impl Dialler {
 
     async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
         let dialling = async {
-            let mut socket = FramedSocket::dial(&self.address(), credentials).await?;
+            let dialled = FramedSocket::dial(&self.address(), credentials).await;
+            if credentials.is_some() && dialled.as_ref().is_err_and(is_handshake_failure) {
+                self.call_without_tls().await?;
+            }
+
+            let mut socket = dialled?;
             socket.send(&self.hello.encode()).await?;
             let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
             if welcome.ensemble.succeeds(self.hello.ensemble) {
@@ -347,13 +395,20 @@ impl Dialler {
         timeout(DIAL_DEADLINE, dialling).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
+    /// A member that has lost its disk has lost the secret too, and must still learn that it is
+    /// [called](calls). Nothing is read from it.
+    async fn call_without_tls(&self) -> io::Result<()> {
+        if self.hello.channel == Channel::Agreement {
+            FramedSocket::dial(&self.peer, None).await?.send(&self.hello.encode()).await?;
+        }
+        Ok(())
+    }
+
     /// Writes what did not fit into the socket, until the connection breaks. Returns the error.
     async fn pump(&self, stream: Arc<Stream>) -> io::Error {
-        self.queue.set_stream(Some(Arc::clone(&stream)));
-        if let Some(introduction) = &self.introduction {
-            self.queue.send(introduction);
-            self.queue.flush();
-        }
+        let introduction = Notice::Introduction(self.introduction.lock().clone());
+        self.queue.on_connected(Arc::clone(&stream), &introduction.to_envelope(self.identity));
+        self.queue.flush();
 
         loop {
             let rest = tokio::select! {
@@ -365,6 +420,13 @@ impl Dialler {
             }
         }
     }
+}
+
+fn is_handshake_failure(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+    )
 }
 
 /// Writes `bytes`, for as long as the peer keeps reading. Even without any, it flushes what TLS has buffered.

@@ -7,20 +7,73 @@ use serde::{Deserialize, Serialize};
 
 use crate::health::EnsembleHealth;
 use crate::paxos::ballot::{Incarnation, ServerId, Slot};
+use crate::paxos::codec::ADDRESS_LIMIT;
 use crate::paxos::event::Identity;
+use crate::paxos::membership::{Member, ZONE_LIMIT};
 use crate::paxos::message::{Envelope, Message};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Notice {
-    /// The first frame on an agreement connection: where a peer that doesn't know the sender can respond.
-    Address(PeerAddress),
+    /// The first frame on each connection.
+    Introduction(Introduction),
+    /// The recipient's process with this `boot` can't go on under its id.
+    Refusal { boot: u64, conflict: Conflict },
     /// The periodic report of the leader at `ballot`.
     Health { ballot: u64, health: EnsembleHealth },
 }
 
+/// Who a server is now, and how far it has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    pub address: PeerAddress,
+    pub client: String,
+    pub zone: String,
+    /// Drawn at each start.
+    pub boot: u64,
+    pub incarnation: u64,
+    /// The prefix that its directory knew as chosen at the start; `None` if that proves nothing.
+    pub stored_slot: Option<u64>,
+    /// `None` for a witness.
+    pub position: Option<Position>,
+}
+
+impl Introduction {
+    /// The member with these addresses and this zone; `None` if a membership couldn't hold them.
+    pub fn applied_to(&self, member: &Member) -> Option<Member> {
+        let fits = |text: &str, limit| text.len() <= limit && !text.contains(char::is_control);
+        let PeerAddress { peer, bulk_port } = self.address.clone();
+        let is_valid =
+            fits(&peer, ADDRESS_LIMIT) && fits(&self.client, ADDRESS_LIMIT) && fits(&self.zone, ZONE_LIMIT);
+        is_valid.then(|| Member {
+            peer,
+            bulk_port,
+            client: self.client.clone(),
+            zone: self.zone.clone(),
+            ..*member
+        })
+    }
+}
+
+/// A server's last applied slot, and the fingerprint of its tree after that slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub slot: u64,
+    pub fingerprint: u32,
+}
+
+/// Why two servers of one ensemble must not run Paxos together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Conflict {
+    /// One has forgotten what it had stored, and so may break a promise.
+    OldCopy,
+    /// They have applied different values.
+    Diverged,
+}
+
 /// Where a server listens for its peers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerAddress {
     pub peer: String,
     pub bulk_port: u16,

@@ -63,12 +63,23 @@ impl SendQueue {
         Self { created: Instant::now(), state: Mutex::default(), rest: Notify::new() }
     }
 
-    /// Sets the socket for later frames; `None` while disconnected.
-    pub fn set_stream(&self, stream: Option<Arc<Stream>>) {
+    /// Sets the socket for later frames, and queues the one that must precede them all.
+    pub fn on_connected(&self, stream: Arc<Stream>, first: &Envelope) {
         let mut state = self.state.lock();
-        let lost_commands_at =
-            if state.stream.is_some() { Some(Instant::now()) } else { state.lost_commands_at };
-        *state = LinkBuffer { stream, lost_commands_at, ..LinkBuffer::default() };
+        *state = LinkBuffer {
+            stream: Some(stream),
+            lost_commands_at: state.lost_commands_at,
+            ..LinkBuffer::default()
+        };
+        state.push(first);
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.state.lock().stream.is_some()
+    }
+
+    pub fn on_disconnected(&self) {
+        *self.state.lock() = LinkBuffer { lost_commands_at: Some(Instant::now()), ..LinkBuffer::default() };
     }
 
     /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its

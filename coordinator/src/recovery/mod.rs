@@ -76,6 +76,8 @@ pub enum PeerState {
     Lost,
     /// A server of the same ensemble, without a leader.
     Running,
+    /// A server of the same ensemble that doesn't have this member's vote, and knows no leader.
+    WithoutVote,
     /// A server of the same ensemble that knows a leader.
     Serving,
     /// A server of an ensemble that was recovered from this one already.
@@ -170,7 +172,11 @@ impl Survivor {
                 Ok((PeerResponse::ServerInfo(info), _))
                     if info.ensemble == ensemble && info.leader.is_none() =>
                 {
-                    PeerState::Running
+                    if info.server == member.id {
+                        PeerState::Running
+                    } else {
+                        PeerState::WithoutVote
+                    }
                 }
                 Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble == ensemble => PeerState::Serving,
                 _ => PeerState::Lost,

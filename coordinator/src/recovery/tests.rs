@@ -40,7 +40,16 @@ fn survivor() -> SimDisk {
     disk.sync_dir(Path::new("/")).expect("a healthy disk");
     let member = |id| {
         let [peer, client, zone] = Default::default();
-        Member { id: ServerId::new(id), role: Role::Voter, peer, bulk_port: 0, client, zone, token: 0 }
+        Member {
+            id: ServerId::new(id),
+            role: Role::Voter,
+            peer,
+            bulk_port: 0,
+            client,
+            zone,
+            token: 0,
+            standing: Default::default(),
+        }
     };
     let entry = Config::founding([1, 2, 3].map(member).into());
     let identity = Identity {

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -184,8 +185,7 @@ impl Socket for Stream {
     }
 
     fn acknowledge(&self) {
-        // After a failure the acknowledgement is only late.
-        let _ = self.tcp().set_quickack(true);
+        loggos_platform::socket::acknowledge_now(self.tcp().as_fd());
     }
 }
 

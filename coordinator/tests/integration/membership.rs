@@ -610,6 +610,34 @@ fn a_restarted_acceptor_keeps_to_a_lease_that_it_did_not_store() {
 }
 
 #[test]
+fn a_removal_may_be_repeated_but_names_no_unknown_server() {
+    let apply = loggos_coordinator::paxos::membership::apply_change;
+    let five = Config::founding(full(5));
+    let removal = Change::Remove([id(4), id(5)].into());
+
+    let three = apply(&five, &removal).expect("an odd number stays");
+    assert!(apply(&three, &removal).is_ok());
+    assert_eq!(
+        apply(&three, &Change::Remove([id(1004)].into())),
+        Err(ChangeError::Invalid("no such server"))
+    );
+}
+
+#[test]
+fn a_voter_whose_address_a_learner_has_taken_counts_as_replaced() {
+    let apply = loggos_coordinator::paxos::membership::apply_change;
+    let mut before = Config::founding(full(3));
+    let mut learner = member(4, Role::Learner);
+    learner.peer.clone_from(&before.members[2].peer);
+    before.members.push(learner);
+    before.next_id = id(5);
+
+    let mut after = apply(&before, &Change::Voters([id(1), id(2), id(4)].into())).expect("a swap");
+    after.record_replacement(&before);
+    assert!(after.has_replaced(id(3)), "no operator has removed it");
+}
+
+#[test]
 fn an_even_number_needs_a_witness_or_a_zookeeper_reconfig() {
     let apply = loggos_coordinator::paxos::membership::apply_change;
     let three = Config::founding(full(3));

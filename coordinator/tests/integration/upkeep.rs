@@ -160,3 +160,16 @@ async fn a_server_whose_state_differs_from_the_majoritys_stops() {
         assert!(status.is_some(), "server {at} goes on");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_snapshots_are_gone_joins_anew() {
+    let mut ensemble = Ensemble::form(|_| {}).await;
+    write(ensemble.handles[0].as_ref().expect("it runs"), "/before", 5).await;
+    ensemble.stop(0).await;
+    falsify(ensemble.data_dir(0));
+    std::fs::remove_dir_all(ensemble.data_dir(0).join("snapshots")).expect("it has a snapshot");
+
+    ensemble.start(0).await;
+    assert_eq!(ensemble.server_id(0).await, 4);
+    write(ensemble.handles[0].as_ref().expect("it runs"), "/before/after", 5).await;
+}

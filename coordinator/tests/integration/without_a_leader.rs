@@ -100,7 +100,7 @@ async fn probes_get_a_response_while_the_ensemble_forms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_whose_promise_is_gone_does_not_vote_again() {
+async fn a_voter_whose_promise_is_gone_never_votes_under_its_id_again() {
     let mut ensemble = Ensemble::form(|_| {}).await;
     let leader = ensemble.leader().await;
     let client = zookeeper_client::Client::connect(&ensemble.address(leader)).await.expect("a session");
@@ -108,11 +108,6 @@ async fn a_voter_whose_promise_is_gone_does_not_vote_again() {
     ensemble.stop(leader).await;
     let promise = ensemble.data_dir(leader).join("promise");
     std::fs::remove_file(&promise).expect("it has promised");
-    // The first start leaves an empty file, which the second one finds.
-    for _ in 0..2 {
-        let error = ensemble.try_start(leader).await.expect_err("it has voted").to_string();
-        assert!(error.contains("promise is missing or empty"), "{error}");
-    }
-    std::fs::remove_dir_all(ensemble.data_dir(leader)).expect("its directory");
     ensemble.start(leader).await;
+    assert_eq!(ensemble.server_id(leader).await, 4);
 }

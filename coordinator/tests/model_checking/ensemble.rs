@@ -119,6 +119,7 @@ fn config(voters: &[u16]) -> Config {
         client: String::new(),
         zone: String::new(),
         token: 0,
+        standing: Default::default(),
     };
     Config::founding(voters.iter().map(member).collect())
 }

@@ -52,6 +52,7 @@ impl Leases {
             client: String::new(),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         };
         ConfigHistory::founding(Config::founding((1..=3).map(member).collect()), 64)
     }

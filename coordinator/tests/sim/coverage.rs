@@ -56,6 +56,13 @@ impl Coverage {
         }
     }
 
+    /// Passes the counts on to a soak.
+    pub fn report(&self) {
+        for seen in Seen::ALL {
+            loggos_seeds::reached(format_args!("{seen:?}"), self.of(*seen));
+        }
+    }
+
     /// The situations that never occurred.
     pub fn missing(&self) -> Vec<Seen> {
         Seen::ALL.iter().copied().filter(|seen| self.of(*seen) == 0).collect()

@@ -343,6 +343,7 @@ impl World {
         }
         self.after(SECOND / 3, SimEvent::RequestJoin(token));
         let member = Member {
+            standing: Default::default(),
             id: ServerId::NONE,
             role: Role::Learner,
             client: peer.replace("2888", "2181"),

@@ -17,8 +17,8 @@
 //! | `coverage` | how often what happened |
 //! | `mutants` | deliberate bugs, and which rule finds each |
 //!
-//! One seed is one run: `LOGGOS_PAXOS_SEED=n` replays it, `LOGGOS_PAXOS_TRACE=1` prints every step of it,
-//! `LOGGOS_PAXOS_SEEDS=n` runs that many.
+//! One seed is one run: `LOGGOS_SEED=n` replays it, `LOGGOS_PAXOS_TRACE=1` prints every step of it,
+//! `LOGGOS_SEEDS=n` runs that many.
 
 #![allow(clippy::print_stderr, reason = "failures and traces are printed")]
 
@@ -50,7 +50,7 @@ use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
 use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_seeds::Seeds;
+use loggos_seeds::{FRESH_SEEDS, Seeds};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -71,6 +71,31 @@ const KEPT: &[u64] = &[
     13098, 14476,
 ];
 
+/// The links between the servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Links {
+    Near,
+    Distant,
+    Narrow,
+}
+
+impl Links {
+    fn of(seed: u64) -> Self {
+        if seed >= FRESH_SEEDS.start {
+            return match seed % 16 {
+                0 => Self::Narrow,
+                1 | 2 => Self::Distant,
+                _ => Self::Near,
+            };
+        }
+        match seed {
+            NARROW.. => Self::Narrow,
+            DISTANT.. => Self::Distant,
+            _ => Self::Near,
+        }
+    }
+}
+
 /// A panic is a broken rule as well.
 fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Result<(), Broken> {
     std::panic::catch_unwind(AssertUnwindSafe(|| run(world)))
@@ -80,11 +105,12 @@ fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Res
 /// Runs one seed to its end.
 fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
-    if seed >= NARROW {
+    let links = Links::of(seed);
+    if links == Links::Narrow {
         plan.conditions.megabits = Some([10, 30, 100][seed as usize % 3]);
         plan.options.window_bytes = 500_000;
         plan.faults.push((Fault::Burst, 15));
-    } else if seed >= DISTANT {
+    } else if links == Links::Distant {
         plan.conditions.distance = [40_000, 75_000, 150_000][seed as usize % 3];
         // Elections take longer, and something must happen between them.
         (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
@@ -110,7 +136,7 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
 }
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_PAXOS_SEED", "LOGGOS_PAXOS_SEEDS", 128)
+    Seeds::first(128)
 }
 
 /// One for every eight other seeds.
@@ -124,6 +150,7 @@ fn simulate(chosen: impl Iterator<Item = u64>) -> Coverage {
     seeds().run(chosen, |seed| {
         let (coverage, outcome) = run(seed, trace);
         outcome.unwrap_or_else(|broken| panic!("{}: {}", broken.rule, broken.detail));
+        coverage.report();
         sum.add(&coverage);
     });
     eprintln!("{sum}");

@@ -116,6 +116,7 @@ impl World {
             client: format!("host{n}:2181"),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         };
         let founding = Config::founding((1..=count).map(member).collect());
         let mut facts = Facts::new(founding.clone(), plan.options.alpha, plan.options.lease);

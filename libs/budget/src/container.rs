@@ -1,53 +1,9 @@
-//! The memory limit of a process's control group, as a container or a systemd unit sets it.
+//! Defaults that fit the memory limit of a container or a systemd unit.
 
-use std::fs::read_to_string;
-use std::path::Path;
 use std::sync::LazyLock;
-
-/// Control groups of version 1 show a huge number for no limit.
-const UNLIMITED: u64 = 1 << 60;
-
-/// The lowest limit in bytes of the group of `process`, a directory in `/proc`, and of its ancestors.
-pub fn memory_limit(process: &Path) -> Option<u64> {
-    lowest_limit(&read_to_string(process.join("cgroup")).ok()?, Path::new("/sys/fs/cgroup"))
-}
 
 /// `default`, or this process's memory limit divided by `divisor` if that is less.
 pub fn fitted(default: usize, divisor: u64) -> usize {
-    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| memory_limit(Path::new("/proc/self")));
+    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| loggos_platform::process::limits().memory_bytes);
     LIMIT.and_then(|limit| usize::try_from(limit / divisor).ok()).map_or(default, |share| share.min(default))
-}
-
-fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
-    let of_group = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = if controllers.is_empty() { "memory.max" } else { "memory.limit_in_bytes" };
-        let read = |group: &Path| read_to_string(mount.join(controllers).join(group).join(file)).ok();
-        Path::new(group).ancestors().filter_map(|group| read(group)?.trim().parse().ok()).min()
-    };
-    groups.lines().filter_map(of_group).min().filter(|limit| *limit < UNLIMITED)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lowest_limit_of_either_version_counts() {
-        let mount = tempfile::tempdir().expect("a directory");
-        let set = |group: &str, file: &str, limit: &str| {
-            std::fs::create_dir_all(mount.path().join(group)).expect("created");
-            std::fs::write(mount.path().join(group).join(file), format!("{limit}\n")).expect("written");
-        };
-        set("pod/server", "memory.max", "max");
-        set("memory", "memory.limit_in_bytes", "9223372036854771712");
-        assert_eq!(lowest_limit("4:memory:/\n0::/pod/server\n", mount.path()), None);
-        set("pod", "memory.max", "300");
-        set("", "memory.max", "500");
-        assert_eq!(lowest_limit("0::/pod/server\n", mount.path()), Some(300));
-        assert_eq!(lowest_limit("0::/\n", mount.path()), Some(500));
-        // Docker mounts the container's own group as the root.
-        set("memory", "memory.limit_in_bytes", "200");
-        assert_eq!(lowest_limit("5:cpu:/docker/a\n4:memory:/docker/a\n", mount.path()), Some(200));
-    }
 }

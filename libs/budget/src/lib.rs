@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `budget` | who holds how many bytes, and who is next |
 //! | `reader` | frames off a socket, within the budget |
-//! | `container` | the memory limit, and the defaults that follow from it |
+//! | `container` | the defaults that follow from the memory limit |
 
 mod budget;
 mod container;
 mod reader;
 
 pub use budget::{Budget, Lane, Permit};
-pub use container::{fitted, memory_limit};
+pub use container::fitted;
 pub use reader::{FrameReader, SMALL_BYTES};

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -254,8 +255,7 @@ impl FrameReader {
 
     fn acknowledge(&self, stream: &Stream) {
         if self.acknowledges {
-            // After a failure the acknowledgement is only late.
-            let _ = stream.tcp().set_quickack(true);
+            loggos_platform::socket::acknowledge_now(stream.tcp().as_fd());
         }
     }
 }

@@ -1,36 +1,38 @@
 //! Collects brokers with their disks and traffic, and the clients that are connected to them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
+use loggos_planner::messages::{self, Status};
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
+use crate::balancer::Balancer;
 use crate::inspector::Inspector;
 use crate::model::broker::{self, Broker, BrokerSummary, Replica};
 use crate::model::config;
 use crate::model::moves::Moves;
 
-/// The history from which the day of a full disk is predicted.
-const FORECAST_HOURS: u32 = 24;
+/// Longer than the balancer waits for a silent broker's report.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Inspector {
     /// The live brokers, and then the absent ones that have replicas.
     #[boxed]
     pub async fn brokers(&self) -> Vec<BrokerSummary> {
-        let query = Query {
-            traffic: true,
-            series: vec![Series::DiskUsed],
-            hours: FORECAST_HOURS,
-            ..Query::default()
-        };
-        let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
+        let query = Query { traffic: true, ..Query::default() };
+        let (dirs, mut facts, balance) = tokio::join!(self.log_dirs(), self.all_facts(query), self.balance());
+        let mut forecasts = self.forecasts(&dirs, &facts).await;
+
         let mut brokers = broker::summaries(&self.metadata);
         for broker in &mut brokers {
             broker.responds = self.responsive.contains_key(&broker.broker);
+            broker.state =
+                balance.and_then(|status| status.brokers.get(&broker.broker)).map(|known| known.broker.state);
             if let Some((address, advertised)) =
                 broker.address.as_mut().zip(self.advertised.get(&broker.broker))
             {
@@ -41,13 +43,13 @@ impl Inspector {
                 (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
                 broker.disk_health.clone_from(&dirs.health);
             }
+            if let Some(forecast) = forecasts.remove(&broker.broker) {
+                broker.set_forecast(forecast, self.now);
+            }
             let Some(facts) = facts.remove(&broker.broker) else { continue };
             let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
             broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
             broker.process = facts.broker;
-            if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
-                disk.forecast(used, self.now);
-            }
         }
         brokers
     }
@@ -79,9 +81,32 @@ impl Inspector {
         facts.and_then(|facts| facts.history.try_into().ok()).unwrap_or_default()
     }
 
+    /// The balancer's status; `None` without a balancer or a quorum, or if the user may not see it.
+    #[boxed]
+    pub async fn balance(&self) -> Option<&Status> {
+        let query = || async {
+            let cut_off = self.cut_off();
+            let can_respond = |id: &BrokerId| self.extra.contains_key(id) && !cut_off.contains(id);
+            let broker =
+                self.metadata.controller.into_iter().chain(self.extra.keys().copied()).find(can_respond)?;
+
+            let balancer = Balancer::of(&self.cluster, broker).with_timeout(STATUS_TIMEOUT);
+            balancer.status(messages::Query::default()).await.ok()?
+        };
+        self.balance.get_or_init(query).await.as_ref()
+    }
+
     /// The reassignments that are under way, if there are any.
     #[boxed]
     pub async fn moves(&self) -> Option<Moves> {
+        match self.balance().await {
+            Some(status) => Moves::of_status(status, self.now),
+            None => self.moves_by_sizes().await,
+        }
+    }
+
+    /// Measures the reassignments of a cluster without a balancer.
+    async fn moves_by_sizes(&self) -> Option<Moves> {
         let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
         let moving = moving.filter(|moving| !moving.is_empty())?;
         let mut sizes = BTreeMap::<TopicPartition, BTreeMap<BrokerId, i64>>::new();

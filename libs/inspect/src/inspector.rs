@@ -13,6 +13,7 @@ use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Isolation, Lane};
+use loggos_planner::messages::Status;
 use loggos_protocol::facts::{self, Commit, ExtraFacts, Facts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskHealth;
@@ -20,6 +21,7 @@ use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterRe
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 use loggos_registry::clock;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::model::broker::LogDirs;
@@ -51,6 +53,8 @@ pub struct Inspector {
     /// The addresses that clients are given. Those in `metadata` may be redirected.
     pub advertised: BTreeMap<BrokerId, String>,
     pub(super) seen: SeenCommits,
+    /// The balancer's status, once a model has needed it.
+    pub(super) balance: OnceCell<Option<Status>>,
     missing: Mutex<BTreeSet<String>>,
 }
 
@@ -68,6 +72,7 @@ impl Inspector {
             lacks_groups: AtomicBool::new(false),
             advertised: BTreeMap::new(),
             seen,
+            balance: OnceCell::new(),
             missing: Mutex::default(),
         };
         // As tasks, so that a slow connection is there for the next inspection.
@@ -243,17 +248,25 @@ impl Inspector {
     /// The history of two series, over all brokers.
     #[boxed]
     pub async fn history(&self, series: [Series; 2], hours: u32) -> [Points; 2] {
-        // Two brokers may have sampled a group around its move.
-        let is_lag = matches!(series[0], Series::LagRecords(_) | Series::LagSeconds(_));
-        let facts = self.all_facts(Query { series: series.into(), hours, ..Query::default() }).await;
-        [0, 1].map(|index| {
+        self.summed_history(series.into(), hours).await.try_into().unwrap_or_default()
+    }
+
+    /// The history of each series, over all brokers.
+    pub(super) async fn summed_history(&self, series: Vec<Series>, hours: u32) -> Vec<Points> {
+        let facts = self.all_facts(Query { series: series.clone(), hours, ..Query::default() }).await;
+
+        let mut histories = Vec::new();
+        for (index, series) in series.iter().enumerate() {
+            // Two brokers may have sampled a group around its move.
+            let is_lag = matches!(series, Series::LagRecords(_) | Series::LagSeconds(_));
             let mut sums: BTreeMap<Timestamp, f64> = BTreeMap::new();
             for (at, value) in facts.values().filter_map(|facts| facts.history.get(index)).flatten() {
                 let sum = sums.entry(*at).or_default();
                 *sum = if is_lag { value.max(*sum) } else { *sum + value };
             }
-            sums.into_iter().collect()
-        })
+            histories.push(sums.into_iter().collect());
+        }
+        histories
     }
 
     /// The offset of each partition at a time, `EARLIEST` or `LATEST`; -1 where no record is that new.
@@ -301,6 +314,20 @@ impl Inspector {
             Some(ConfigOwner::Topic(_)) => self.any_broker(),
             None => return BTreeMap::new(),
         };
+        self.configs_on(broker, owners, keys).await
+    }
+
+    /// The configs as this broker has them. A topic's defaults are those of the broker that is asked.
+    pub(super) async fn configs_on(
+        &self,
+        broker: BrokerId,
+        owners: &[ConfigOwner],
+        keys: &[&str],
+    ) -> BTreeMap<String, Vec<Config>> {
+        if owners.is_empty() {
+            return BTreeMap::new();
+        }
+
         let results = self.call(broker, |admin| admin.describe_configs(owners, keys, keys.is_empty())).await;
         let found = self.accept_all(results, "configs").into_iter();
         found.map(|(name, configs)| (name, Config::list(&configs))).collect()

@@ -11,14 +11,18 @@
 //! | `previews` | what a change would delete, skip or replay |
 //! | `model` | the models, and the rules that find problems in them (pure) |
 //! | `reset` | the plan of an offset reset |
-//! | `reassignment`, `placement` | the plans of `reassign` and `drain`; their choice of brokers (pure) |
+//! | `forecasts` | the rates and retention from which a full disk is predicted |
+//! | `balancer` | the status of the brokers' balancer, and requests to it |
+//! | `layout`, `reassignment` | the planner's input; the plans of `reassign` and `drain` |
 
+mod balancer;
 mod brokers;
+mod forecasts;
 mod groups;
 mod inspector;
+mod layout;
 pub mod model;
 mod overview;
-pub mod placement;
 mod previews;
 mod probes;
 mod quorum;
@@ -28,8 +32,10 @@ mod shares;
 mod tier;
 mod topics;
 
+pub use balancer::Balancer;
 pub use groups::Scope;
 pub use inspector::{Inspector, SeenCommits, wire_text};
+pub use layout::Layout;
 pub use loggos_client::admin::{EARLIEST, LATEST};
 pub use model::finding::{Finding, Severity};
 pub use previews::{ConfigPreview, OffsetRange};

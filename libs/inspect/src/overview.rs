@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_boxed::boxed;
-use loggos_client::admin::ConfigOwner;
-use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_client::admin::{BrokerAdmin, ConfigOwner, Reassignment};
+use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
 use loggos_protocol::tiering::TierQuery;
 
 use crate::groups::Scope;
@@ -14,7 +14,7 @@ use crate::model::finding::{Finding, Fix, Severity};
 use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
 use crate::model::humanize::some_of;
-use crate::model::{quorum, stuck};
+use crate::model::{balance, quorum, stuck};
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -23,10 +23,11 @@ impl Inspector {
     #[boxed]
     pub async fn overview(&self) -> Overview {
         let problems = TierQuery::default();
-        let (brokers, groups, min_isr, tiering, voters) = tokio::join!(
+        let (brokers, groups, min_isr, moving, tiering, voters) = tokio::join!(
             self.brokers(),
             self.groups(Scope::All),
             self.min_isr(),
+            self.reassignments_in_progress(),
             self.tiering(&problems),
             self.voters()
         );
@@ -38,9 +39,10 @@ impl Inspector {
             self.now,
         ));
         findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
-        findings.extend(health::replication_findings(&self.metadata, &min_isr));
+        findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving));
         findings.extend(voters.as_deref().and_then(quorum::voter_finding));
         findings.extend(tiering.findings(self.now));
+        findings.extend(self.balance().await.into_iter().flat_map(balance::findings));
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
         // A group that runs and is stuck matters more than one that was abandoned long ago.
@@ -67,6 +69,15 @@ impl Inspector {
             brokers,
             voters,
         }
+    }
+
+    /// The reassignments in progress, if any replica is out of sync.
+    async fn reassignments_in_progress(&self) -> BTreeMap<TopicPartition, Reassignment> {
+        let mut partitions = self.metadata.topics.values().flat_map(|topic| topic.partitions.values());
+        if !partitions.any(health::is_under_replicated) {
+            return BTreeMap::new();
+        }
+        self.call(self.any_broker(), BrokerAdmin::reassignments).await.unwrap_or_default()
     }
 
     /// `min.insync.replicas` of the topics that have replicas out of sync.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use loggos_boxed::boxed;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{NextRecord, Probe};
-use loggos_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 
@@ -17,6 +17,9 @@ use crate::model::topic::{self, RETENTION_KEYS};
 
 /// Offsets of one partition.
 pub type OffsetRange = (TopicPartition, Range<Offset>);
+
+/// The topic config that, once it is turned off, deletes the records in the tier.
+const TIERING: &str = "remote.storage.enable";
 
 /// What a change of a config would do.
 #[derive(Debug, Default)]
@@ -127,14 +130,14 @@ impl Inspector {
         let mut preview = ConfigPreview::default();
         let setting = match value {
             Some(value) => Some((name.to_owned(), value.to_owned())),
-            None => self.fallback(owner, name).await,
+            None => self.fallback(Some(owner), name).await,
         };
         if let Some((name, setting)) = &setting {
             preview.sentences.extend(value.is_none().then(|| format!("Then {name}={setting} applies.")));
             preview.sentences.extend(impact::meaning(name, setting));
         }
         let Some((key, _)) = impact::retention_key(name) else { return preview };
-        let owners = self.topics_of(owner);
+        let owners = self.topics_of(Some(owner));
         let configs = self.configs(&owners, &RETENTION_KEYS).await;
         let Some((name, value)) = setting.filter(|_| configs.len() == owners.len()) else {
             preview.add_loss("This may delete records; how many is unknown.".to_owned());
@@ -158,20 +161,114 @@ impl Inspector {
         preview
     }
 
-    /// The topic itself, or those with a replica on the broker.
-    fn topics_of(&self, owner: &ConfigOwner) -> Vec<ConfigOwner> {
-        let ConfigOwner::Broker(id) = owner else { return vec![owner.clone()] };
-        let topics = self.metadata.topics.iter();
-        let kept = topics.filter(|(_, topic)| topic.partitions.values().any(|one| one.replicas.contains(id)));
+    /// What is deleted sooner once all `changes` are made; nothing if no stored record is affected. A change
+    /// without a value is a reset, and without an `owner` the configs are those of all brokers.
+    #[boxed]
+    pub async fn preview_losses(
+        &self,
+        owner: Option<&ConfigOwner>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Vec<String> {
+        // Each broker applies its own defaults to its replicas.
+        let brokers = match owner {
+            Some(ConfigOwner::Broker(id)) => vec![*id],
+            Some(ConfigOwner::Topic(_)) => vec![self.any_broker()],
+            None => self.metadata.brokers.keys().copied().collect(),
+        };
+
+        for broker in brokers {
+            let sentences = self.losses_on(broker, owner, changes).await;
+            if !sentences.is_empty() {
+                return sentences;
+            }
+        }
+        Vec::new()
+    }
+
+    async fn losses_on(
+        &self,
+        broker: BrokerId,
+        owner: Option<&ConfigOwner>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Vec<String> {
+        let unknown = || vec!["This may delete records; how many is unknown.".to_owned()];
+
+        // Each has the topic config that it decides, and its own name and value.
+        let mut settings = Vec::new();
+        for &(name, value) in changes {
+            let Some((key, _)) = impact::retention_key(name) else { continue };
+            let setting = match value {
+                Some(value) => Some((name.to_owned(), value.to_owned())),
+                None => self.fallback(owner, name).await,
+            };
+            let Some((name, value)) = setting else { return unknown() };
+            settings.push((key, name, value));
+        }
+
+        let owners = self.topics_of(owner);
+        let configs = self.configs_on(broker, &owners, &[&RETENTION_KEYS[..], &[TIERING]].concat()).await;
+        if configs.len() != owners.len() {
+            return unknown();
+        }
+
+        let is_topic = matches!(owner, Some(ConfigOwner::Topic(_)));
+        let ends_tiering = is_topic && changes.contains(&(TIERING, Some("false")));
+        let mut preview = ConfigPreview::default();
+        let mut tightened: BTreeMap<Stricter, Vec<TopicName>> = BTreeMap::new();
+        for (topic, configs) in configs {
+            if ends_tiering
+                && configs.iter().any(|one| one.name == TIERING && one.value.as_deref() == Some("true"))
+            {
+                preview.add_loss(format!("The records of {topic} that only the tier holds are deleted."));
+            }
+
+            let is_overridden =
+                |key: &str| configs.iter().any(|one| one.name == key && one.source == "topic");
+            let before = Retention::of(&configs);
+            let applying = settings.iter().filter(|(key, ..)| is_topic || !is_overridden(key));
+            let after = applying.fold(before, |limits, (_, name, value)| limits.with(name, value));
+
+            let topic = TopicName::from(topic);
+            let stricter = after.beyond(before);
+            if stricter != Stricter::default() && self.may_have_records(&topic).await {
+                tightened.entry(stricter).or_default().push(topic);
+            }
+        }
+
+        for (stricter, topics) in tightened {
+            self.preview_limits(stricter, &topics, &mut preview).await;
+        }
+        preview.sentences
+    }
+
+    /// False only if every partition is known to be empty.
+    async fn may_have_records(&self, topic: &TopicName) -> bool {
+        let Ok(ids) = self.partitions(topic) else { return true };
+        let ranges = self.ranges(&ids).await;
+        ranges.len() < ids.len() || ranges.iter().any(|(_, range)| !range.is_empty())
+    }
+
+    /// The topic itself, those with a replica on the broker, or all without an owner.
+    fn topics_of(&self, owner: Option<&ConfigOwner>) -> Vec<ConfigOwner> {
+        let broker = match owner {
+            Some(topic @ ConfigOwner::Topic(_)) => return vec![topic.clone()],
+            Some(ConfigOwner::Broker(id)) => Some(id),
+            None => None,
+        };
+        let kept = self.metadata.topics.iter().filter(|(_, topic)| {
+            broker.is_none_or(|id| topic.partitions.values().any(|one| one.replicas.contains(id)))
+        });
         kept.map(|(name, _)| ConfigOwner::Topic(name.clone())).collect()
     }
 
-    /// The name and the value of the config that applies once the owner's own is reset.
-    async fn fallback(&self, owner: &ConfigOwner, name: &str) -> Option<(String, String)> {
-        // Kafka's codes of the resource type, and of the source that a reset removes.
-        let (broker, resource, kind, own_source) = match owner {
-            ConfigOwner::Topic(topic) => (self.any_broker(), topic.to_string(), 2, 1),
-            ConfigOwner::Broker(id) => (*id, id.to_string(), 4, 2),
+    /// The name and the value of the config that applies once the owner's own is reset, or without an owner
+    /// that of all brokers.
+    async fn fallback(&self, owner: Option<&ConfigOwner>, name: &str) -> Option<(String, String)> {
+        // Kafka's codes of the resource type, and of the sources that don't count after the reset.
+        let (broker, resource, kind, own_sources) = match owner {
+            Some(ConfigOwner::Topic(topic)) => (self.any_broker(), topic.to_string(), 2, &[1][..]),
+            Some(ConfigOwner::Broker(id)) => (*id, id.to_string(), 4, &[2][..]),
+            None => (self.any_broker(), self.any_broker().to_string(), 4, &[2, 3][..]),
         };
         let resource = DescribeConfigsResource::default()
             .with_resource_type(kind)
@@ -180,8 +277,9 @@ impl Inspector {
         let request =
             DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
         let config = self.send(broker, &request).await?.results.pop()?.configs.pop()?;
-        if let Some(next) = config.synonyms.iter().find(|one| one.source != own_source && one.value.is_some())
-        {
+        let next =
+            config.synonyms.iter().find(|one| !own_sources.contains(&one.source) && one.value.is_some());
+        if let Some(next) = next {
             return Some((next.name.to_string(), next.value.as_ref()?.to_string()));
         } else if impact::retention_key(name)?.0 != "retention.ms" {
             return None;

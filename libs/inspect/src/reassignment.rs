@@ -1,85 +1,144 @@
-//! Plans and executes the reassignments that spread a topic or drain a broker.
+//! Executes the reassignments that spread a topic or drain brokers. `loggos-planner` chooses them on the
+//! client's side, so they work without a balancer too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
 use loggos_boxed::boxed;
-use loggos_client::admin::{Admin, Election, Outcome, Reassignment};
-use loggos_client::metadata::TopicMetadata;
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
+use loggos_client::admin::{Admin, Election, Outcome};
+use loggos_planner::messages::Pin;
+use loggos_planner::{BrokerState, Cause, Move, Obstacle};
+use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::exit::Failure;
 use tokio::time::sleep;
 
+use crate::balancer::Balancer;
+pub use crate::balancer::Moves;
 use crate::inspector::Inspector;
-use crate::placement::{self, Assignment, Racks};
+use crate::layout::Layout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The target replicas of partitions; `None` cancels a reassignment.
-pub type Moves = BTreeMap<TopicPartition, Option<Vec<BrokerId>>>;
-
 /// A topic's current and target replicas.
 pub struct ReassignPlan {
+    /// All replica lists, once the reassignments in progress have completed.
+    pub current: Moves,
     /// The replica lists that change.
     pub moves: Moves,
-    pub current: Assignment,
-    pub target: Assignment,
-    pub moving: BTreeMap<TopicPartition, Reassignment>,
-    pub live: Vec<BrokerId>,
+    /// The partitions that are being reassigned already.
+    pub moving: BTreeSet<TopicPartition>,
+    pin: Pin,
+    throttle: Option<u64>,
+    has_balancer: bool,
 }
 
 impl ReassignPlan {
-    /// Plans to spread a topic over `brokers`, or over all if none is named.
+    /// Plans to spread a topic over `brokers`, which pins it; or over all if none is named, which releases
+    /// its pins. The brokers end `throttle`, in bytes per second, with the topic's last move.
     #[boxed]
     pub async fn new(
         admin: &Admin,
         name: &TopicName,
         brokers: &[i32],
         factor: Option<usize>,
+        throttle: Option<u64>,
     ) -> Result<Self, Failure> {
-        // Read before the topic, so that a reassignment that completes in between does no harm.
-        let moving = moves_of(admin, name).await?;
-        let mut topic = admin.describe_topic(name).await?;
-        placement::complete_moves([(name, &mut topic)], &moving);
-        let current: Assignment =
-            topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
-        let nodes = admin.describe_cluster().await?.brokers;
-        let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
-        let requested: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-        if let Some(dead) = requested.iter().find(|broker| !live.contains(broker)) {
+        admin.describe_topic(name).await?;
+        let layout = Layout::read(admin).await?;
+
+        let brokers: BTreeSet<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
+        if let Some(dead) = brokers.iter().find(|broker| !layout.is_live(**broker)) {
             return Err(Failure::Usage(format!("--brokers: broker {dead} is not there")));
         }
-        let targets = placement::racks(
-            nodes.iter().filter(|node| requested.is_empty() || requested.contains(&node.id)),
-        );
-        let target = placement::plan(&current, &targets, factor).ok_or_else(|| {
-            Failure::Usage(format!("{} brokers can't hold so many copies of each partition", targets.len()))
-        })?;
-        let moves = changes(name, &current, &target);
-        Ok(Self { moves, current, target, moving, live })
+        if throttle.is_some() && !layout.is_upgraded() {
+            return Err(Failure::usage(
+                "--throttle needs a balancer on every broker: finish the upgrade of Loggos, or set Kafka's \
+                 *.replication.throttled.* configs instead",
+            ));
+        }
+
+        let brokers = Vec::from_iter(brokers);
+        let planned = loggos_planner::spread_topic(&layout.cluster, name, &brokers, factor);
+        let planned = planned.map_err(|obstacle| spread_failure(&layout, &brokers, &obstacle))?;
+
+        let mut current = Moves::new();
+        let mut moving = BTreeSet::new();
+        for (id, partition) in layout.partitions().filter(|(id, _)| id.topic == *name) {
+            if partition.is_reassigning() {
+                moving.insert(id.clone());
+            }
+            current.insert(id, partition.target().to_vec());
+        }
+
+        let mut moves = targets(planned);
+        moves.retain(|id, replicas| current.get(id) != Some(replicas));
+        let pin = if brokers.is_empty() { Pin::Release } else { Pin::Set };
+        Ok(Self { current, moves, moving, pin, throttle, has_balancer: layout.status.is_some() })
+    }
+
+    /// Starts the reassignments, without waiting for them.
+    #[boxed]
+    pub async fn start(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.has_balancer {
+            return start_untagged(admin, &self.moves).await;
+        }
+
+        // The pin and the throttle apply only to the partitions that the request names.
+        let mut all = self.current.clone();
+        all.extend(self.moves.clone());
+        Ok(Balancer::any(admin.cluster()).reassign(&all, self.pin, self.throttle).await?)
+    }
+
+    /// Executes the plan, and waits for it and for the topic's earlier reassignments.
+    #[boxed]
+    pub async fn run(&self, admin: &Admin) -> Result<(), Failure> {
+        self.start(admin).await?;
+
+        let awaited = self.moves.keys().chain(&self.moving).cloned().collect();
+        wait(admin, &awaited).await
     }
 }
 
-#[boxed]
-pub async fn moves_of(
-    admin: &Admin,
-    topic: &TopicName,
-) -> Result<BTreeMap<TopicPartition, Reassignment>, Failure> {
-    Ok(admin.reassignments().await?.into_iter().filter(|(partition, _)| partition.topic == *topic).collect())
+fn spread_failure(layout: &Layout, named: &[BrokerId], obstacle: &Obstacle) -> Failure {
+    if obstacle.cause != Cause::TooFewBrokers {
+        return Failure::failed(obstacle);
+    }
+
+    let is_target = |id: BrokerId, state: BrokerState| {
+        if named.is_empty() {
+            layout.is_live(id) && state == BrokerState::Active
+        } else {
+            named.contains(&id)
+        }
+    };
+    let count = layout.cluster.brokers.iter().filter(|(id, broker)| is_target(**id, broker.state)).count();
+    Failure::Usage(format!("{count} brokers can't hold so many copies of each partition"))
 }
 
-/// The reassignments to request; none of them is a cancellation.
-fn changes(topic: &TopicName, current: &Assignment, target: &Assignment) -> Moves {
-    let differs = target.iter().filter(|(id, replicas)| current.get(id) != Some(replicas));
-    differs.map(|(id, replicas)| (TopicPartition::new(topic.clone(), *id), Some(replicas.clone()))).collect()
+fn targets(planned: Vec<Move>) -> Moves {
+    planned.into_iter().map(|planned| (planned.partition, planned.to)).collect()
 }
 
-/// Starts the reassignments, without waiting for them.
+/// Cancels a topic's reassignments, and returns how many there were.
 #[boxed]
-pub async fn start(admin: &Admin, moves: &Moves) -> Result<(), Failure> {
-    check_outcomes(&admin.reassign(moves).await?)
+pub async fn cancel(admin: &Admin, topic: &TopicName) -> Result<usize, Failure> {
+    let moving = admin.reassignments().await?.into_keys().filter(|id| id.topic == *topic);
+    let cancellations: BTreeMap<_, _> = moving.map(|id| (id, None)).collect();
+    if !cancellations.is_empty() {
+        check_outcomes(&admin.reassign(&cancellations).await?)?;
+    }
+    Ok(cancellations.len())
+}
+
+/// Starts reassignments on brokers without a balancer.
+async fn start_untagged(admin: &Admin, moves: &Moves) -> Result<(), Failure> {
+    if moves.is_empty() {
+        return Ok(());
+    }
+    let moves = moves.iter().map(|(id, replicas)| (id.clone(), Some(replicas.clone()))).collect();
+    check_outcomes(&admin.reassign(&moves).await?)
 }
 
 /// Fails with the error of the first partition that has one.
@@ -94,14 +153,11 @@ fn check_outcomes(outcomes: &[Outcome]) -> Result<(), Failure> {
 }
 
 /// Waits until none of `partitions` is being reassigned.
-pub async fn wait(
-    admin: &Admin,
-    partitions: impl Iterator<Item = &TopicPartition> + Clone,
-) -> Result<(), Failure> {
+async fn wait(admin: &Admin, partitions: &BTreeSet<TopicPartition>) -> Result<(), Failure> {
     let bar = loggos_runtime::progress::bytes(0);
     loop {
         let moving = admin.reassignments().await?;
-        if !partitions.clone().any(|partition| moving.contains_key(partition)) {
+        if !moving.keys().any(|partition| partitions.contains(partition)) {
             return Ok(());
         }
         if !bar.is_hidden() {
@@ -124,66 +180,101 @@ async fn draw(bar: &ProgressBar, admin: &Admin) {
     bar.set_message(format!("({} moving)", moves.partitions));
 }
 
-/// The reassignments and elections that drain a broker.
+/// The reassignments and elections that drain brokers.
 pub struct DrainPlan {
     pub moves: Moves,
     /// The partitions that get another leader.
     pub led: Vec<TopicPartition>,
     /// The reassignments to wait for, including earlier ones.
-    awaited: Vec<TopicPartition>,
+    awaited: BTreeSet<TopicPartition>,
+    brokers: Vec<BrokerId>,
     with_replicas: bool,
+    has_balancer: bool,
 }
 
 impl DrainPlan {
     /// Plans to move a broker's leadership away, and its replicas too if `with_replicas`.
     #[boxed]
     pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
-        Self::avoiding(admin, id, with_replicas, &[]).await
+        let layout = Layout::read(admin).await?;
+        if !layout.cluster.brokers.contains_key(&id) {
+            return Err(Failure::Failed(format!("broker {id} is not there, and holds no replica")));
+        }
+
+        if with_replicas {
+            return Self::emptying(&layout, &[id]);
+        }
+        let planned = loggos_planner::drain_leaders(&layout.cluster, id);
+        Ok(Self::of_moves(&layout, &[id], planned, false))
     }
 
-    /// The same, without moving a replica to one of `leaving`.
+    /// Plans to move all replicas off `brokers`, which may be absent.
+    pub fn emptying(layout: &Layout, brokers: &[BrokerId]) -> Result<Self, Failure> {
+        match loggos_planner::drain_replicas(&layout.cluster, brokers) {
+            Ok(planned) => Ok(Self::of_moves(layout, brokers, planned, true)),
+            Err(Obstacle { cause: Cause::TooFewBrokers, example: Some(partition), .. }) => {
+                Err(Failure::Usage(format!("{partition}: no live broker is left for another replica")))
+            }
+            Err(obstacle) => Err(Failure::failed(obstacle)),
+        }
+    }
+
+    fn of_moves(layout: &Layout, brokers: &[BrokerId], planned: Vec<Move>, with_replicas: bool) -> Self {
+        let moves = targets(planned);
+        let mut awaited: BTreeSet<TopicPartition> = moves.keys().cloned().collect();
+        let mut led = Vec::new();
+
+        for (id, partition) in layout.partitions() {
+            let mut successors = partition.isr.iter().chain(&partition.adding);
+            let is_led = partition.leader.is_some_and(|leader| brokers.contains(&leader))
+                && successors.any(|other| !brokers.contains(other));
+            let is_leaving = with_replicas && partition.removing.iter().any(|other| brokers.contains(other));
+
+            // A replica that an earlier reassignment is still copying can't become leader.
+            if partition.is_reassigning() && (is_led || is_leaving) {
+                awaited.insert(id.clone());
+            }
+            if is_led {
+                led.push(id);
+            }
+        }
+
+        let has_balancer = layout.status.is_some();
+        Self { moves, led, awaited, brokers: brokers.to_vec(), with_replicas, has_balancer }
+    }
+
+    /// Keeps the balancer from moving anything to the brokers until they restart. During an upgrade that is
+    /// refused, and the balancer moves nothing anyway.
     #[boxed]
-    pub async fn avoiding(
-        admin: &Admin,
-        id: BrokerId,
-        with_replicas: bool,
-        leaving: &[BrokerId],
-    ) -> Result<Self, Failure> {
-        // Read before the topics, so that a reassignment that completes in between does no harm.
-        let moving = admin.reassignments().await?;
-        let mut topics = admin.list_topics().await?;
-        placement::complete_moves(&mut topics, &moving);
-        let nodes = admin.describe_cluster().await?.brokers;
-        let others =
-            placement::racks(nodes.iter().filter(|node| node.id != id && !leaving.contains(&node.id)));
-        let moves = if with_replicas {
-            moves_away(&topics, id, &others).map_err(Failure::usage)?
-        } else {
-            demotions(&topics, id)
-        };
-        let led: Vec<TopicPartition> = partitions(&topics)
-            .filter(|(_, topic, number)| {
-                let partition = &topic.partitions[number];
-                partition.leader == Some(id) && partition.isr.iter().any(|other| *other != id)
-            })
-            .map(|(name, _, number)| TopicPartition { topic: name.clone(), partition: number })
-            .collect();
-        // Earlier reassignments may be unfinished, and a replica that is still catching up can't become
-        // leader.
-        let pending = moving.iter().filter(|(partition, reassignment)| {
-            led.contains(partition) || (with_replicas && reassignment.removing.contains(&id))
-        });
-        let awaited = moves.keys().chain(pending.map(|(partition, _)| partition)).cloned().collect();
-        Ok(Self { moves, led, awaited, with_replicas })
+    pub async fn mark_drained(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.has_balancer {
+            return Ok(());
+        }
+
+        for broker in &self.brokers {
+            match Balancer::any(admin.cluster()).set_state(*broker, BrokerState::Drained).await {
+                Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => return Ok(()),
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the reassignments, without waiting for them.
+    #[boxed]
+    pub async fn start(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.has_balancer || self.moves.is_empty() {
+            return start_untagged(admin, &self.moves).await;
+        }
+        Ok(Balancer::any(admin.cluster()).reassign(&self.moves, Pin::Keep, None).await?)
     }
 
     /// Executes the plan, and waits until it has completed.
     #[boxed]
     pub async fn run(&self, admin: &Admin) -> Result<(), Failure> {
-        if !self.moves.is_empty() {
-            start(admin, &self.moves).await?;
-        }
-        wait(admin, self.awaited.iter()).await?;
+        self.start(admin).await?;
+        wait(admin, &self.awaited).await?;
+
         // Removing a replica elects a new leader; a demotion needs an explicit election.
         if !self.with_replicas && !self.led.is_empty() {
             elect(admin, &self.led, Election::Preferred).await?;
@@ -198,90 +289,4 @@ pub async fn elect(admin: &Admin, partitions: &[TopicPartition], election: Elect
     let mut outcomes = admin.elect_leaders(partitions, election).await?;
     outcomes.retain(|outcome| outcome.code != ErrorCode::ELECTION_NOT_NEEDED);
     check_outcomes(&outcomes)
-}
-
-fn partitions(
-    topics: &BTreeMap<TopicName, TopicMetadata>,
-) -> impl Iterator<Item = (&TopicName, &TopicMetadata, PartitionId)> {
-    topics.iter().flat_map(|(name, topic)| topic.partitions.keys().map(move |number| (name, topic, *number)))
-}
-
-/// Moves `broker` to the end of each replica list that it heads, if another replica is in sync.
-fn demotions(topics: &BTreeMap<TopicName, TopicMetadata>, broker: BrokerId) -> Moves {
-    let mut moves = Moves::new();
-    for (name, topic, number) in partitions(topics) {
-        let partition = &topic.partitions[&number];
-        let is_preferred = partition.replicas.first() == Some(&broker);
-        let next = partition.replicas.iter().find(|other| **other != broker && partition.isr.contains(other));
-        let (true, Some(next)) = (is_preferred, next) else { continue };
-        let mut replicas: Vec<BrokerId> =
-            partition.replicas.iter().copied().filter(|other| *other != broker && other != next).collect();
-        replicas.insert(0, *next);
-        replicas.push(broker);
-        moves.insert(TopicPartition { topic: name.clone(), partition: number }, Some(replicas));
-    }
-    moves
-}
-
-/// Every other live broker already has a replica of this partition.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: no live broker is left for another replica")]
-struct NoBrokerLeft(TopicPartition);
-
-/// Reassigns each of `broker`'s replicas to one of `others`.
-fn moves_away(
-    topics: &BTreeMap<TopicName, TopicMetadata>,
-    broker: BrokerId,
-    others: &Racks,
-) -> Result<Moves, NoBrokerLeft> {
-    let all = topics.values().flat_map(|topic| topic.partitions.values());
-    let keeps = |other: &BrokerId| all.clone().filter(|partition| partition.replicas.contains(other)).count();
-    let mut kept: BTreeMap<BrokerId, usize> = others.keys().map(|other| (*other, keeps(other))).collect();
-    let mut moves = Moves::new();
-    for (name, topic, number) in partitions(topics) {
-        let mut replicas = topic.partitions[&number].replicas.clone();
-        let Some(position) = replicas.iter().position(|replica| *replica == broker) else { continue };
-        replicas.remove(position);
-        let successor = placement::choose(&replicas, &kept, others)
-            .ok_or_else(|| NoBrokerLeft(TopicPartition::new(name.clone(), number)))?;
-        *kept.entry(successor).or_default() += 1;
-        replicas.insert(position, successor);
-        moves.insert(TopicPartition { topic: name.clone(), partition: number }, Some(replicas));
-    }
-    Ok(moves)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::placement::tests::{ids, node, topic};
-
-    fn replica_lists(moves: &Moves) -> Vec<Vec<BrokerId>> {
-        moves.values().flatten().cloned().collect()
-    }
-
-    #[test]
-    fn a_drained_replica_moves_to_a_rack_without_one() {
-        let topics = BTreeMap::from([(TopicName::new("t"), topic(&[&[1, 3], &[3, 1], &[4, 2], &[4, 3]]))]);
-        let nodes = [node(2, Some("a")), node(3, Some("b")), node(4, Some("b")), node(5, Some("b"))];
-        let moves = moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes)).expect("enough brokers");
-        // Broker 5 has no replicas, but shares a rack with broker 3.
-        assert_eq!(replica_lists(&moves), [ids(&[2, 3]), ids(&[3, 2])]);
-        let moves =
-            moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes[1..])).expect("enough brokers");
-        assert_eq!(replica_lists(&moves), [ids(&[5, 3]), ids(&[3, 5])], "one rack is better than one copy");
-        assert!(moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes[1..2])).is_err());
-    }
-
-    #[test]
-    fn a_repeated_drain_adds_no_replica() {
-        let nodes = [node(2, None), node(3, None), node(4, None)];
-        let mut topics = BTreeMap::from([(TopicName::new("t"), topic(&[&[3, 2, 1]]))]);
-        let moving = Reassignment { replicas: ids(&[3, 2, 1]), adding: ids(&[3]), removing: ids(&[1]) };
-        let partition = TopicPartition { topic: TopicName::new("t"), partition: PartitionId::new(0) };
-        placement::complete_moves(&mut topics, &BTreeMap::from([(partition, moving)]));
-        assert_eq!(moves_away(&topics, BrokerId::new(1), &placement::racks(&nodes)), Ok(Moves::new()));
-        let demoted = demotions(&topics, BrokerId::new(3));
-        assert_eq!(replica_lists(&demoted), [ids(&[2, 3])]);
-    }
 }

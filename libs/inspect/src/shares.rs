@@ -1,4 +1,4 @@
-//! Collects what is special about share groups: their start offsets, and their leaders' facts.
+//! Collects what is special about share groups: their start offsets, their leaders' facts, and their configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,18 @@ use futures::future::join_all;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{Fetcher, Query, QueueFacts};
 use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicName, TopicPartition};
-use loggos_protocol::kafka::redrive;
+use loggos_protocol::kafka::messages::DescribeConfigsRequest;
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::{ErrorCode, redrive};
 
-use crate::inspector::Inspector;
+use crate::inspector::{Inspector, wire_text};
+use crate::model::config::{Config, DEAD_LETTER_TOPIC};
 use crate::model::group::Group;
+
+/// A group's resource type in `DescribeConfigs`.
+const GROUP_RESOURCE: i8 = 32;
+/// How the group configs begin that apply only to other kinds of groups.
+const FOREIGN_PREFIXES: [&str; 2] = ["consumer.", "streams."];
 
 impl Inspector {
     /// Sets the start offsets and the lag of the share groups among `groups`, which `broker` coordinates.
@@ -63,6 +71,7 @@ impl Inspector {
             // Members that hold records are at work, and one that fetches anywhere comes to all partitions.
             let idle_ms = facts.values().map(|one| if one.acquired > 0 { 0 } else { one.idle_ms }).min();
             if let Some(topic) = queues.values().find_map(|queue| queue.dead_letter_topic.as_ref()) {
+                group.dead_letter_topic = Some(topic.clone());
                 group.dead_letters = self.dead_letters(&group.summary.group, topic).await;
             }
             for row in &mut group.partitions {
@@ -88,6 +97,38 @@ impl Inspector {
                     .map(|millis| millis.saturating_add(hold_ms));
             }
         }
+    }
+
+    /// The configs that apply to a share group; none if the user may not describe them. This also adds the
+    /// dead-letter topic to a group for which no partition's leader has named it.
+    pub async fn queue_configs(&self, group: &mut Group) -> Vec<Config> {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(GROUP_RESOURCE)
+            .with_resource_name(wire_text(group.summary.group.as_str()))
+            .with_configuration_keys(None);
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_documentation(true);
+        let response = self.send(group.summary.broker, &request).await;
+        let Some(result) = response.and_then(|response| response.results.into_iter().next()) else {
+            return Vec::new();
+        };
+        if !self.is_ok(ErrorCode::new(result.error_code), "configs") {
+            return Vec::new();
+        }
+
+        let mut configs = Config::list(&result.configs);
+        configs.retain(|config| !FOREIGN_PREFIXES.iter().any(|prefix| config.name.starts_with(prefix)));
+
+        let named = configs.iter().find(|config| config.name == DEAD_LETTER_TOPIC);
+        if group.dead_letter_topic.is_none()
+            && let Some(name) = named.and_then(|config| config.value.as_deref())
+            && !name.is_empty()
+        {
+            let topic = TopicName::new(name);
+            group.dead_letters = self.dead_letters(&group.summary.group, &topic).await;
+            group.dead_letter_topic = Some(topic);
+        }
+        configs
     }
 
     /// The letters that no redrive of `group` has passed.

@@ -72,22 +72,22 @@ impl Inspector {
         Ok(topic.partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect())
     }
 
+    /// A topic's partitions and configs, without what takes a look at the whole cluster: its sizes, traffic,
+    /// oldest record and groups.
     #[boxed]
-    pub async fn topic(&self, name: &TopicName) -> Result<Topic, ClientError> {
+    pub async fn topic_outline(&self, name: &TopicName) -> Result<Topic, ClientError> {
         let ids = self.partitions(name)?;
-        let (firsts, nexts, oldest, usage, configs, groups) = tokio::join!(
+        let tier_query = TierQuery::partitions_of(Some(name.clone()));
+        let (firsts, nexts, configs, tiering) = tokio::join!(
             self.offsets(&ids, EARLIEST),
             self.offsets(&ids, LATEST),
-            self.timed_offsets(&ids, Timestamp::new(0)),
-            self.usage(),
             self.all_configs(ConfigOwner::Topic(name.clone())),
-            self.groups(Scope::Topic(name)),
+            self.tiering(&tier_query),
         );
-        let retention = (!configs.is_empty()).then(|| topic::retention(&configs));
-        let is_compacted = retention.as_ref().is_some_and(|words| words.contains("compacted"));
-        let compaction = if is_compacted { self.compaction(name).await } else { Vec::new() };
+        let compaction = if topic::is_compacted(&configs) { self.compaction(name).await } else { Vec::new() };
+
         let metadata = &self.metadata.topics[name];
-        let tiered = usage.tiered.get(name);
+        let tiered = tiering.topics.get(name);
         let partitions = ids.iter().zip(metadata.partitions.values()).map(|(id, known)| Partition {
             partition: id.partition,
             leader: known.leader,
@@ -96,25 +96,53 @@ impl Inspector {
             isr: known.isr.clone(),
             first: firsts.get(id).copied(),
             next: nexts.get(id).copied(),
-            bytes: usage.bytes.get(id).copied(),
-            rates: usage.rates_of(id, known.leader),
             tier: tiered.and_then(|tiered| tiered.get(&id.partition)).cloned(),
+            bytes: None,
+            rates: None,
         });
-        let TopicSummary { bytes, rates, marks, .. } = TopicSummary::new(name, metadata, &usage);
         Ok(Topic {
             topic: name.clone(),
             id: metadata.id.to_string(),
             records: partitions.clone().map(|partition| partition.records()).sum(),
             partitions: partitions.collect(),
             configs: config::changed(&configs),
-            retention,
+            overrides: config::overrides(&configs),
+            retention: (!configs.is_empty()).then(|| topic::retention(&configs)),
             compaction,
             tier: tiered.map(|tiered| TierBytes::of(tiered.values())),
+            oldest_record: None,
+            groups: Vec::new(),
+            bytes: None,
+            rates: None,
+            marks: Vec::new(),
+        })
+    }
+
+    /// All that is known of a topic.
+    #[boxed]
+    pub async fn topic(&self, name: &TopicName) -> Result<Topic, ClientError> {
+        let ids = self.partitions(name)?;
+        let (outline, oldest, usage, groups) = tokio::join!(
+            self.topic_outline(name),
+            self.timed_offsets(&ids, Timestamp::new(0)),
+            self.usage(),
+            self.groups(Scope::Topic(name)),
+        );
+
+        let mut topic = outline?;
+        for (id, partition) in ids.iter().zip(&mut topic.partitions) {
+            partition.bytes = usage.bytes.get(id).copied();
+            partition.rates = usage.rates_of(id, partition.leader);
+        }
+        let TopicSummary { bytes, rates, marks, .. } =
+            TopicSummary::new(name, &self.metadata.topics[name], &usage);
+        Ok(Topic {
             oldest_record: oldest.iter().map(|(_, _, time)| *time).filter(|time| time.raw() >= 0).min(),
             groups: groups.into_iter().map(|group| group.summary).collect(),
             bytes,
             rates,
             marks,
+            ..topic
         })
     }
 

@@ -196,7 +196,7 @@ fn sum_of_terms(mut text: &str) -> Option<u128> {
 }
 
 /// A decimal number times `unit`, without a float's rounding.
-fn scaled(number: &str, unit: u128) -> Option<u128> {
+pub(crate) fn scaled(number: &str, unit: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if !is_number(whole) || !is_number(fraction) {
         return None;

@@ -2,6 +2,7 @@
 
 pub mod client_config;
 pub mod config_file;
+pub mod config_units;
 pub mod credentials;
 pub mod data_dir;
 pub mod described_configs;
@@ -18,6 +19,7 @@ pub mod record_json;
 pub mod registry_access;
 pub mod share;
 pub mod signals;
+pub mod size;
 pub mod systemd;
 pub mod table;
 pub mod telemetry;

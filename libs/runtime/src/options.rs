@@ -15,6 +15,7 @@ use crate::client_config::Target;
 use crate::credentials::{Access, Credentials};
 use crate::exit::Failure;
 use crate::instant::{self, ParseError};
+use crate::size;
 
 /// How long `send` waits for metadata or buffer space; short, so that a tool reports problems soon.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
@@ -126,8 +127,8 @@ pub struct ProducerOptions {
     #[arg(long, value_name = "MS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(..=60_000))]
     linger_ms: u64,
 
-    /// Size at which a batch is full
-    #[arg(long, value_name = "BYTES", default_value_t = 64 * 1024, value_parser = clap::value_parser!(u32).range(1..=100 * 1024 * 1024))]
+    /// Size at which a batch is full, such as 64KiB
+    #[arg(long, value_name = "BYTES", default_value_t = 64 * 1024, value_parser = size::between::<u32, 1, { 100 << 20 }>)]
     batch_bytes: u32,
 }
 

@@ -1,7 +1,6 @@
 //! Running as a systemd service: readiness notifications, and log priorities for the journal.
 
 use std::io::{self, Write};
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tracing::{Level, Metadata};
@@ -12,7 +11,7 @@ pub fn notify(state: &str) {
     let Ok(path) = std::env::var("NOTIFY_SOCKET") else { return };
     let send = || {
         let address = match path.strip_prefix('@') {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
+            Some(name) => loggos_platform::socket::abstract_address(name)?,
             None => SocketAddr::from_pathname(&path)?,
         };
         UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)

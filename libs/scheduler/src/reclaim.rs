@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -11,6 +10,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loggos_platform::file::is_open_only_here;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_storage::space;
 
@@ -20,8 +20,6 @@ use crate::{is_busy, lower_priority, paced};
 const QUEUE_LIMIT: usize = 16;
 /// How long readers get to close a deleted file. If one is left afterwards, its close frees the file.
 const GRACE: Duration = Duration::from_millis(250);
-/// The `libc` crate lacks it.
-const F_SETSIG: libc::c_int = 10;
 
 struct Deleted {
     file: File,
@@ -77,17 +75,6 @@ fn shrink(file: &File, dir: &Path, can_wait: impl Fn() -> bool) -> io::Result<()
     let mut steps =
         (0..found.len().div_ceil(step)).rev().take_while(|_| can_wait() && is_open_only_here(file));
     steps.try_for_each(|left| paced(step as usize, || file.set_len(left * step)))
-}
-
-/// The kernel grants a write lease only if no other descriptor or mapping of any process has the file.
-#[expect(unsafe_code, reason = "rustix has no leases")]
-fn is_open_only_here(file: &File) -> bool {
-    // SAFETY: the descriptor is open, and these commands take an integer and touch no memory.
-    let set = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
-    // An open through /proc would break the lease, whose default signal ends the process.
-    set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_WRLCK)
-        && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 
 #[cfg(test)]

@@ -5,15 +5,11 @@ use std::sync::{LazyLock, OnceLock};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle};
+pub use loggos_platform::process::lower_thread_priority as lower_priority;
 use loggos_storage::contention;
-use rustix::process::{getpid, getpriority_process, setpriority_process};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
-/// A background thread still gets a quarter of a processor that a request wants too.
-const NICENESS: i32 = 5;
-/// Since Linux 6.12, a thread that wakes preempts one with a longer time slice.
-const TIME_SLICE_NS: u64 = 10_000_000;
 /// For the coordinator's snapshots and its other files.
 const COORDINATION_BLOCKING_THREADS: usize = 8;
 
@@ -78,29 +74,10 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     background().spawn_blocking(work)
 }
 
-/// Makes this thread a background thread for good. If the kernel refuses, requests only wait longer.
-#[expect(unsafe_code, reason = "rustix has no sched_setattr")]
-pub fn lower_priority() {
-    let Ok(niceness) = getpriority_process(Some(getpid())).map(|main| main + NICENESS) else { return };
-    let _ = setpriority_process(None, niceness);
-    let attributes = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: 0,
-        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
-        sched_nice: niceness,
-        sched_priority: 0,
-        sched_runtime: TIME_SLICE_NS,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    // SAFETY: the kernel reads `size` bytes of a struct that outlives the call. It writes to it only to
-    // correct a size, and every kernel knows this one.
-    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-}
-
 #[cfg(test)]
 mod tests {
     use futures::executor::block_on;
+    use rustix::process::getpriority_process;
 
     use super::*;
 
@@ -108,7 +85,7 @@ mod tests {
     fn only_background_threads_have_a_lower_priority() {
         start_background_threads().unwrap();
         let niceness = || getpriority_process(None).unwrap();
-        let (own, lower) = (niceness(), (niceness() + NICENESS).min(19));
+        let (own, lower) = (niceness(), (niceness() + 5).min(19));
         let nested =
             in_background(async move { (niceness(), spawn_blocking(niceness).await.unwrap()) }.boxed());
         assert_eq!(block_on(nested), (lower, lower));

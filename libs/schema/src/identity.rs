@@ -10,6 +10,8 @@ pub struct Identity {
     pub normal: [u8; 32],
     /// The `normal` of the descriptor that protoc makes of it, whose message indexes count map entries.
     pub compiled: [u8; 32],
+    /// The `normal` of an Avro schema with its references inlined, as generated classes carry it.
+    pub resolved: Option<[u8; 32]>,
 }
 
 pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a str>) -> [u8; 32] {

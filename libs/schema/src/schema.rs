@@ -74,7 +74,13 @@ impl Schema {
             return schema.identity();
         }
         let normal = hash([&*self.normalized()]);
-        Identity { canonical: hash([self.text()]), normal, compiled: normal }
+        let resolved = self.resolved(true).map(|text| hash([&*text]));
+        Identity { canonical: hash([self.text()]), normal, compiled: normal, resolved }
+    }
+
+    /// An Avro schema's text with its references inlined; `None` if it has none, or would nest too deeply.
+    pub fn resolved(&self, normalize: bool) -> Option<String> {
+        if let Parsed::Avro(schema) = &self.0 { schema.resolved(normalize) } else { None }
     }
 
     /// An estimate of its bytes in memory, in constant time.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::{Deref, DerefMut};
 
+use loggos_sync::Mutex;
 use memmap2::MmapMut;
-use parking_lot::Mutex;
 
 /// The most unused memory that is kept.
 const FREE_BYTES_MAX: usize = 10 << 20;

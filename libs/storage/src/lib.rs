@@ -12,7 +12,6 @@
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
 //! | [`reserve`] | space that is kept for the writes that end a full disk |
 //! | [`space`] | the size and the free space of a file system |
-//! | `writeback` | writes the page cache back early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
 //!
 //! Synchronous, without sockets or wire formats.
@@ -27,4 +26,3 @@ pub mod reserve;
 pub mod space;
 pub mod staging;
 pub mod write_behind;
-mod writeback;

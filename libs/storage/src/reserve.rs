@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, FsDisk, OpenMode, is_full};
 use crate::probe::WriteProbe;

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use memmap2::{Advice, MmapMut};
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
+use memmap2::MmapMut;
 
 use crate::disk::DIRECT_ALIGNMENT;
 
@@ -36,9 +36,8 @@ pub fn with<T>(len: usize, write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io
 
 /// Twice the size, so that an aligned huge page lies within. The rest is never touched.
 fn map() -> io::Result<MmapMut> {
-    let memory = MmapMut::map_anon(2 * HUGE_PAGE)?;
-    // Ordinary pages work too.
-    let _ = memory.advise(Advice::HugePage);
+    let mut memory = MmapMut::map_anon(2 * HUGE_PAGE)?;
+    loggos_platform::file::prefer_huge_pages(&mut memory);
     Ok(memory)
 }
 

@@ -11,7 +11,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use crate::disk::DiskFile;
 use crate::staging;

@@ -1,6 +1,6 @@
 //! The journal under crashes at every step, on the simulated disk: what was acknowledged is there, in order,
 //! once, and nothing that was never appended, also where the disk is full now and then. A failing seed is run
-//! again with `LOGGOS_JOURNAL_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
+//! again with `LOGGOS_SEED=n`; `LOGGOS_SEEDS=n` runs more of them.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -12,7 +12,7 @@ use loggos_seeds::Seeds;
 use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_storage::journal::{Done, Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -175,7 +175,7 @@ fn history(seed: u64, crash_at: Option<u64>) -> Result<u64, Violation> {
 
 #[test]
 fn a_crash_at_any_step_loses_nothing_acknowledged() {
-    let seeds = Seeds::from_env("LOGGOS_JOURNAL_SEED", "LOGGOS_SIM_SEEDS", SEEDS);
+    let seeds = Seeds::first(SEEDS);
     seeds.run(seeds.all(), |seed| {
         for crash_at in 1..=90 {
             history(seed, Some(crash_at))

@@ -21,7 +21,9 @@ securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* It has one name in all pods, so that one podTemplate reaches it everywhere. */}}
 {{- define "loggos.container" -}}
+name: loggos
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:

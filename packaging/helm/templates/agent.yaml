@@ -4,55 +4,9 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ $name }}
+  labels: {{- include "loggos.labels" (list $ "agent") | nindent 4 }}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}
-  template:
-    metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}}
-    spec:
-      {{- include "loggos.pod" . | nindent 6 }}
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: {{ toJson .Values.agent.tolerations }}
-      # The containers' logs belong to root.
-      securityContext:
-        runAsUser: 0
-        runAsGroup: 0
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: agent
-          {{- include "loggos.container" . | nindent 10 }}
-          args:
-            - agent
-            - --bootstrap={{ include "loggos.bootstrap" . }}
-            - --topic={{ .Values.agent.topic }}
-            - --state-dir=/data
-            - --http-listen=0.0.0.0:9645
-            {{- if .Values.secure }}
-            - --client-config=/etc/loggos/client.properties
-            {{- end }}
-            {{- range .Values.agent.paths }}
-            - {{ quote . }}
-            {{- end }}
-          ports:
-            - {name: http, containerPort: 9645}
-          resources: {{ toJson .Values.agent.resources }}
-          volumeMounts:
-            - {name: logs, mountPath: /var/log, readOnly: true}
-            - {name: state, mountPath: /data}
-            {{- if .Values.secure }}
-            - {name: login, mountPath: /etc/loggos, readOnly: true}
-            {{- end }}
-      volumes:
-        - {name: logs, hostPath: {path: /var/log}}
-        - {name: state, hostPath: {path: /var/lib/{{ $name }}.{{ .Release.Namespace }}, type: DirectoryOrCreate}}
-        {{- if .Values.secure }}
-        - name: login
-          projected:
-            sources:
-              - secret:
-                  name: {{ (include "loggos.userSecrets" . | fromJson).agent | quote }}
-                  items: [{key: client.properties, path: client.properties}]
-              - secret: {name: {{ include "loggos.authoritySecret" . | quote }}, items: [{key: ca.crt, path: ca.crt}]}
-        {{- end }}
+  template: {{- include "loggos.podTemplate" (list $ "agent" (include "loggos.agentPod" $) .Values.agent) | nindent 4 }}
 {{- end }}

@@ -12,7 +12,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $pod }}-ext
-  labels: {app.kubernetes.io/name: {{ $name }}}
+  labels: {{- include "loggos.labels" (list $ "server") | nindent 4 }}
   annotations: {{ toJson $annotations }}
 spec:
   type: {{ $external.type }}

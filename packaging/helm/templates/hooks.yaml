@@ -14,6 +14,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
+  labels: {{- include "loggos.labels" (list $ "server") | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}
 data:
   secure: {{ quote .Values.secure }}
@@ -26,6 +27,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-{{ $command }}
+  labels: {{- include "loggos.labels" (list $ "hook") | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $events }}
     helm.sh/hook-output-log-policy: hook-failed
@@ -36,52 +38,7 @@ spec:
   podFailurePolicy:
     rules:
       - action: FailJob
-        onExitCodes: {operator: In, values: [2]}
-  template:
-    metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}-hook}
-    spec:
-      restartPolicy: Never
-      {{- include "loggos.restrictedPod" $ | nindent 6 }}
-      containers:
-        - name: {{ $command }}
-          {{- include "loggos.container" $ | nindent 10 }}
-          args:
-            - kubernetes
-            - {{ $command }}
-            - --bootstrap={{ include "loggos.bootstrap" $ }}
-            - --replicas={{ $.Values.replicas }}
-            - --timeout-seconds={{ int $.Values.hooks.timeoutSeconds }}
-            {{- if $.Values.secure }}
-            - --data-dir=/etc/loggos
-            {{- end }}
-            {{- if eq $command "apply" }}
-            - /etc/loggos/declared.json
-            {{- else }}
-            - --voters={{ $.Values.voters }}
-            - --may-be-down
-            {{- if $.Values.secure }}
-            - --secure
-            {{- end }}
-          env:
-            - {name: CURRENT_SECURE, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: secure, optional: true}}}
-            - {name: CURRENT_REPLICAS, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: replicas, optional: true}}}
-            - {name: CURRENT_VOTERS, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: voters, optional: true}}}
-            {{- end }}
-          resources: {{ toJson $.Values.hooks.resources }}
-          volumeMounts:
-            - {name: files, mountPath: /etc/loggos, readOnly: true}
-      volumes:
-        - name: files
-          projected:
-            sources:
-              - configMap: {name: {{ $name }}, optional: true}
-              {{- if $.Values.secure }}
-              - secret: {name: {{ include "loggos.clusterSecret" $ | quote }}, items: [{key: secret, path: secret}]}
-              {{- end }}
-              {{- if eq $command "apply" }}
-              {{- range $user, $secret := $users }}
-              - secret: {name: {{ quote $secret }}, items: [{key: password, path: users/{{ $user }}}]}
-              {{- end }}
-              {{- end }}
+        onExitCodes: {containerName: loggos, operator: In, values: [2]}
+  {{- $pod := include "loggos.hookPod" (list $ $command) }}
+  template: {{- include "loggos.podTemplate" (list $ "hook" $pod $.Values.hooks) | nindent 4 }}
 {{- end }}

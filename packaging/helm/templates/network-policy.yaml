@@ -4,6 +4,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}
+  labels: {{- include "loggos.labels" (list $ "server") | nindent 4 }}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}

@@ -4,9 +4,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $name }}
-  {{- with .Values.monitoring.labels }}
-  labels: {{ toJson . }}
-  {{- end }}
+  {{- $labels := include "loggos.labels" (list $ "server") | fromYaml }}
+  labels: {{- mergeOverwrite $labels (.Values.monitoring.labels | default dict) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}

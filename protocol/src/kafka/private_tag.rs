@@ -33,4 +33,6 @@ pub enum PrivateTag {
     CommitTopicId = 10_060,
     /// DescribeCluster: a request to the schema registry.
     Schemas = 10_065,
+    /// ListPartitionReassignments: the balancer's status. AlterPartitionReassignments: a request to it.
+    Balance = 10_072,
 }

@@ -6,6 +6,7 @@
 //! | [`path`] | every node's path, built and taken apart |
 //! | [`policy_path`] | the paths of the security policy |
 //! | [`record`] | every node's value, to JSON and back |
+//! | [`placement`] | what a topic's node notes about its replica lists |
 //! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
 //! | [`transaction`] | the value of a transactional id |
@@ -14,6 +15,7 @@ pub mod access;
 pub mod endpoints;
 pub mod group;
 pub mod path;
+pub mod placement;
 pub mod policy_path;
 pub mod record;
 pub mod transaction;

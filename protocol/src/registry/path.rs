@@ -7,6 +7,7 @@
 //! /brokers/topics/<topic>/partitions/<p>/state                leader, epoch, replicas in sync
 //! /brokers/seqid                                              its version gives broker ids
 //! /brokers/lives/<id>                                         its version counts a broker's registrations (ours)
+//! /brokers/servers/<id>                                       the name of the server that it runs in (ours)
 //! /controller, /controller_epoch                  ephemeral, persistent
 //! /cluster/id
 //! /config/{topics,brokers,groups}/<name>, /config/changes/config_change_<n>
@@ -32,6 +33,8 @@ pub const BROKER_IDS: &str = "/brokers/ids";
 pub const TOPICS: &str = "/brokers/topics";
 /// How often each broker has registered. Kafka has no such node.
 pub const BROKER_LIVES: &str = "/brokers/lives";
+/// For each broker of a combined server, that server's name. Kafka has no such node.
+pub const BROKER_SERVERS: &str = "/brokers/servers";
 /// Its version generates broker ids.
 pub const SEQID: &str = "/brokers/seqid";
 /// The node that names the controller.
@@ -40,6 +43,8 @@ pub const CONTROLLER: &str = "/controller";
 pub const CONTROLLER_EPOCH: &str = "/controller_epoch";
 /// The cluster's name.
 pub const CLUSTER_ID: &str = "/cluster/id";
+/// Exists in a cluster that has balanced itself by default since it was founded.
+pub const BALANCED_BY_DEFAULT: &str = "/cluster/balanced_by_default";
 /// Topics' configs.
 pub const TOPIC_CONFIGS: &str = "/config/topics";
 /// Brokers' configs.

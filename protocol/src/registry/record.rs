@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::endpoints::{Endpoint, Endpoints, REPLICATION};
+use super::placement::PlacementNotes;
 use crate::address;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
@@ -229,13 +230,22 @@ pub struct TopicRecord {
     /// Replicas that it takes away in the end.
     #[serde(default)]
     pub removing_replicas: BTreeMap<PartitionId, Vec<BrokerId>>,
+    /// Why the replicas are where they are (ours).
+    #[serde(default, skip_serializing_if = "PlacementNotes::is_empty")]
+    pub placement: PlacementNotes,
 }
 
 impl TopicRecord {
     /// A topic.
     pub fn new(id: TopicId, partitions: BTreeMap<PartitionId, Vec<BrokerId>>) -> Self {
-        let (adding_replicas, removing_replicas) = (BTreeMap::new(), BTreeMap::new());
-        Self { version: 3, topic_id: Some(id.to_string()), partitions, adding_replicas, removing_replicas }
+        Self {
+            version: 3,
+            topic_id: Some(id.to_string()),
+            partitions,
+            adding_replicas: BTreeMap::new(),
+            removing_replicas: BTreeMap::new(),
+            placement: PlacementNotes::default(),
+        }
     }
 
     /// Its identity.

@@ -61,6 +61,13 @@ struct Difference {
     remove: String,
 }
 
+/// The voters that become learners in the same change as a removal.
+#[derive(Deserialize)]
+struct Demotion {
+    #[serde(default)]
+    demote: String,
+}
+
 pub fn router(operator: Operator) -> Router {
     Router::new()
         .route("/commands/{name}", get(query))
@@ -313,11 +320,16 @@ async fn set_voters(
     }
 }
 
-async fn remove(State(operator): State<Operator>, Query(query): Query<Servers>) -> Response {
-    match numbers(&query.servers) {
-        Ok(ids) if !ids.is_empty() => outcome("remove", operator.remove(ids).await),
-        Ok(_) => bad_request("remove", "name the servers that shall go: ?servers=4"),
-        Err(error) => bad_request("remove", &error.to_string()),
+async fn remove(
+    State(operator): State<Operator>,
+    Query(query): Query<Servers>,
+    Query(demotion): Query<Demotion>,
+) -> Response {
+    match (numbers(&query.servers), numbers(&demotion.demote)) {
+        (Err(error), _) | (_, Err(error)) => bad_request("remove", &error.to_string()),
+        (Ok(ids), _) if ids.is_empty() => bad_request("remove", "name the servers that shall go: ?servers=4"),
+        (Ok(ids), Ok(demoted)) if demoted.is_empty() => outcome("remove", operator.remove(ids).await),
+        (Ok(ids), Ok(demoted)) => outcome("remove", operator.remove_and_demote(&ids, &demoted).await),
     }
 }
 

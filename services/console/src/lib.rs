@@ -14,12 +14,14 @@
 //! | `pages` | the handlers of GET |
 //! | `actions` | the handlers of POST |
 //! | `record_query` | the parameters of a record search |
-//! | `layout`, `widgets`, `chart`, `assets/` | HTML, SVG, CSS and the script |
+//! | `send_form`, `schema_encoding` | the form that sends a record; its JSON as a schema's bytes |
+//! | `layout`, `widgets`, `chart`, `json_view`, `assets/` | HTML, SVG, CSS and the script |
 
 mod actions;
 mod chart;
 pub mod coordinator_routes;
 mod exporter;
+mod json_view;
 mod layout;
 mod link;
 mod options;
@@ -27,6 +29,8 @@ mod pages;
 mod record_query;
 mod request;
 mod routes;
+mod schema_encoding;
+mod send_form;
 pub mod standalone;
 mod state;
 mod widgets;

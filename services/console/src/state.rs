@@ -41,7 +41,8 @@ pub struct Console {
     pub(crate) ensemble: Ensemble,
     pub(crate) schemas: Store,
     pub(crate) seen: SeenCommits,
-    /// The bytes that reassignments had left to copy when pages last showed them.
+    /// The bytes that reassignments had left to copy when pages last showed them, in a cluster without a
+    /// balancer.
     pub(crate) move_history: Mutex<Points>,
     pub(crate) searches: Slots,
     pub(crate) tails: Slots,

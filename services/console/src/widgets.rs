@@ -7,7 +7,8 @@ use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::humanize;
 use loggos_inspect::{Finding, Severity};
 use loggos_protocol::ids::{GroupId, Timestamp};
-use loggos_search::{encoding, escapes};
+use loggos_search::encoding::{self, Encoded};
+use loggos_search::escapes;
 use maud::{Markup, html};
 
 use crate::link::Link;
@@ -73,6 +74,15 @@ pub fn preview(bytes: Option<&[u8]>) -> Markup {
     }
 }
 
+/// One of our own sentences, in which backticks enclose commands and configs.
+pub fn prose(text: &str) -> Markup {
+    html! {
+        @for (index, piece) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (piece) } } @else { (piece) }
+        }
+    }
+}
+
 /// A figure with its name.
 pub fn stat(name: &str, value: impl Display) -> Markup {
     html! { div { dt { (name) } dd { (value.to_string()) } } }
@@ -81,6 +91,12 @@ pub fn stat(name: &str, value: impl Display) -> Markup {
 /// A short label; underscores become spaces.
 pub fn badge(severity: Severity, text: &str) -> Markup {
     html! { span.badge.(class(severity)) { (text.replace('_', " ")) } " " }
+}
+
+/// A finding's reason as a label. Only a critical `disk_full` means that the disk is full already.
+pub fn reason_badge(finding: &Finding) -> Markup {
+    let is_filling = finding.reason == "disk_full" && finding.severity != Severity::Critical;
+    badge(finding.severity, if is_filling { "disk filling" } else { finding.reason })
 }
 
 const fn class(severity: Severity) -> &'static str {
@@ -237,11 +253,31 @@ pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
     }
 }
 
+/// A choice among `options`, of which the empty one reads "none".
 pub fn select(label: &str, name: &str, value: &str, options: &[&str]) -> Markup {
     html! {
         label {
-            (label) select name=(name) { @for one in options { option selected[*one == value] { (one) } } }
+            (label)
+            select name=(name) {
+                @for one in options {
+                    option value=(one) selected[*one == value] { @if one.is_empty() { "none" } @else { (one) } }
+                }
+            }
         }
+    }
+}
+
+/// Bytes as the text of a field. Forms change carriage returns, so text with one is base64.
+pub fn form_encoded(bytes: Option<&[u8]>) -> Encoded {
+    Encoded::new(bytes, &['\r'])
+}
+
+/// The fields for some bytes and their encoding.
+pub fn payload_fields(label: &str, text: &str, encoding: &str) -> Markup {
+    let name = label.to_lowercase();
+    html! {
+        (text_area(label, &name, text, ""))
+        (select(&format!("{label} encoding"), &format!("{name}_encoding"), encoding, &["text", "base64", "null"]))
     }
 }
 
@@ -251,13 +287,13 @@ pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup
     html! {
         .finding.(class(finding.severity)) {
             p {
-                (badge(finding.severity, finding.reason))
+                (reason_badge(finding))
                 @if let Some(group) = finding.group.as_ref().filter(|_| is_elsewhere) {
                     "Group " a href=(Link::group(group)) { (group) } ": "
                 }
                 (finding.message)
             }
-            p.muted { (finding.remedy) }
+            p.muted { (prose(&finding.remedy)) }
             (evidence)
             .row { @for one in &finding.fixes { (fix(request, finding.group.as_ref(), one)) } }
         }
@@ -273,11 +309,15 @@ fn fix(request: &Request, group: Option<&GroupId>, fix: &Fix) -> Markup {
             let copy =
                 at(Link::topic(&partition.topic).join("resend")).with("to", &dead_letters).with("limit", 1);
             return html! {
-                @if request.shows_records() {
-                    a.button href=(Link::record(partition, *offset)) { "Show record " (offset) }
-                    (button(request, &copy, &format!("Copy it to {dead_letters}")))
+                .row {
+                    @if request.shows_records() {
+                        a.button href=(Link::record(partition, *offset)) { "Show record " (offset) " of " (partition) }
+                        (button(request, &copy, &format!("Copy it to {dead_letters}")))
+                    } @else {
+                        "Record " (offset) " of " (partition)
+                    }
+                    (button(request, &at(group.join("skip")).with("topic", &partition.topic), "Skip it"))
                 }
-                (button(request, &at(group.join("skip")).with("topic", &partition.topic), "Skip it"))
             };
         }
         Fix::ChangeConfig { topic, name } => {

@@ -152,7 +152,7 @@ impl Request {
     }
 
     /// The subject's versions that may be this schema, the newest first. A request without metadata or rules
-    /// matches any.
+    /// matches any, and an Avro schema without references may have them inlined.
     fn alike<'a>(&self, state: &'a Catalog, with_deleted: bool) -> Vec<&'a Version> {
         let own = &self.schema;
         let agrees = |own: &Option<Value>, other: &Option<Value>| {
@@ -162,9 +162,10 @@ impl Request {
             schema.references.iter().map(|one| one.name.clone()).zip(schema.targets()).collect()
         };
         let own_references = references(own);
+        let may_be_inlined = own.format == Format::Avro && own_references.is_empty();
         let is_alike = |other: &Stored| {
             own.format == other.format
-                && own_references == references(other)
+                && (may_be_inlined || own_references == references(other))
                 && agrees(&own.metadata, &other.metadata)
                 && agrees(&own.rule_set, &other.rule_set)
         };
@@ -184,13 +185,21 @@ impl Request {
     ) -> Result<Option<&'a Version>, Error> {
         let mut alike = self.alike(view.state, with_deleted);
         alike.retain(|one| self.version.is_none_or(|version| version == one.version));
+        let (alike, with_references): (Vec<_>, Vec<_>) = alike
+            .into_iter()
+            .partition(|one| one.schema.references.is_empty() == self.schema.references.is_empty());
+
         let with_text = |text: &str| alike.iter().copied().find(|one| one.schema.text == text);
         if let Some(found) = with_text(&self.schema.text) {
             return Ok(Some(found));
-        } else if alike.is_empty() {
+        } else if alike.is_empty() && with_references.is_empty() {
             return Ok(None);
         }
-        let Candidate { stored, parsed } = self.candidate(view.state, Strictness::Lenient)?;
+        let Candidate { stored, parsed } = match self.candidate(view.state, Strictness::Lenient) {
+            // A text that lacks its references has not inlined them.
+            Err(Error::InvalidSchema(_)) if alike.is_empty() => return Ok(None),
+            candidate => candidate?,
+        };
         if let Some(found) = with_text(&stored.text) {
             return Ok(Some(found));
         }
@@ -208,7 +217,7 @@ impl Request {
                 return Ok(found);
             }
         }
-        Ok(None)
+        view.find(&with_references, &|other| other.resolved == Some(own.normal))
     }
 
     /// The version, in any subject of the context, whose id and text a new one shares.

@@ -353,20 +353,20 @@ impl Catalog {
         Ok(())
     }
 
-    /// A scope's own config, completed by that of its context and the global one.
+    /// A scope's own config, completed by those of the wider scopes.
     pub fn config(&self, scope: &str) -> Config {
         let own = self.configs.get(scope).map(|own| Config::clone(own)).unwrap_or_default();
-        let wider = [subject::context(scope), ""].into_iter().filter_map(|scope| self.configs.get(scope));
+        let wider = subject::wider_scopes(scope).into_iter().filter_map(|scope| self.configs.get(scope));
         let config = wider.fold(own, |config, wider| config.or(wider));
         Config { compatibility_level: Some(config.compatibility_level.unwrap_or_default()), ..config }
     }
 
     pub fn mode(&self, scope: &str) -> Mode {
-        let modes = [scope, subject::context(scope), ""].map(|scope| self.modes.get(scope).copied());
-        match modes {
-            [.., Some(Mode::ReadOnlyOverride)] => Mode::ReadOnlyOverride,
-            _ => modes.into_iter().flatten().next().unwrap_or_default(),
+        let mode_of = |scope: &str| self.modes.get(scope).copied();
+        if [subject::GLOBAL_CONTEXT, ""].map(mode_of).contains(&Some(Mode::ReadOnlyOverride)) {
+            return Mode::ReadOnlyOverride;
         }
+        [scope].into_iter().chain(subject::wider_scopes(scope)).find_map(mode_of).unwrap_or_default()
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::cache::Cache;
 use crate::change::{self, Decision};
 use crate::error::Error;
+use crate::inheritance;
 use crate::model::{Level, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
@@ -97,7 +98,7 @@ pub struct Inventory {
     pub versions: usize,
     /// Ids with two schemas, missing references, and schemas that can't be parsed.
     pub problems: Vec<String>,
-    /// Skipped records, and settings that have no effect.
+    /// Skipped records, and settings that have no effect or another one.
     pub notes: Vec<String>,
 }
 
@@ -486,6 +487,8 @@ impl Store {
                 config.unsupported().map(|name| format!("{name} in the config of '{scope}' has no effect")),
             );
         }
+        notes.extend(inheritance::notes(&state));
+
         let subjects = all.chunk_by(|one, next| one.subject == next.subject).count();
         Ok(Some(Inventory { subjects, versions: all.len(), problems, notes }))
     }

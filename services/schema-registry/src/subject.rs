@@ -5,6 +5,8 @@
 const BYTES_MAX: usize = 1024;
 /// As a prefix, it selects the subjects of all contexts.
 pub const ALL_CONTEXTS: &str = ":*:";
+/// The context whose config and mode apply in all contexts that have none.
+pub const GLOBAL_CONTEXT: &str = ":.__GLOBAL:";
 
 /// The context, and the name within it.
 pub fn split(subject: &str) -> (&str, &str) {
@@ -17,6 +19,12 @@ pub fn split(subject: &str) -> (&str, &str) {
 
 pub fn context(subject: &str) -> &str {
     split(subject).0
+}
+
+/// The scopes from which `scope` inherits its config and mode, the nearest first. Confluent's order ends at
+/// the global context; the default context follows because stored subjects rely on it.
+pub(crate) fn wider_scopes(scope: &str) -> [&str; 3] {
+    [context(scope), GLOBAL_CONTEXT, ""]
 }
 
 /// The one spelling of a subject, which is in `context` unless it names its own.

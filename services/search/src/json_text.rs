@@ -75,22 +75,38 @@ pub fn indent(mut text: &str) -> String {
     out
 }
 
-/// The text of an object's member or an array's element.
-pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
-    let is_object = token(&mut text).filter(|first| matches!(*first, "{" | "["))? == "{";
-    for index in 0_usize.. {
-        let is_match = if is_object {
-            let key = token(&mut text)?;
+/// The members of an object, each with its quoted key, or the elements of an array. They end early in text
+/// that is malformed.
+pub fn children(mut text: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
+    let opening = token(&mut text);
+    let mut has_next = matches!(opening, Some("{" | "["));
+    std::iter::from_fn(move || {
+        if !std::mem::take(&mut has_next) {
+            return None;
+        }
+
+        let mut key = None;
+        if opening == Some("{") {
+            key = token(&mut text);
             token(&mut text).filter(|colon| *colon == ":")?;
-            string(key)? == name
-        } else {
-            name.parse() == Ok(index)
-        };
+        }
         let value = value(&mut text)?;
+
+        has_next = token(&mut text) == Some(",");
+        Some((key, value))
+    })
+}
+
+/// The text of an object's member or an array's element.
+pub fn child<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    for (index, (key, value)) in children(text).enumerate() {
+        let is_match = match key {
+            Some(key) => string(key)? == name,
+            None => name.parse() == Ok(index),
+        };
         if is_match {
             return Some(value);
         }
-        token(&mut text).filter(|comma| *comma == ",")?;
     }
     None
 }

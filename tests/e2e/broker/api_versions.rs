@@ -667,7 +667,7 @@ fn every_advertised_version_is_served() {
     let advertised = client.call(
         3,
         &ApiVersionsRequest::default()
-            .with_client_software_name(text("t"))
+            .with_client_software_name(text("loggos"))
             .with_client_software_version(text("1")),
     );
     let id = topic_id(&mut client, "swept");

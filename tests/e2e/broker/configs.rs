@@ -655,3 +655,29 @@ fn apache_kafka_responds_to_config_requests_as_recorded() {
     }
     assert_eq!(theirs, std::fs::read_to_string(kept()).expect("the text"), "Kafka says something else now");
 }
+
+#[test]
+fn tools_find_a_version_and_no_override_that_kafka_would_reject() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let mut client = Client::connect(&server);
+    client.create("_schemas", &[1], &[("loggos.schemas.writable", "true")]);
+    client.create("clicks", &[1], &[("loggos.expose", "appended"), ("retention.ms", "-1")]);
+    let mut describe = |kind, name| {
+        let resource =
+            DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+        client
+            .call(4, &DescribeConfigsRequest::default().with_resources(vec![resource]))
+            .results
+            .remove(0)
+            .configs
+    };
+
+    // MirrorMaker 2 hands these to its target.
+    for (topic, expected) in [("_schemas", "cleanup.policy"), ("clicks", "retention.ms")] {
+        let copied = describe(2, topic).into_iter().filter(|one| one.config_source == 1 && !one.read_only);
+        assert_eq!(Vec::from_iter(copied.map(|one| one.name.to_string())), [expected]);
+    }
+
+    let version = describe(4, "1").into_iter().find(|one| one.name == text("inter.broker.protocol.version"));
+    assert_eq!(version.and_then(|one| one.value), Some(text("4.3")));
+}

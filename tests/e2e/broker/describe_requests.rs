@@ -98,6 +98,7 @@ fn commands_that_list_and_describe_print_json() {
         ("topic list", "/0/topic", r#""shared""#),
         ("topic describe shared", "/partitions/0/isr", "[1]"),
         ("topic describe shared", "/configs/retention.ms", r#""-1""#),
+        ("topic describe shared", "/overrides", r#"["retention.ms"]"#),
         ("broker list", "/0/keeps", "1"),
         ("broker describe 1", "/replicas/0/in_sync", "true"),
         ("group list", "/0/state", r#""Empty""#),

@@ -9,6 +9,7 @@ mod configs;
 mod coordinator_outage;
 mod deferred_logs;
 mod describe_requests;
+#[cfg(target_os = "linux")]
 mod direct_reads;
 #[cfg(feature = "librdkafka-tests")]
 mod disk_faults;

@@ -32,6 +32,12 @@ impl Assignment {
         Self { topic, partitions: partitions.collect() }
     }
 
+    /// The three replicas that each partition has after the balancer's move. Those that it removes come last.
+    pub(super) fn after_moves(mut self) -> Self {
+        self.partitions.iter_mut().for_each(|(_, replicas)| replicas.truncate(3));
+        self
+    }
+
     pub(super) fn without(mut self, broker: i32) -> Self {
         self.partitions.iter_mut().for_each(|(_, replicas)| replicas.retain(|id| id.0 != broker));
         self

@@ -20,6 +20,9 @@ enum Harm {
     Removed,
 }
 
+/// A topic whose files are left alone, because it may be deleted before their repair.
+pub const SPARED_TOPIC: &str = "transient";
+
 /// What was done to one file.
 pub struct Corruption {
     path: PathBuf,
@@ -51,7 +54,10 @@ impl Corruption {
 
     /// Whether the replica has every offset again that it had. Other files are read at the start, or rebuilt.
     pub fn is_repaired(&self, evicts: bool) -> bool {
-        self.whole_until.is_none_or(|end| whole_until(self.path.parent().expect("a replica"), evicts) >= end)
+        let replica = self.path.parent().expect("a replica");
+        // The balancer may have moved it to another broker. The caller then waits for three replicas in sync.
+        let has_moved = !replica.exists();
+        has_moved || self.whole_until.is_none_or(|end| whole_until(replica, evicts) >= end)
     }
 }
 
@@ -59,7 +65,7 @@ impl Corruption {
 /// so.
 pub fn corrupt(dir: &Path, rng: &mut SmallRng) -> Vec<Corruption> {
     let mut kinds: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
-    for path in files(dir) {
+    for path in files(dir).into_iter().filter(|path| !path.to_string_lossy().contains(SPARED_TOPIC)) {
         let name =
             path.file_name().expect("a file").to_string_lossy().replace(|c: char| c.is_ascii_digit(), "");
         kinds.entry(name).or_default().push(path);

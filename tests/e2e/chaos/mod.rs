@@ -7,6 +7,8 @@ mod corrupt_files;
 #[cfg(feature = "librdkafka-tests")]
 mod dead_letters;
 #[cfg(feature = "librdkafka-tests")]
+mod drawn_configs;
+#[cfg(feature = "librdkafka-tests")]
 mod group_faults;
 #[cfg(feature = "librdkafka-tests")]
 mod journal_bypass;
@@ -25,3 +27,5 @@ mod schedule;
 mod share_consumers;
 #[cfg(feature = "librdkafka-tests")]
 mod transactional_copy;
+#[cfg(feature = "librdkafka-tests")]
+mod transient_topics;

@@ -19,7 +19,8 @@ use tempfile::TempDir;
 
 use super::assignment::Assignment;
 use super::corrupt_files::{Corruption, corrupt};
-use super::schedule::{Event, Fault};
+use super::drawn_configs;
+use super::schedule::{self, Event, Fault};
 use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
 use crate::support::metadata_check::in_sync_at;
@@ -29,12 +30,18 @@ pub(super) const PARTITIONS: i32 = 6;
 /// Each server's disk: a small ring and the load's records.
 const IMAGE_MIB: u64 = 1_536;
 const STORE: &str = "store";
+/// The file that the servers see as /etc/hosts.
+const HOSTS: &str = "hosts";
 /// The longest that an event waits for the cluster; longer than a start on a busy machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The servers with their hosts and disks.
 pub(super) struct World {
     pub(super) servers: Vec<Server>,
+    /// Each server's flags, without the configs that are drawn.
+    flags: Vec<Vec<String>>,
+    /// `None` if the configs are fixed.
+    config_rng: Option<SmallRng>,
     network: Network,
     images: Vec<Image>,
     pub(super) bootstrap: String,
@@ -94,8 +101,16 @@ impl World {
         // A release without share groups rejects the setting.
         let short_locks = ["--set", "group.share.min.record.lock.duration.ms=1000"];
         let short_locks = if release != Some(Release::E2f3fbe) { &short_locks[..] } else { &[] };
-        let peers = network.hosts.iter().map(|host| format!("{host}:2888")).collect::<Vec<_>>().join(",");
-        let mut servers: Vec<Server> = (0..count)
+
+        // Servers know each other by name. The clients in this process can't see those names.
+        let hosts_file = shelf.path().join(HOSTS);
+        let names: Vec<String> = (1..=count).map(|id| format!("server{id}")).collect();
+        let entries = network.hosts.iter().zip(&names).map(|(address, name)| format!("{address} {name}\n"));
+        std::fs::write(&hosts_file, entries.collect::<Vec<_>>().concat()).expect("a hosts file");
+        let names = if schedule::is_drawn() { &names } else { &network.hosts };
+        let peers = names.iter().map(|name| format!("{name}:2888")).collect::<Vec<_>>().join(",");
+
+        let servers: Vec<Server> = (0..count)
             .map(|at| {
                 let socket = |port: u16| -> SocketAddr {
                     format!("{}:{port}", network.hosts[at]).parse().expect("an address")
@@ -114,8 +129,6 @@ impl World {
                     ["--session-timeout-ms", "1500"],
                     ["--lease-ms", "900"],
                     ["--heartbeat-ms", "150"],
-                    ["--set", "loggos.journal.bytes=33554432"],
-                    ["--set", "log.segment.bytes=1048576"],
                     ["--set", "leader.imbalance.check.interval.seconds=2"],
                     // Tests wait for every preferred leader, also the last tenth.
                     ["--set", "leader.imbalance.per.broker.percentage=0"],
@@ -126,18 +139,24 @@ impl World {
                     ["--set", "replica.lag.time.max.ms=2000"],
                 ];
                 let data_dir = images[at].path().join("data");
-                let options = [settings.as_flattened(), tiering, short_locks].concat();
-                let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &options);
+                let for_clients = addresses.kafka.to_string();
+                let for_brokers = format!("{}:9092", names[at]);
+                let mut options = [settings.as_flattened(), tiering, short_locks].concat();
+                if schedule::is_drawn() {
+                    options.extend(["--advertise", &for_clients, "--replication-advertise", &for_brokers]);
+                }
+                let mut server =
+                    Server::at(&data_dir, addresses, network.wrapper_with_names(at, &hosts_file), &options);
                 server.binary.clone_from(&binary);
                 server.log_file = Some(logs.path().join(format!("server-{id}.log")));
                 server
             })
             .collect();
-        let starts: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
-        servers.iter_mut().zip(starts).for_each(|(server, log)| server.wait_up(log));
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
         let (ended, sick, twins, topics, active, corruptions, assignments) = Default::default();
-        Some(Self {
+        let mut world = Self {
+            flags: servers.iter().map(Server::arguments).collect(),
+            config_rng: schedule::is_drawn().then(|| SmallRng::seed_from_u64(schedule::seed())),
             servers,
             network,
             images,
@@ -151,7 +170,20 @@ impl World {
             logs,
             shelf,
             twins,
-        })
+        };
+
+        world.choose_configs();
+        let starts: Vec<_> = world.servers.iter_mut().map(Server::spawn).collect();
+        world.servers.iter_mut().zip(starts).for_each(|(server, log)| server.wait_up(log));
+        Some(world)
+    }
+
+    /// Sets the configs of each server's next start.
+    fn choose_configs(&mut self) {
+        for (server, flags) in self.servers.iter_mut().zip(&self.flags) {
+            let configs = self.config_rng.as_mut().map_or_else(drawn_configs::fixed, drawn_configs::draw);
+            server.set_arguments([flags.clone(), configs].concat());
+        }
     }
 
     pub(super) fn is_tiered(&self) -> bool {
@@ -248,11 +280,13 @@ impl World {
             }
             Fault::Backup => {
                 self.wait_in_sync();
-                let (from, to) = self.backup(event.victim);
-                let _ = std::fs::remove_dir_all(&to);
-                // The source is live: files may vanish before they are copied.
-                let copied = Command::new("cp").arg("-a").args([&from, &to]).stderr(Stdio::null()).status();
-                copied.expect("cp");
+                self.copy_logs(event.victim);
+            }
+            Fault::Snapshot => {
+                self.wait_in_sync();
+                self.servers[event.victim].pause();
+                self.copy_logs(event.victim);
+                self.servers[event.victim].resume();
             }
             Fault::Exchange => {
                 self.wait_in_sync();
@@ -277,7 +311,7 @@ impl World {
                 self.wait_in_sync();
                 let broker = event.victim as i32 + 1;
                 for topic in &self.topics {
-                    let assignment = Assignment::read(&self.servers, topic);
+                    let assignment = Assignment::read(&self.servers, topic).after_moves();
                     assignment.clone().without(broker).start(&self.servers);
                     self.assignments.push(assignment.preferring(broker));
                 }
@@ -370,6 +404,14 @@ impl World {
         (self.servers[at].data_dir().join("broker"), self.shelf.path().join(format!("backup{at}")))
     }
 
+    fn copy_logs(&self, at: usize) {
+        let (from, to) = self.backup(at);
+        let _ = std::fs::remove_dir_all(&to);
+        // The source is live: files may vanish before they are copied.
+        let copied = Command::new("cp").arg("-a").args([&from, &to]).stderr(Stdio::null()).status();
+        copied.expect("cp");
+    }
+
     /// Two servers are killed and get each other's logs, which each must reject. Then they get their own
     /// again.
     fn exchange(&mut self, at: usize) {
@@ -405,7 +447,7 @@ impl World {
     fn twin(&self, at: usize) -> Process {
         let (host, id) = (&self.network.hosts[at], (at + 1).to_string());
         let ensemble: Vec<String> = self.network.hosts.iter().map(|host| format!("{host}:2181")).collect();
-        let mut command = wrapped(&self.network.wrapper(at));
+        let mut command = wrapped(&self.servers[at].wrapper);
         command.args(["serve", "--listen", &format!("{host}:0"), "--http-listen", "127.0.0.1:0"]);
         command.args(["--coordinator", &ensemble.join(","), "--broker-id", &id]);
         command
@@ -430,12 +472,20 @@ impl World {
                 drop(server.spawn());
                 self.wait_for_vote(event.victim);
             }
-            Fault::Backup => {
+            Fault::Backup | Fault::Snapshot => {
                 self.wait_in_sync();
                 self.servers[event.victim].kill();
                 let (original, copy) = self.backup(event.victim);
+                // A broker recognises a copy by this file, so a snapshot gets the original back.
+                let identity = original.join("broker.json");
+                let kept_identity = self.images[event.victim].path().join("identity");
+                move_durably(&identity, &kept_identity);
+
                 std::fs::remove_dir_all(&original).expect("its logs go");
                 move_durably(&copy, &original);
+                if event.fault == Fault::Snapshot {
+                    move_durably(&kept_identity, &identity);
+                }
                 drop(self.servers[event.victim].spawn());
                 self.wait_in_sync();
             }
@@ -492,6 +542,8 @@ impl World {
                 self.note(&format!(
                     "{at:>6} ms {fault:?} of {id} for {millis} ms, {acknowledged} acknowledged"
                 ));
+                loggos_seeds::reached(format_args!("{fault:?}"), 1);
+                self.choose_configs();
                 self.begin(&event);
                 self.active.push(event);
             } else {

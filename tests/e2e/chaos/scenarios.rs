@@ -9,8 +9,9 @@ use loggos_harness::{Release, binary, eventually};
 
 use super::compacted_transactions::{self, CompactedTransactions};
 use super::random_faults::{PARTITIONS, World};
-use super::schedule::{has_disk_faults, planned_faults, planned_faults_with_store};
+use super::schedule::{has_disk_faults, is_drawn, planned_faults, planned_faults_with_store};
 use super::share_consumers::{ShareConsumers, TARGET_CONFIG};
+use super::transient_topics::TransientTopics;
 use crate::support::chaos_workload::{Group, Producers, Target};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
 use crate::support::replica_files::{joined, same};
@@ -58,6 +59,7 @@ fn survive(
     let truth = MetadataCheck::watch(&addresses, TOPIC);
     let producers = Producers::start(&target, Some(world.logs()));
     let groups = ["classic", "consumer"].map(|protocol| Group::start(&target, protocol, seed));
+    let transient = is_drawn().then(|| TransientTopics::start(&world.bootstrap, seed));
     let progress = || {
         producers.assert_unharmed();
         transactions.iter().for_each(CompactedTransactions::assert_unharmed);
@@ -67,6 +69,7 @@ fn survive(
     let mut failures = Failures::default();
     failures.step("the faults", || faults(&mut world, &progress));
     failures.step("healing", || world.heal());
+    failures.step("the transient topics", || transient.map(|topics| topics.end(&world.servers)));
     let ends = failures.step("the records", || producers.end());
     failures.step("the transactions", || transactions.map(CompactedTransactions::end));
     failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));
@@ -84,7 +87,18 @@ fn survive(
             same(&copies, PARTITIONS as usize)
         });
     });
+    count_moves(&world);
     assert!(failures.0.is_empty(), "failed, as reported above: {}", failures.0.join(", "));
+}
+
+/// Tells the report how many moves the balancer has begun.
+fn count_moves(world: &World) {
+    for file in world.servers.iter().filter_map(|server| server.log_file.as_ref()) {
+        let log = std::fs::read(file).expect("a server's log");
+        let moves = String::from_utf8_lossy(&log).matches("the balancer moves a partition").count();
+        eprintln!("chaos: {moves} moves in {}", file.display());
+        loggos_seeds::reached("moved by the balancer", moves as u64);
+    }
 }
 
 fn chaos(number: u8, servers: usize) {

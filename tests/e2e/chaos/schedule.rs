@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::network::Cut;
@@ -60,6 +61,8 @@ pub(super) enum Fault {
     NewDisk,
     /// Its broker's directory is replaced by a copy that is some seconds old. Nothing else happens meanwhile.
     Backup,
+    /// As `Backup`, but the copy passes for the original, as a block-level snapshot does.
+    Snapshot,
     /// It and its neighbour get each other's directory, and their own again. Nothing else happens meanwhile.
     Exchange,
     /// A second broker with its id is started, on an empty directory.
@@ -126,6 +129,7 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
             fault,
             Fault::NewDisk
                 | Fault::Backup
+                | Fault::Snapshot
                 | Fault::Exchange
                 | Fault::KillAll
                 | Fault::RollingRestart
@@ -157,6 +161,15 @@ pub(super) fn has_disk_faults() -> bool {
     kinds() != BASIC
 }
 
+/// Whether the seed also draws the kinds of faults, the configs and further topics.
+pub(super) fn is_drawn() -> bool {
+    std::env::var("LOGGOS_CHAOS_FAULTS").is_ok_and(|faults| faults == "drawn")
+}
+
+pub(super) fn seed() -> u64 {
+    loggos_seeds::number("LOGGOS_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed)
+}
+
 fn kinds() -> Vec<Fault> {
     match std::env::var("LOGGOS_CHAOS_FAULTS").as_deref() {
         Err(_) | Ok("basic") => BASIC.to_vec(),
@@ -166,7 +179,15 @@ fn kinds() -> Vec<Fault> {
             [&BASIC[..8], &DISK[..4], &BASIC[8..], &[Fault::Corrupt, Fault::PowerCut], &RECOPYING[1..3]]
                 .concat()
         }
-        Ok(other) => panic!("LOGGOS_CHAOS_FAULTS is basic, disk or all, not {other}"),
+        Ok("drawn") => {
+            // Faults mask each other, and a short round has no time for all.
+            let mut rng = SmallRng::seed_from_u64(seed());
+            let mut kinds = [&BASIC[..], &DISK, &RECOPYING[..3], &[Fault::Snapshot]].concat();
+            kinds.shuffle(&mut rng);
+            kinds.truncate(rng.random_range(3..=10));
+            kinds
+        }
+        Ok(other) => panic!("LOGGOS_CHAOS_FAULTS is basic, disk, all or drawn, not {other}"),
     }
 }
 
@@ -183,7 +204,7 @@ pub(super) fn planned_faults_with_store(servers: usize) -> (u64, Vec<Event>) {
 
 /// The same, with these kinds of faults.
 pub(super) fn planned_faults_of(servers: usize, kinds: &[Fault]) -> (u64, Vec<Event>) {
-    let seed = loggos_seeds::number("LOGGOS_CHAOS_SEED").unwrap_or_else(loggos_seeds::base_seed);
+    let seed = seed();
     let seconds = loggos_seeds::number("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
     eprintln!("chaos of {servers}: LOGGOS_CHAOS_SEED={seed} LOGGOS_CHAOS_SECONDS={seconds}");
     (seed, schedule(seed, Duration::from_secs(seconds), servers, kinds))

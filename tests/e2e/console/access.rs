@@ -8,7 +8,6 @@ use loggos_trust::client::Sasl;
 use serde_json::json;
 
 use super::fixture::{Api, QUICK, column, start};
-use super::schemas::register;
 use super::traffic::Behaviour::BlocksAt;
 
 #[test]
@@ -66,8 +65,8 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     admin.wait_text("/metrics", |text| text.contains(r#"loggos_group_stuck{group="hush""#));
 
     // A schema's rights are those of its subject, wherever a record with its id lies.
-    register(&admin, "public-value", "AVRO", r#""int""#);
-    register(&admin, "hush-value", "AVRO", r#"{"type":"enum","name":"E","symbols":["hush"]}"#);
+    admin.register("public-value", "AVRO", r#""int""#);
+    admin.register("hush-value", "AVRO", r#"{"type":"enum","name":"E","symbols":["hush"]}"#);
     for value in ["AAAAAAEO", "AAAAAAIA"] {
         admin.post("topics/public/records", json!({ "value": value, "value_encoding": "base64" }));
     }
@@ -78,6 +77,13 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     for query in ["name=hush-value", "id=2"] {
         assert_eq!(alice.request(&format!("/ui/schemas/subject?{query}"), None).0, 403, "{query}");
     }
+
+    // Sending needs the right to describe the subject, and the right to write the topic.
+    let with_schema = |value, subject| json!({ "value": value, "value_subject": subject });
+    alice.expect_status(403, "topics/inbox/records", with_schema("\"hush\"", "hush-value"));
+    alice.expect_status(403, "topics/public/records", with_schema("7", "public-value"));
+    alice.post("topics/inbox/records", with_schema("7", "public-value"));
+    assert_eq!(column(&admin.get("topics/inbox/records")["records"], "value_decoded"), json!(["7", null]));
 
     let anonymous = Api { url: format!("https://{}", server.addresses().http), ..alice.clone() };
     assert_eq!(

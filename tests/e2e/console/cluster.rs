@@ -80,7 +80,7 @@ fn every_page_says_what_is_missing_when_one_of_three_servers_is_lost() {
 
     servers[2].restart();
     api.wait("groups/readers", |group| group["lag"] == 3);
-    assert_eq!(api.get("clients")["clients"].as_array().unwrap().last().unwrap()["user"], "Server");
+    api.wait("clients", |page| page["clients"].as_array().unwrap().last().unwrap()["user"] == "Server");
 
     servers[1..].iter_mut().for_each(|server| server.kill());
     a_lost_quorum_comes_first(&servers[0]);
@@ -166,4 +166,9 @@ fn the_standalone_console_has_the_brokers_facts() {
     api.commit("g", "t", 1);
     api.finding("now", "no_members", "2 records waiting");
     api.wait("groups/g", |group| group["history"]["lag"] != json!([]));
+
+    // A standby's group gets a stall time of its own.
+    let line = format!("group configure g loggos.group.stall.ms=3600000 --bootstrap {}", server.bootstrap());
+    loggos_harness::loggos_ok(&Vec::from_iter(line.split(' ')));
+    api.wait("groups/g", |group| group["findings"] == json!([]));
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::{DEADLINE, Process, STEADY, Server, binary};
 use loggos_trust::keystore::TrustStore;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Groups count as stuck after two seconds.
 pub const QUICK: [&str; 2] =
@@ -92,6 +92,16 @@ impl Api {
         let (status, body) = self.request(&format!("/api/{path}"), Some(params));
         assert_eq!(status, expected, "{path}: {body}");
         serde_json::from_str(&body).expect("JSON")
+    }
+
+    /// Registers a schema, and returns its id's framing.
+    #[track_caller]
+    pub fn register(&self, subject: &str, kind: &str, schema: &str) -> Vec<u8> {
+        let body = json!({ "schemaType": kind, "schema": schema });
+        let (status, body) = self.request(&format!("/subjects/{subject}/versions"), Some(body));
+        assert_eq!(status, 200, "{body}");
+        let id = serde_json::from_str::<Value>(&body).expect("JSON")["id"].as_i64().expect("an id");
+        [&[0][..], &(id as i32).to_be_bytes()].concat()
     }
 
     /// Polls until the body satisfies `condition`.

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::fixture::{Api, standalone, start};
 use super::traffic::Behaviour::{BlocksAt, Healthy};
-use super::{records, schemas, stuck_groups};
+use super::{records, schemas, sending, settings, stuck_groups};
 
 fn java() -> Command {
     let mut java = Java::of("kafka-tools").lean().command();
@@ -33,6 +33,8 @@ fn interop_console_in_chromium() {
     records::search_decoded_records(&api);
     records::mark_transactions(&api);
     schemas::decode_and_search(&api);
+    sending::send_in_every_format(&api);
+    settings::create_queue(&api);
     api.topic("billing", 2, 310);
     api.topic(&"x".repeat(249), 1, 1);
     ["audit", "..", "a/b#c?<i>@%"].iter().for_each(|group| api.commit(group, "orders", 10));

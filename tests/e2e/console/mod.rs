@@ -16,6 +16,8 @@ mod previews;
 mod records;
 #[cfg(feature = "librdkafka-tests")]
 mod schemas;
+mod sending;
+mod settings;
 #[cfg(feature = "librdkafka-tests")]
 mod stuck_groups;
 #[cfg(feature = "librdkafka-tests")]

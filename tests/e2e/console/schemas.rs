@@ -5,20 +5,11 @@ use std::io::{BufRead, BufReader};
 use loggos_harness::DEADLINE;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::fixture::{Api, column, standalone, start};
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
-
-/// Returns the id's framing.
-pub fn register(api: &Api, subject: &str, kind: &str, schema: &str) -> Vec<u8> {
-    let body = json!({ "schemaType": kind, "schema": schema });
-    let (status, body) = api.request(&format!("/subjects/{subject}/versions"), Some(body));
-    assert_eq!(status, 200, "{body}");
-    let id = serde_json::from_str::<Value>(&body).expect("JSON")["id"].as_i64().expect("an id");
-    [&[0][..], &(id as i32).to_be_bytes()].concat()
-}
 
 fn avro_string(text: &str) -> Vec<u8> {
     [&[2 * text.len() as u8], text.as_bytes()].concat()
@@ -31,12 +22,11 @@ pub fn decode_and_search(api: &Api) {
         let fields = format!(r#"{{"name":"city","type":"string","doc":"{MARKUP}"}}{more}"#);
         format!(r#"{{"type":"record","name":"Order","fields":[{fields}]}}"#)
     };
-    let first = register(api, "typed-value", "AVRO", &order(""));
-    let second = register(api, "typed-value", "AVRO", &order(r#",{"name":"n","type":"int","default":0}"#));
-    let key = register(api, "typed-key", "AVRO", r#""string""#);
-    let proto =
-        register(api, "a%2F..%3Cb%3E", "PROTOBUF", "syntax = \"proto3\";\nmessage P { int32 n = 1; }");
-    let plain = register(api, "plain", "JSON", r#"{"type":"object"}"#);
+    let first = api.register("typed-value", "AVRO", &order(""));
+    let second = api.register("typed-value", "AVRO", &order(r#",{"name":"n","type":"int","default":0}"#));
+    let key = api.register("typed-key", "AVRO", r#""string""#);
+    let proto = api.register("a%2F..%3Cb%3E", "PROTOBUF", "syntax = \"proto3\";\nmessage P { int32 n = 1; }");
+    let plain = api.register("plain", "JSON", r#"{"type":"object"}"#);
     let values = [
         [&first[..], &avro_string(MARKUP)].concat(),
         [&second[..], &avro_string("Köln"), &[14]].concat(),
@@ -123,7 +113,7 @@ fn records_are_decoded_and_schemas_are_compared_and_all_stays_text() {
     let url = format!("{}/api/topics/typed/records?format=tail&text=fresh", alone.url);
     let agent = ureq::Agent::config_builder().proxy(None).timeout_global(Some(DEADLINE)).build().new_agent();
     let events = BufReader::new(agent.get(url).call().unwrap().into_body().into_reader());
-    let late = register(&api, "late", "AVRO", r#"{"type":"enum","name":"E","symbols":["FRESH"]}"#);
+    let late = api.register("late", "AVRO", r#"{"type":"enum","name":"E","symbols":["FRESH"]}"#);
     let producer = api.producer(&[]);
     producer.send(BaseRecord::<(), _>::to("typed").payload(&[&late[..], &[0]].concat())).unwrap();
     producer.flush(DEADLINE).unwrap();

@@ -79,7 +79,8 @@ fn a_machine_that_comes_back_at_another_address_is_found_by_its_name() {
 
     town.network.isolate(MOVES, Cut::Full);
     machines[MOVES].kill();
-    eventually("two are lost", || in_sync_at(&machines[0], TOPIC) == Some(2));
+    // That broker has learned the other members.
+    eventually("only one is lost", || in_sync_at(&machines[ALONE], TOPIC) == Some(3));
     town.name([0, 1, ELSEWHERE, ALONE]);
     machines[MOVES] = town.machine(MOVES, ELSEWHERE, &dir.path().join(NAMES[MOVES]));
     let log = machines[MOVES].spawn();

@@ -1,5 +1,5 @@
 //! How long writes wait when an ensemble loses its leader: a follower's client keeps writing, and the first
-//! write that began after the loss is timed. The figures are printed; `make chaos` takes fifty of each kind.
+//! write that began after the loss is timed. The figures are printed; `make failover` takes 50 of each kind.
 
 use std::time::{Duration, Instant};
 

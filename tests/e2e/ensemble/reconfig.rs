@@ -3,10 +3,9 @@
 
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use loggos_harness::{Ensemble, Java, eventually, loggos_ok, python, root, zookeeper};
-use zookeeper_client::{Client, EnsembleUpdate};
+use zookeeper_client::EnsembleUpdate;
 
 use crate::support::tree_client::{OPEN, connect};
 
@@ -105,7 +104,7 @@ fn zkcli_removes_a_server_and_adds_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_was_removed_while_down_is_notified() {
+async fn a_server_that_was_removed_while_down_joins_anew_without_a_vote() {
     let mut ensemble = Ensemble::form(&CHANGEABLE);
     let leader = ensemble.wait_for_leader();
     let (away, number) = ((leader + 1) % 3, (leader + 1) % 3 + 1);
@@ -123,13 +122,10 @@ async fn a_server_that_was_removed_while_down_is_notified() {
     assert!(text.ends_with(&format!("version={:x}", stat.mzxid)), "{text}");
     for _ in 0..2 {
         ensemble.nodes[away].start();
-        eventually("it is notified", || ensemble.nodes[away].mode() == "removed");
-        assert_eq!(ensemble.nodes[away].four_letter("isro"), "null");
-        let status = loggos_ok(&["coordinator", "status", "--http", &ensemble.nodes[away].http]);
-        assert!(status.contains("removed"), "{status}");
-        let serves = Client::connector().with_connection_timeout(Duration::from_secs(1));
-        assert!(serves.connect(&ensemble.nodes[away].client).await.is_err(), "it serves nobody");
-        // It stays removed, and doesn't disturb the others.
+        eventually("it joins anew", || ensemble.nodes[away].mode() == "observer");
+        assert_eq!(ensemble.nodes[away].status()["server"], 4);
+        let members = || loggos_ok(&["coordinator", "members", "--http", &ensemble.nodes[away].http]);
+        eventually("its record says why", || members().contains("removed by an operator"));
         ensemble.nodes[away].stop();
     }
     operator.create("/on", b"", &OPEN).await.expect("the ensemble goes on");

@@ -68,22 +68,12 @@ fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
     servers[1].restart();
     eventually("the survivor serves its records", || records(&servers[1]) == ["a", "b", "c"]);
 
-    // An old server that meets the new ensemble stops, and stays stopped when the new ensemble is away.
-    for is_survivor_up in [true, false] {
-        let log = servers[0].spawn();
-        eventually("the old server stops", || servers[0].has_ended().is_some());
-        let output = log.join().expect("its log");
-        assert!(output.contains("`loggos coordinator recover` has replaced"), "{output}");
-        if is_survivor_up { servers[1].kill() } else { servers[1].restart() }
-    }
-
-    // One comes back with its broker's logs, and one with nothing.
-    std::fs::remove_dir_all(servers[0].data_dir().join("coordinator")).expect("a directory");
+    // One comes back with all its files, and one with nothing.
     std::fs::remove_dir_all(servers[2].data_dir()).expect("a directory");
     servers[0].restart();
-    let own = servers[2].arguments();
-    servers[2]
-        .restart_with(&own.iter().map(String::as_str).chain(["--broker-id", &lost_id]).collect::<Vec<_>>());
+    assert!(servers[0].data_dir().join("coordinator/aside/1/superseded").exists());
+    servers[2].restart();
+    assert_eq!(number(&servers[2]), lost_id);
     eventually("three vote again", || servers.iter().all(|server| voters(server) == 3));
     eventually("all replicas are in sync again", || in_sync(&servers[1].bootstrap(), 3));
     Scratch::new().produce(&format!("storm -b {}", servers[0].bootstrap()), "d\n");

@@ -59,6 +59,10 @@ async fn a_spare_of_the_same_zone_replaces_a_dead_server() {
     eventually("the other spare votes too", || role(&ensemble.nodes[leader], 4) == "voter");
     ensemble.wait_for_agreement();
     check(&ensemble, "/spares", &written).await;
+
+    ensemble.nodes[lost].start();
+    eventually("the repaired server is a spare", || role(&ensemble.nodes[leader], 6) == "learner");
+    assert_eq!(ensemble.nodes[leader].status()["members"][3]["dismissed"], false);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

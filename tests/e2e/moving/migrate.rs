@@ -154,6 +154,25 @@ fn apache_kafka_topics_and_groups_move_and_return() {
 }
 
 #[test]
+fn topics_that_were_declared_in_the_new_cluster_are_filled_and_promoted() {
+    let old = Server::start(&STEADY);
+    let new = Server::start(&STEADY);
+    let it = Move::new(old.bootstrap(), &new);
+    for topic in ["started", "promoted"] {
+        it.change(&it.old, &format!("topic create {topic}"));
+        it.change(&it.new, &format!("topic create {topic}"));
+        it.produce(&it.old, topic, "a:1\nb:2\n");
+    }
+
+    it.run("start --once --topics started", 0, &["copied"]);
+    it.run("promote --quiet-for 100ms", 0, &["opened 2 topics"]);
+    for topic in ["started", "promoted"] {
+        it.assert_same(topic, 2);
+        it.produce(&it.new, topic, "c:3\n");
+    }
+}
+
+#[test]
 fn conflicts_members_and_late_writes_are_failures() {
     let (here, there) = (Server::start(&STEADY), Server::start(&STEADY));
     let it = Move::new(here.bootstrap(), &there);

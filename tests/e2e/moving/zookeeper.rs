@@ -177,6 +177,22 @@ fn interop_compressed_snapshots_of_a_stopped_zookeeper() {
     }
 }
 
+#[test]
+fn a_process_that_writes_a_log_stops_the_import_or_a_warning_says_that_none_can_be_seen() {
+    let scratch = Scratch::new();
+    let source = scratch.path("zookeeper");
+    std::fs::create_dir(&source).expect("a directory");
+    let _writer = std::fs::File::create(source.join("log.1")).expect("a log");
+
+    let (_, message) = import(&source, &scratch.path("data"), &[]);
+    let expected = if loggos_platform::IS_LINUX {
+        "ZooKeeper is still running: process"
+    } else {
+        "warning: can't tell whether ZooKeeper is still running"
+    };
+    assert!(message.contains(expected), "{message}");
+}
+
 /// Three listed servers that are not started yet. Only the last has an imported tree, of several chunks.
 fn seeded_ensemble(extra: [&[&str]; 3]) -> Ensemble {
     let dir = TempDir::with_prefix("loggos-seed-").expect("a temporary directory");

@@ -8,7 +8,7 @@ use loggos_client::{
 };
 use loggos_harness::brokers::batch_of;
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{DEADLINE, combined, eventually, until};
+use loggos_harness::{DEADLINE, STEADY, Server, combined, eventually, until};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -84,6 +84,24 @@ fn a_slow_job_keeps_its_lock_until_max_hold() {
         slow.accept().await.expect("its lock was renewed");
         taken.accept().await.expect("it is confirmed");
     });
+}
+
+#[test]
+fn closing_a_share_consumer_reports_acknowledgements_that_a_hung_broker_never_confirms() {
+    let server = Server::start(&STEADY);
+    let queue = Queue::on(&server.bootstrap(), "rust-close", 1, &[], &[]);
+    queue.produce(0..1);
+    runtime().block_on(async {
+        let consumer = strict(&queue, 1);
+        let record = next(&consumer).await;
+        server.pause();
+        let confirmation = record.accept();
+
+        let error = consumer.close_within(Duration::from_millis(200)).await.expect_err("no response");
+        assert_eq!(error.to_string(), "the last acknowledgements took longer than 200 ms");
+        confirmation.await.expect_err("it fails with the consumer");
+    });
+    server.resume();
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Several brokers: replicas in sync, leader changes, reassignment, repair.
 
 #[cfg(feature = "librdkafka-tests")]
+mod balancer;
+#[cfg(feature = "librdkafka-tests")]
 mod broker_failover;
 #[cfg(feature = "librdkafka-tests")]
 mod broker_identity;
@@ -29,5 +31,6 @@ mod silent_broker;
 mod stale_fetch;
 #[cfg(feature = "librdkafka-tests")]
 mod topic_deletion;
+mod upgraded_configs;
 mod without_a_quorum;
 mod wrong_clocks;

@@ -2,9 +2,11 @@
 
 use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::combined::form_with;
-use loggos_harness::wire::{Client, batch};
+use loggos_harness::wire::{Client, batch, text};
 use loggos_harness::{STEADY, Server, eventually, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::AlterConfigsRequest;
+use loggos_protocol::kafka::messages::alter_configs_request::AlterConfigsResource;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -43,9 +45,11 @@ fn doctor_says(server: &Server, check: &str) -> String {
 }
 
 #[test]
-fn new_topics_of_three_brokers_are_replicated_and_older_ones_stay() {
+fn new_topics_of_three_brokers_are_replicated_and_older_ones_grow_unless_they_chose() {
     let first = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
-    tool(&first, "topic create older");
+    tool(&first, "topic create older --replication-factor 1");
+    tool(&first, "topic create early");
+    assert_eq!(shape(&first, "early"), (1, vec![GROWS]));
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
     let _others = brokers(&coordinator, 2, &STEADY);
     wait_for_brokers(&first, 3);
@@ -61,8 +65,26 @@ fn new_topics_of_three_brokers_are_replicated_and_older_ones_stay() {
     assert_eq!(shape(&first, "automatic"), (3, vec![MIN_TWO]));
     Client::connect(&first).create("manual", &[1, 11, 12], &[]);
     assert_eq!(shape(&first, "manual"), (3, vec![]));
+    eventually("it has grown", || shape(&first, "early") == (3, vec![MIN_TWO]));
     assert_eq!(shape(&first, "older"), (1, vec![]));
     assert!(doctor_says(&first, "one_replica").contains("older"));
+    assert_two_in_sync_lie_below_the_overrides(&first);
+}
+
+fn assert_two_in_sync_lie_below_the_overrides(server: &Server) {
+    let is_implied =
+        |topic| tool(server, &format!("topic describe {topic}")).contains(&format!("{MIN_TWO}  ("));
+    assert!(is_implied("plain"));
+    tool(server, &format!("topic alter three --config {MIN_TWO}"));
+    eventually("the same value is an override once a user sets it", || !is_implied("three"));
+
+    for topic in ["plain", "three", "lax"] {
+        let resource = AlterConfigsResource::default().with_resource_type(2).with_resource_name(text(topic));
+        let response =
+            Client::connect(server).call(2, &AlterConfigsRequest::default().with_resources(vec![resource]));
+        assert_eq!(response.responses[0].error_code, 0);
+        eventually("a topic without overrides requires two in sync", || is_implied(topic));
+    }
 }
 
 #[test]

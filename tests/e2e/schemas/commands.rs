@@ -42,13 +42,16 @@ fn schemas_are_registered_checked_printed_deleted_and_imported() {
 
     let (source, target) = (Schemas::of(&old), Schemas::of(&new));
     source.ok("PUT /config/carts", json!({ "compatibility": "FULL" }));
+    source.ok("PUT /config/:.eu:", json!({ "compatibility": "FULL_TRANSITIVE" }));
     let import = format!("import {}", source.url);
     for _ in 0..2 {
         run(&new, &import, 0, &["imported 5 versions in 4 subjects"]);
-        for path in ["/schemas?deleted=true", "/config/carts", "/mode"] {
+        for path in ["/schemas?deleted=true", "/config/carts", "/config/:.eu:", "/mode"] {
             assert_eq!(target.get(path), source.get(path), "{path}");
         }
     }
+    target.ok("PUT /config/item", json!({ "compatibility": "NONE" }));
+    run(&new, &import, 1, &["the compatibility level of item"]);
     assert_eq!((target.register("mine", "\"long\""), source.register("theirs", "\"float\"")), (5, 5));
     run(&new, &import, 1, &["mine", "--force"]);
     run(&new, &format!("{import} --force"), 1, &["theirs version 1", "id 5"]);

@@ -1,7 +1,7 @@
 //! A `_schemas` that another schema registry has written.
 
 use loggos_harness::schemas::{Schemas, record};
-use loggos_harness::{STEADY, Server, eventually};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use serde_json::Value::Null;
 use serde_json::json;
 
@@ -58,4 +58,33 @@ fn migrate_brings_the_schemas_along_with_their_ids_and_adopt_opens_them() {
     eventually("the schemas of a deleted topic are gone", || {
         api.send("GET /subjects", Null) == (200, json!([]))
     });
+}
+
+#[test]
+fn inlined_references_and_the_global_context_work_as_in_confluents_registry() {
+    let server = Server::start(&STEADY);
+    let api = Schemas::of(&server);
+    let address = record("Address", ["zip"]);
+    let order =
+        |to: &str| format!(r#"{{"type":"record","name":"Order","fields":[{{"name":"to","type":{to}}}]}}"#);
+    api.register("address", &address);
+    let references = json!([{ "name": "Address", "subject": "address", "version": 1 }]);
+    api.ok(
+        "POST /subjects/orders/versions",
+        json!({ "schema": order("\"Address\""), "references": references }),
+    );
+
+    assert_eq!(api.ok("POST /subjects/orders", json!({ "schema": order(&address) }))["id"], 2);
+    assert_eq!(api.register("orders", &order(&address)), 2);
+    api.fails(40403, "POST /subjects/orders", json!({ "schema": order(&record("Address", ["other"])) }));
+    assert!(api.get("/schemas/ids/2?format=resolved")["schema"].to_string().contains("zip"));
+
+    api.register(":.eu:orders", &address);
+    for (scope, level) in [("", "NONE"), ("/:.__GLOBAL:", "FULL"), ("/:.eu:", "FORWARD")] {
+        api.ok(&format!("PUT /config{scope}"), json!({ "compatibility": level }));
+        let notes = loggos_ok(&["schema", "adopt", "--dry-run", "--bootstrap", &server.bootstrap()]);
+        assert_eq!(notes.contains(r#"the context :.eu: take the level "NONE""#), scope.is_empty(), "{notes}");
+        assert_eq!(api.get("/config/:.eu:orders?defaultToGlobal=true")["compatibilityLevel"], level);
+        assert_eq!(api.get("/config/orders?defaultToGlobal=true")["compatibilityLevel"], "NONE");
+    }
 }

@@ -197,6 +197,22 @@ fn a_failed_journalctl_is_reported_and_started_again_after_its_cursor() {
 }
 
 #[test]
+fn a_journalctl_that_cannot_follow_all_boots_is_polled() {
+    let server = Server::start(&STEADY);
+    let dir = configured(&server.bootstrap(), "[[journal]]\ndirectory = '.'");
+    let entries @ [first, second] = &[entry("a", 1), entry("b", 2)];
+    let script = format!(
+        "case \"$*\" in\n*--merge*) echo 'Using --boot or --list-boots with --merge is not supported.' >&2; exit 1;;\n\
+         *cursor=b) ;;\n*cursor=a) echo '{second}';;\n*) echo '{first}';;\nesac"
+    );
+    fake_journalctl(&dir, &script);
+
+    let agent = start(&dir);
+    assert_eq!(values(&records(&server.bootstrap(), "logs", 2)), entries);
+    assert!(!agent.log().contains("journalctl failed"));
+}
+
+#[test]
 fn a_timestamp_that_brokers_reject_blocks_nothing() {
     let server = Server::start(&STEADY);
     let bootstrap = server.bootstrap();

@@ -135,11 +135,11 @@ fn a_real_rsyslog_forwards_to_the_agent() {
     agent.stop();
 }
 
-/// Appends numbered entries to a journal file, with systemd's own program.
-fn write_journal(file: &Path, numbers: std::ops::Range<u64>) {
+/// Appends numbered entries of one boot to a journal file, with systemd's own program.
+fn write_journal(file: &Path, boot: u8, numbers: std::ops::Range<u64>) {
     let entry = |n: u64| {
         format!(
-            "__REALTIME_TIMESTAMP={}\n__MONOTONIC_TIMESTAMP={n}\n_BOOT_ID=5f2b1c3d4e5f60718293a4b5c6d7e8f9\n\
+            "__REALTIME_TIMESTAMP={}\n__MONOTONIC_TIMESTAMP={n}\n_BOOT_ID={boot:032x}\n\
              MESSAGE=entry {n}\nPRIORITY=6\n_SYSTEMD_UNIT=app.service\n\n",
             1_700_000_000_000_000 + n
         )
@@ -168,14 +168,18 @@ fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "logs", "--partitions", "1", "--bootstrap", &bootstrap]);
     let journal = dir.path().join("machine.journal");
-    write_journal(&journal, 0..1_000);
+    write_journal(&journal, 1, 0..1_000);
     let more = format!("[[journal]]\nfiles = ['{}']\n", journal.display());
     let mut agent = Agent::start(dir.path(), &bootstrap, &more);
     eventually("what was there arrives", || agent.status()["records_acknowledged"] == 1_000);
-    write_journal(&journal, 1_000..1_500);
+    write_journal(&journal, 1, 1_000..1_200);
+    eventually("the boot's last entries arrive", || agent.status()["records_acknowledged"] == 1_200);
+    write_journal(&journal, 2, 1_200..1_500);
     eventually("what comes arrives", || agent.status()["records_acknowledged"] == 1_500);
     agent.kill();
-    write_journal(&journal, 1_500..2_000);
+    // The machine logs its shutdown after the agent has ended, and boots again.
+    write_journal(&journal, 2, 1_500..1_700);
+    write_journal(&journal, 3, 1_700..2_000);
     agent.launch();
     let numbers = || -> Vec<u64> {
         let number = |line: &String| {

@@ -19,6 +19,9 @@ use tempfile::TempDir;
 use crate::support::agent::{Agent, shipped};
 use crate::support::random::seeded;
 
+/// The writer's pause after twenty lines. Twelve agents must keep up with their writers on a busy machine.
+const WRITER_PAUSE: Duration = Duration::from_millis(25);
+
 /// Writes numbered lines to a file until stopped, and reopens the file when its inode changes.
 struct Writer {
     stop: Arc<AtomicBool>,
@@ -46,7 +49,7 @@ impl Writer {
                 file.write_all(back.as_bytes()).expect("writable");
                 count.store(number + 1, Ordering::Release);
                 if number % 20 == 0 {
-                    std::thread::sleep(Duration::from_millis(5));
+                    std::thread::sleep(WRITER_PAUSE);
                     let ours = file.metadata().expect("open").ino();
                     if reopens && fs::metadata(&path).map_or(0, |metadata| metadata.ino()) != ours {
                         file = open();
@@ -170,22 +173,35 @@ fn rotation(directives: &str, reopens: bool, mut meddle: impl FnMut(u64, &mut Ag
     } else {
         assert!(expected.len() as u64 > written * 9 / 10);
     }
-    let last = *expected.last().expect("some");
-    let deadline = Instant::now() + DEADLINE;
+
+    let lines = shipped_lines(&bootstrap, &expected, directives);
+    let twice = check(&lines, &expected, directives);
+    agent.stop();
+    twice
+}
+
+/// The topic's lines, once all that are expected have arrived, or no more arrive.
+fn shipped_lines(bootstrap: &str, expected: &BTreeSet<u64>, directives: &str) -> Vec<String> {
+    let mut count = 0;
+    let mut last_arrival = Instant::now();
     loop {
-        let mut lines = shipped(&bootstrap);
+        let mut lines = shipped(bootstrap);
         if directives.contains("copytruncate") {
             // A read can end within a line that the truncation then destroys. Each copied line must still
             // arrive whole.
             lines.retain(|line| whole(line).is_some());
         }
-        let found: BTreeSet<u64> = lines.iter().map(|line| number(line)).collect();
-        if (found.contains(&last) && expected.is_subset(&found)) || Instant::now() > deadline {
-            let twice = check(&lines, &expected, directives);
-            agent.stop();
-            return twice;
+        if lines.len() > count {
+            count = lines.len();
+            last_arrival = Instant::now();
         }
-        std::thread::sleep(Duration::from_millis(200));
+
+        let found: BTreeSet<u64> = lines.iter().map(|line| number(line)).collect();
+        if expected.is_subset(&found) || last_arrival.elapsed() > DEADLINE {
+            return lines;
+        }
+        // Each round reads the whole topic, and takes the processor from the agents.
+        std::thread::sleep(Duration::from_secs(1));
     }
 }
 

@@ -5,11 +5,13 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_harness::{Azurite, Minio, StoreFault, StoreProxy, eventually, http_get};
+use loggos_harness::{Azurite, Minio, STEADY, Server, StoreFault, StoreProxy, eventually, http_get};
+use loggos_tier::store::cloud::Bucket;
 use loggos_tier::store::{Store, StoreError, open};
 
 use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, Tiered};
 use super::restore::{ON_REQUEST, restored, take_exact_snapshot};
+use crate::support::scratch::Scratch;
 
 fn names(store: &dyn Store, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
     let mut found = Vec::new();
@@ -46,6 +48,56 @@ fn assert_rejects_corruption(store: &dyn Store, proxy: &StoreProxy) {
     proxy.set(StoreFault::None);
 }
 
+/// What `loggos load` needs of a bucket. The requests for a part have `part` in their URL.
+fn assert_swaps_and_repeats_a_corrupted_part(url: &str, proxy: &StoreProxy, part: &str) {
+    let bucket = Bucket::open(url).expect("a bucket");
+    let set = |expected, content: &'static str| {
+        bucket.compare_and_set("lake/m", expected, &content.into()).expect("a response")
+    };
+    assert!(matches!(bucket.get_versioned("lake/m"), Ok(None)));
+    let first = set(None, "first");
+    assert!(set(None, "rival").is_none());
+    assert!(set(first.clone(), "second").is_some());
+    assert!(set(first.clone(), "second").is_some(), "a retry finds its own write");
+    assert!(set(first, "stale").is_none());
+
+    let content = b"0123456789".repeat(900_000);
+    let mut file = tempfile::tempfile().expect("a file");
+    file.write_all(&content).expect("writable");
+    proxy.set_for(part, StoreFault::Corrupt);
+    std::thread::scope(|scope| {
+        scope.spawn(|| bucket.upload("lake/large", &file).expect("an upload"));
+        eventually("one of the two parts is repeated", || proxy.count("PUT", part) > 2);
+        proxy.set(StoreFault::None);
+    });
+    assert!(bucket.store().get("lake/large", None).expect("an object") == content, "the object differs");
+}
+
+#[test]
+fn load_takes_the_urls_of_the_tier() {
+    let Some(minio) = Minio::start() else { return };
+    let proxy = StoreProxy::start(minio.address());
+    assert_swaps_and_repeats_a_corrupted_part(&proxy.url("a"), &proxy, "partNumber=");
+
+    let server = Server::start(&STEADY);
+    let dir = Scratch::new();
+    dir.ok(&format!("topic create t --bootstrap {}", server.bootstrap()));
+    dir.produce(&format!("t --bootstrap {}", server.bootstrap()), "a\nb\n");
+    let other = StoreProxy::start(minio.address());
+    let endpoint = format!("http://{}", other.address());
+    let variables =
+        [("AWS_ENDPOINT", &*endpoint), ("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s")];
+    let load = |url: String| {
+        dir.start_with_variables(&format!("load t --to {url} --bootstrap {}", server.bootstrap()), &variables)
+    };
+
+    load(proxy.url("b")).ends(0, &["2 records"]);
+    load(proxy.url("b") + "&endpiont=x").ends(2, &["option 4 of its query is unknown"]);
+    proxy.set(StoreFault::IgnoreCondition);
+    load(proxy.url("c")).ends(1, &["lacks conditional writes"]);
+    assert_eq!(other.count("", ""), 0);
+}
+
 #[test]
 fn azure_checks_uploads_repeats_deletions_and_restores_a_cluster() {
     let Some(azurite) = Azurite::start() else { return };
@@ -54,6 +106,7 @@ fn azure_checks_uploads_repeats_deletions_and_restores_a_cluster() {
     let store = open(&url).expect("a store");
     assert_rejects_corruption(&*store, &proxy);
     assert_eq!(store.delete(&["parts/absent".to_owned()]), Ok(()));
+    assert_swaps_and_repeats_a_corrupted_part(&url, &proxy, "blockid=");
 
     let old = Tiered::start(1, Some(&url), &ON_REQUEST);
     old.create("events", "");

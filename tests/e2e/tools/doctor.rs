@@ -4,7 +4,8 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use loggos_harness::wire::Client;
-use loggos_harness::{Server, binary, free_port, loggos_ok};
+use loggos_harness::{Server, binary, free_port, loggos, loggos_ok};
+use loggos_protocol::facts::Series;
 
 use crate::support::doctor::failed_checks;
 use crate::support::scratch::Scratch;
@@ -123,4 +124,44 @@ fn bash_completes_commands_topics_and_groups() {
             .env("LOGGOS_BOOTSTRAP", server.bootstrap());
         assert_eq!(String::from_utf8_lossy(&bash.output().expect("bash runs").stdout).trim(), expected);
     }
+}
+
+/// Gives a server an hour of history in which `topic` got a terabyte a second.
+fn plant_traffic(server: &Server, topic: &str) {
+    const STEP_MS: i64 = 300_000;
+    const FILE_MS: i64 = 48 * 3_600_000;
+
+    let now = loggos_registry::clock::now().raw();
+    let mut lines = String::new();
+    for step in (2..14).rev() {
+        lines += &format!("\n{}", now - step * STEP_MS);
+        for series in [Series::BytesIn(None), Series::BytesIn(Some(topic.into()))] {
+            lines += &format!("\t{}=1000000000000", serde_json::json!(series));
+        }
+        lines += "\t.";
+    }
+
+    let directory = server.data_dir().join("history");
+    std::fs::create_dir_all(&directory).expect("a directory");
+    std::fs::write(directory.join(format!("coarse-{}.tsv", now / FILE_MS)), lines).expect("a file");
+}
+
+#[test]
+fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
+    // The server takes no sample of its own meanwhile.
+    let server = Server::start(&["--set", "loggos.facts.interval.ms=2000000000"]);
+    let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", server.bootstrap()));
+    scratch.ok(&format!("topic create clicks {at}"));
+    scratch.produce(&format!("clicks {at}"), "click\n");
+    plant_traffic(&server, "clicks");
+
+    let says =
+        || String::from_utf8(loggos(&["doctor", "--bootstrap", &server.bootstrap()]).stdout).expect("text");
+    let before = says();
+    assert!(before.contains("it will be full in") && before.contains("clicks by"), "{before}");
+    assert!(!before.contains("lack replicas"), "a lone server misses no broker: {before}");
+
+    scratch
+        .ok(&format!("topic alter clicks --config retention.bytes=1000 --config segment.bytes=1048576 {at}"));
+    loggos_harness::eventually("the topic levels off", || !says().contains("it will be full in"));
 }

@@ -4,9 +4,12 @@
 //! that needs more than `loggos`, `echo` and `seq`, or has an address or path, must be named in [`step`].
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
 
 use loggos_harness::{ANY_PORT, Addresses, DEADLINE, Process, STEADY, Server, binary, combined, root, until};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support::scratch::Scratch;
 
@@ -131,8 +134,19 @@ impl Terminal {
     }
 
     fn run(&self, line: &str) -> String {
-        let arguments = [&DEADLINE.as_secs().to_string(), "bash", "-o", "pipefail", "-c", line];
-        let output = self.command("timeout").args(arguments).output().expect("a shell");
+        let mut shell = self.command("bash");
+        shell.args(["-o", "pipefail", "-c", line]).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let shell = shell.process_group(0).spawn().expect("a shell");
+        let group = Pid::from_child(&shell);
+
+        let (sender, ended) = mpsc::channel();
+        std::thread::spawn(move || sender.send(shell.wait_with_output()));
+        let Ok(output) = ended.recv_timeout(DEADLINE) else {
+            let _ = kill_process_group(group, Signal::KILL);
+            panic!("{line}: it didn't end within {DEADLINE:?}");
+        };
+
+        let output = output.expect("its output");
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).expect("text")
     }

@@ -1,5 +1,8 @@
 //! The command line, the HTTP port, and Kafka's own tools.
 
+mod administration;
+mod apply;
+mod balance;
 mod command_line;
 mod config_files;
 mod doctor;

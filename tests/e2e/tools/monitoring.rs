@@ -112,8 +112,16 @@ fn invalid_pushes_get_kafkas_codes_and_unsafe_clients_get_no_telemetry_apis() {
             .with_metrics(payload.into());
         assert_eq!(ErrorCode::new(client.call(0, &push).error_code), expected);
     }
-    let old = ApiVersionsRequest::default()
-        .with_client_software_name(text("librdkafka"))
-        .with_client_software_version(text("2.5.0"));
-    assert!(client.call(3, &old).api_keys.iter().all(|api| api.api_key != ApiKey::PushTelemetry as i16));
+
+    let is_offered = |software, version| {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(text(software))
+            .with_client_software_version(text(version));
+        let response = Client::connect(&server).call(3, &request);
+        response.api_keys.iter().any(|api| api.api_key == ApiKey::PushTelemetry as i16)
+    };
+    assert!(!is_offered("apache-kafka-java", "3.7.1"));
+    assert_eq!(subscribe(&mut client, &[("metrics", "org.")]), ErrorCode::NONE);
+    eventually("a subscription reaches untested clients", || is_offered("apache-kafka-java", "3.7.1"));
+    assert!(!is_offered("librdkafka", "2.5.0"));
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tempfile::TempDir;
 
 use crate::binary::{ANY_PORT, binary, wrap};
@@ -141,6 +141,11 @@ impl Server {
         self.extra.clone()
     }
 
+    /// Replaces its extra flags, from its next start on.
+    pub fn set_arguments(&mut self, extra: Vec<String>) {
+        self.extra = extra;
+    }
+
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         self.process.take().expect("a running server").kill();
@@ -154,13 +159,11 @@ impl Server {
     /// Sends SIGSTOP, and waits until all threads have stopped, which takes time on a busy machine.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
-        let tasks = format!("/proc/{}/task", self.process.as_ref().expect("a running server").id());
-        let is_stopped = |task: fs::DirEntry| {
-            let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-            // The state follows the name, which is in parentheses.
-            stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['T', 't', 'Z', 'X']))
-        };
-        eventually("it is paused", || fs::read_dir(&tasks).expect("its threads").flatten().all(is_stopped));
+        let child = Pid::from_child(self.process.as_ref().expect("a running server"));
+        // `NOWAIT` leaves an exit status to the process's owner.
+        let options =
+            WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        eventually("it is paused", || waitid(WaitId::Pid(child), options).expect("our own child").is_some());
     }
 
     /// Sends SIGCONT.

@@ -60,21 +60,27 @@ function flaws() {
   return found;
 }
 
+// Checks the page as it is now, wide and narrow, light and dark.
+async function look(page, name) {
+  for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
+    await page.emulateMedia({ colorScheme });
+    await page.setViewportSize({ width, height: 900 });
+    const dir = process.env.LOGGOS_SCREENSHOTS;
+    if (dir) await page.screenshot({ path: `${dir}/${colorScheme}-${name.slice(0, 30).replace(/\W/g, "-")}.png` });
+    faults.push(...(await page.evaluate(flaws)).map((flaw) => `${name}, ${colorScheme}: ${flaw}`));
+  }
+}
+
 async function everyPage(page) {
   const broker = `brokers/${(await api("brokers")).brokers[0].broker}`;
   const paths = ["now", "topics", "topics/orders", `topics/${"x".repeat(249)}`, "topics/orders/records", "topics/orders/configs",
     "topics/cities/records?columns=city,zip", "topics/pay/records", "topics/pay/records/0/2",
     "topics/typed/records", "topics/typed/records/0/1", "schemas", "schemas/subject?name=typed-value",
+    "topics/avro/records/0/1", "topics/nested/records/0/0", "groups/workers",
     "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients", "users"];
   for (const path of paths) {
     assert.equal((await page.goto(`${base}ui/${path}`)).status(), 200, path);
-    for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
-      await page.emulateMedia({ colorScheme });
-      await page.setViewportSize({ width, height: 900 });
-      const dir = process.env.LOGGOS_SCREENSHOTS;
-      if (dir) await page.screenshot({ path: `${dir}/${colorScheme}-${path.slice(0, 30).replace(/\W/g, "-")}.png` });
-      faults.push(...(await page.evaluate(flaws)).map((flaw) => `${path}, ${colorScheme}: ${flaw}`));
-    }
+    await look(page, path);
   }
 }
 
@@ -131,6 +137,89 @@ async function withoutScripts(page) {
   assert.equal((await api("groups?q=audit")).total, 0);
 }
 
+async function sendWithSchema(page) {
+  const field = (name) => page.locator(`form[action$=records][method=post] [name=${name}]`);
+  const preview = () => page.getByRole("button", { name: "Preview" }).click();
+  const newest = async (topic) => (await api(`topics/${topic}/records`)).records[0];
+
+  // The topic's subjects are chosen. A value that doesn't fit stays in the form.
+  await page.goto(`${base}ui/topics/avro/records`);
+  await page.locator("summary", { hasText: "Send a record" }).click();
+  assert.deepEqual([await field("key_subject").inputValue(), await field("value_subject").inputValue()], ["avro-key", "avro-value"]);
+  const unfit = '\n{"id": "</textarea>",\n "note": "<b>"}';
+  await field("key").fill('"k2"');
+  await field("value").fill(unfit);
+  await field("headers").fill("trace: 1");
+  await look(page, "send");
+  await preview();
+  await page.getByRole("alert").getByText("$.id").waitFor();
+  assert.equal(await field("value").inputValue(), unfit);
+  assert.equal((await newest("avro")).offset, 0);
+  await field("value").fill('{"id": 9007199254740995, "note": "<b>"}');
+  await preview();
+  await confirm(page);
+  const sent = await newest("avro");
+  assert.deepEqual([sent.key_decoded, sent.value_decoded, sent.headers.length], ['"k2"', '{"id":9007199254740995,"note":"<b>"}', 1]);
+
+  // Another subject brings its messages.
+  await page.locator("summary", { hasText: "Send a record" }).click();
+  await field("to").fill("protobuf");
+  await field("value_subject").selectOption("protobuf-value");
+  await field("value").fill('{"id": 5}');
+  await preview();
+  await page.getByRole("alert").getByText("choose a message").waitFor();
+  assert.deepEqual(await field("value_message").locator("option").allInnerTexts(), ["shop.Refund", "shop.Cart", "shop.Cart.Order"]);
+  await look(page, "refused");
+  await field("value_message").selectOption("shop.Cart.Order");
+  await preview();
+  await page.getByText("message shop.Cart.Order in version 1 of protobuf-value").waitFor();
+  await confirm(page);
+
+  // A decoded record is edited as JSON, and keeps its subject and its message.
+  await page.goto(`${base}ui/topics/protobuf/records/0/1`);
+  await page.locator("summary", { hasText: "Edit and send" }).click();
+  await look(page, "edit");
+  await field("value").fill((await field("value").inputValue()).replace("5", "6"));
+  await preview();
+  await confirm(page);
+  const edited = await newest("protobuf");
+  assert.deepEqual([edited.key, edited.value_decoded], [null, '{"id":6,"note":""}']);
+
+  // Chromium logs the status of the two refusals as errors.
+  const isRefusal = (fault) => /topics\/avro\/records: .* status of 400/.test(fault);
+  assert.equal(faults.filter(isRefusal).length, 2);
+  faults.splice(0, faults.length, ...faults.filter((fault) => !isRefusal(fault)));
+}
+
+async function foldJson(page) {
+  const deep = `${"[".repeat(5000)}${"]".repeat(5000)}`;
+  const items = JSON.stringify(Array.from({ length: 30000 }, (_, index) => index));
+  await api("topics", { name: "nested" });
+  await api("topics/nested/records", { value: `{"z": ${HOSTILE}, "a": [1.10, true, null, {}], "deep": ${deep}}` });
+  await api("topics/nested/records", { value: `{"items": ${items}}` });
+
+  await page.goto(`${base}ui/topics/nested/records/0/0`);
+  const json = page.locator(".json");
+  assert.match(await json.innerText(), /"z": \{\n"amount": 12345678901234567890,\n.*<script>[^]*"a": \[\n1\.10,/);
+  const colour = (name) => json.locator(name).first().evaluate((element) => getComputedStyle(element).color);
+  assert.equal(new Set(await Promise.all([".key", ".string", ".number", ".word"].map(colour))).size, 4);
+
+  await page.locator("summary", { hasText: /^JSON$/ }).focus();
+  await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await json.getByText("12345678901234567890").waitFor({ state: "hidden" });
+  await look(page, "folded");
+  await page.keyboard.press("Space");
+  await json.getByText("12345678901234567890").waitFor();
+
+  await page.goto(`${base}ui/topics/nested/records`);
+  for (const row of await page.locator(".record summary").all()) await row.click();
+  await json.first().locator("summary").click();
+  await json.getByText("… 29,882 more").waitFor();
+  await json.first().locator("summary").click();
+  await look(page, "unfolded");
+}
+
 async function keyboard(page) {
   const type = async (keys, url) => {
     await page.keyboard.type(keys);
@@ -175,7 +264,7 @@ proxy.listen(0, "127.0.0.1", async () => {
   browser = await chromium.launch({ executablePath: execSync("which chromium").toString().trim(), args: ["--disable-gpu"] });
   try {
     await inPage({ javaScriptEnabled: false }, withoutScripts);
-    for (const test of [everyPage, keyboard, liveParts]) await inPage({}, test);
+    for (const test of [sendWithSchema, foldJson, everyPage, keyboard, liveParts]) await inPage({}, test);
     await inPage({ timezoneId: "Asia/Kolkata" }, localTime);
     const assets = ["console.css", "console.js", "icon.svg"].map(async (name) => (await fetch(`${base}ui/${name}`)).text());
     assert(Buffer.byteLength((await Promise.all(assets)).join("")) < 30 * 1024);

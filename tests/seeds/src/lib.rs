@@ -2,10 +2,21 @@
 
 #![expect(clippy::print_stderr, reason = "a failed test shows how to replay it")]
 
+pub mod kept;
+pub mod soak;
+
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+
+pub use soak::reached;
+
+/// The seeds that a soak draws from. A simulation may give lower seeds a fixed meaning, so that pinned ones
+/// keep their course when these get a new fault or config.
+pub const FRESH_SEEDS: Range<u64> = 1_000_000_000_000..9_000_000_000_000;
+/// The one seed that a simulation replays.
+pub const REPLAY_VARIABLE: &str = "LOGGOS_SEED";
 
 /// The seeds of one simulation.
 #[derive(Clone, Debug)]
@@ -17,6 +28,11 @@ pub struct Seeds {
 }
 
 impl Seeds {
+    /// The first `count` seeds, unless `LOGGOS_SEED` or `LOGGOS_SEEDS` chooses others.
+    pub fn first(count: u64) -> Self {
+        Self::from_env(REPLAY_VARIABLE, "LOGGOS_SEEDS", count)
+    }
+
     /// The one seed in `replay_variable`; or the count or range `A..B` in `count_variable`; or the first
     /// `default_count` seeds.
     pub fn from_env(replay_variable: &'static str, count_variable: &str, default_count: u64) -> Self {
@@ -52,11 +68,15 @@ impl Seeds {
         !self.is_replay && self.range.start == 0 && self.range.end >= self.default_count
     }
 
-    /// Simulates each seed, and then fails if any has panicked.
+    /// Simulates each seed and the test's [`kept`] ones, and then fails if any has panicked. In a [`soak`] it
+    /// simulates the runner's seeds instead, and doesn't return.
     #[track_caller]
     pub fn run<T>(&self, seeds: impl IntoIterator<Item = u64>, mut simulate: impl FnMut(u64) -> T) -> Vec<T> {
+        soak::take_turn_if_asked(&mut |seed| drop(simulate(seed)));
+
+        let kept = if self.is_replay { Vec::new() } else { kept::of_current_test() };
         let (mut results, mut failed) = (Vec::new(), Vec::new());
-        for seed in seeds {
+        for seed in seeds.into_iter().chain(kept) {
             match catch_unwind(AssertUnwindSafe(|| simulate(seed))) {
                 Ok(result) => results.push(result),
                 Err(_) => {

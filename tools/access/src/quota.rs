@@ -7,22 +7,11 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
 use loggos_protocol::quota::{CLIENT_ID, ClientEntity, DEFAULT, IP, QuotaType, USER};
 use loggos_runtime::options::Bootstrap;
-use loggos_runtime::terminal;
+use loggos_runtime::{size, terminal};
 use serde_json::{Map, Value, json};
 
 use crate::json::{self, Shown};
 use crate::{Failure, table};
-
-/// Units of bytes, the largest first.
-const UNITS: [(&str, f64); 7] = [
-    ("GiB", 1_073_741_824.0),
-    ("GB", 1e9),
-    ("MiB", 1_048_576.0),
-    ("MB", 1e6),
-    ("KiB", 1024.0),
-    ("KB", 1e3),
-    ("B", 1.0),
-];
 
 /// The subcommands of `loggos quota`.
 #[derive(Subcommand)]
@@ -103,19 +92,21 @@ fn number(text: &str) -> Result<Limit, String> {
 }
 
 fn byte_rate(text: &str) -> Result<Limit, String> {
-    let text = text.trim_end_matches("/s").to_lowercase();
-    let with_unit =
-        UNITS.iter().find_map(|(unit, factor)| Some((text.strip_suffix(&unit.to_lowercase())?, *factor)));
-    let (digits, factor) = with_unit.unwrap_or((&text, 1.0));
-    let Limit(value) =
-        number(digits).map_err(|_| "it must be a rate above 0 such as 10MB/s or 512KiB/s, or none")?;
-    Ok(Limit(value.map(|value| (value * factor).round())))
+    const EXPECTED: &str = "it must be a rate above 0 such as 10MB/s or 512KiB/s, or none";
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Limit(None));
+    }
+
+    let (digits, unit) = size::split_unit(size::without_per_second(text)).map_err(|_| EXPECTED)?;
+    let Limit(value) = number(digits).map_err(|_| EXPECTED)?;
+    Ok(Limit(value.map(|value| (value * unit as f64).round())))
 }
 
 fn shown(key: &str, value: f64) -> String {
-    match (QuotaType::from_key(key), UNITS.iter().find(|(_, factor)| value % factor == 0.0)) {
-        (Some(QuotaType::Produce | QuotaType::Fetch), Some((unit, factor))) => {
-            format!("{}{unit}/s", value / factor)
+    let unit = size::UNITS.iter().find(|(_, bytes)| value % *bytes as f64 == 0.0);
+    match (QuotaType::from_key(key), unit) {
+        (Some(QuotaType::Produce | QuotaType::Fetch), Some((unit, bytes))) => {
+            format!("{}{unit}/s", value / *bytes as f64)
         }
         _ => value.to_string(),
     }

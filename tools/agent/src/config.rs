@@ -28,6 +28,8 @@ pub enum ConfigError {
          [[journal]] or [metrics]"
     )]
     NoInput,
+    #[error("the input {0} works only on Linux; remove it from the config file")]
+    NeedsLinux(&'static str),
     #[error("expected a regular expression: {}", regex_error(.0))]
     Regex(#[source] regex::Error),
     #[error("'{0}' is not a shell pattern: {1}")]
@@ -318,6 +320,16 @@ impl Config {
         if no_input {
             return Err(ConfigError::NoInput);
         }
+
+        if !loggos_platform::IS_LINUX {
+            if !self.journal.is_empty() {
+                return Err(ConfigError::NeedsLinux("[[journal]]"));
+            }
+            if self.metrics.is_some() {
+                return Err(ConfigError::NeedsLinux("[metrics]"));
+            }
+        }
+
         self.check_values().map_err(|(_, error)| error)
     }
 
@@ -422,10 +434,24 @@ mod tests {
         let text = "topic = 'app'\n[[files]]\npaths = ['/var/log/*.log']\nmultiline = '^\\d'\n\
                     [spool]\nwhen-full = 'drop-oldest'\n[[syslog]]\nlisten = 'udp:127.0.0.1:5514'\n[metrics]\n";
         let config: Config = toml::from_str(text).expect("a configuration");
-        config.validate().expect("valid");
+        config.check_values().expect("valid");
         assert_eq!(config.spool.when_full, WhenFull::DropOldest);
         assert_eq!(config.metrics.expect("there").interval_ms, 10_000);
         assert!(toml::from_str::<Config>("topik = 'x'").is_err());
         assert!(Config::default().validate().is_err(), "no input");
+    }
+
+    #[test]
+    fn the_journal_and_host_metrics_are_refused_without_linux() {
+        for input in ["[[journal]]", "[metrics]"] {
+            let config: Config = toml::from_str(input).expect("a configuration");
+            match config.validate() {
+                Ok(()) => assert!(loggos_platform::machine::statistics().is_some()),
+                Err(error) => {
+                    assert!(matches!(error, ConfigError::NeedsLinux(name) if name == input), "{error}");
+                    assert!(loggos_platform::machine::statistics().is_none());
+                }
+            }
+        }
     }
 }

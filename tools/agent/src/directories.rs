@@ -3,7 +3,6 @@
 //! through `mmap`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::MaybeUninit;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use loggos_platform::watch::{self, Change, Event, Watch};
 
 use crate::file_identity::FileId;
 use crate::pattern::{join, split};
@@ -20,19 +19,13 @@ use crate::pattern::{join, split};
 const TIME_GRANULARITY: Duration = Duration::from_secs(2);
 /// Without inotify, a directory up to this size is listed anew for each search; a larger one once per poll.
 const SMALL_DIRECTORY: usize = 256;
-const EVENT_BUFFER: usize = 16 * 1024;
-/// Events read at a time: the default length of the kernel's queue.
-const EVENT_LIMIT: usize = 16_384;
-/// File systems on which inotify sees every write: ext2 to ext4, XFS, btrfs, tmpfs, overlayfs, ZFS, F2FS.
-const LOCAL_FILE_SYSTEMS: [u32; 7] =
-    [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xf2f5_2010];
 
 struct Directory {
     id: FileId,
     /// Its change time at the last listing, and when that was first seen.
     ctime: ((i64, i64), Instant),
     listed: Instant,
-    watch: Option<i32>,
+    watch: Option<Watch>,
     /// inotify reports its changes.
     is_watched: bool,
     /// The full paths of its entries.
@@ -41,10 +34,10 @@ struct Directory {
 
 /// The directories that patterns, links and rotation lead to.
 pub struct Directories {
-    inotify: Option<OwnedFd>,
+    inotify: io::Result<OwnedFd>,
     listings: BTreeMap<Arc<str>, Directory>,
     /// Links can give one directory several paths.
-    watches: BTreeMap<i32, Vec<Arc<str>>>,
+    watches: BTreeMap<Watch, Vec<Arc<str>>>,
     changed: BTreeSet<Arc<str>>,
     /// The directory and path at which the sweeps of unwatched and of watched directories have stopped.
     sweeps: [Option<(Arc<str>, Arc<str>)>; 2],
@@ -55,7 +48,7 @@ pub struct Directories {
 impl Directories {
     pub fn new() -> Self {
         Self {
-            inotify: inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok(),
+            inotify: watch::open(),
             listings: BTreeMap::new(),
             watches: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -160,8 +153,7 @@ impl Directories {
             None => {
                 self.remove(path);
                 let watch = self.watch(path);
-                let is_local = rustix::fs::statfs(or_dot(path))
-                    .is_ok_and(|fs| LOCAL_FILE_SYSTEMS.contains(&(fs.f_type as u32)));
+                let is_local = watch::sees_every_write(or_dot(path).as_ref());
                 let (is_watched, paths) = (watch.is_some() && is_local, BTreeSet::new());
                 self.listings.insert(
                     path.into(),
@@ -185,25 +177,24 @@ impl Directories {
         Ok(())
     }
 
-    fn watch(&mut self, path: &str) -> Option<i32> {
-        let flags = WatchFlags::CREATE
-            | WatchFlags::DELETE
-            | WatchFlags::MOVE
-            | WatchFlags::MODIFY
-            | WatchFlags::ATTRIB;
-        match self.inotify.as_ref().map(|inotify| inotify::add_watch(inotify, or_dot(path), flags)) {
-            Some(Ok(watch)) => {
-                self.watches.entry(watch).or_default().push(path.into());
-                return Some(watch);
-            }
-            None | Some(Err(rustix::io::Errno::NOSPC)) if !self.has_warned => {
-                self.has_warned = true;
-                tracing::warn!(
-                    path,
-                    "a limit under fs.inotify is reached; further directories are polled instead"
-                );
-            }
-            _ => {}
+    fn watch(&mut self, path: &str) -> Option<Watch> {
+        let is_at_limit = match &self.inotify {
+            Ok(inotify) => match watch::add(inotify, or_dot(path).as_ref()) {
+                Ok(watch) => {
+                    self.watches.entry(watch).or_default().push(path.into());
+                    return Some(watch);
+                }
+                Err(error) => error.kind() == io::ErrorKind::StorageFull,
+            },
+            Err(error) => error.kind() != io::ErrorKind::Unsupported,
+        };
+
+        if is_at_limit && !self.has_warned {
+            self.has_warned = true;
+            tracing::warn!(
+                path,
+                "a limit under fs.inotify is reached; further directories are polled instead"
+            );
         }
         None
     }
@@ -211,45 +202,41 @@ impl Directories {
     fn remove(&mut self, path: &str) {
         let Some(directory) = self.listings.remove(path) else { return };
         self.changed.extend(directory.paths);
-        let (Some(watch), Some(inotify)) = (directory.watch, &self.inotify) else { return };
+        let (Some(watch), Ok(inotify)) = (directory.watch, &self.inotify) else { return };
         let Some(paths) = self.watches.get_mut(&watch) else { return };
         paths.retain(|other| **other != *path);
         if paths.is_empty() {
             self.watches.remove(&watch);
-            // The kernel has already removed the watch of a deleted directory.
-            let _ = inotify::remove_watch(inotify, watch);
+            watch::remove(inotify, watch);
         }
     }
 
     fn read_events(&mut self) {
-        let Some(inotify) = &self.inotify else { return };
-        let mut buffer = [MaybeUninit::uninit(); EVENT_BUFFER];
-        let mut reader = inotify::Reader::new(inotify, &mut buffer);
-        let (mut count, mut outdated) = (0, Vec::new());
-        while (count <= EVENT_LIMIT || !reader.is_buffer_empty())
-            && let Ok(event) = reader.next()
-        {
-            count += 1;
-            if event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
-                outdated.extend(self.listings.keys().cloned());
+        let Ok(inotify) = &self.inotify else { return };
+        let mut outdated = Vec::new();
+        watch::read(inotify, &mut |event| match event {
+            Event::Overflow => outdated.extend(self.listings.keys().cloned()),
+            Event::Directory(watch) => {
+                outdated.extend(self.watches.get(&watch).into_iter().flatten().cloned())
             }
-            for path in self.watches.get(&event.wd()).into_iter().flatten() {
-                // An event without a name is about the directory itself: it was deleted, or its permissions
-                // changed.
-                let (Some(name), Some(directory)) = (event.file_name(), self.listings.get_mut(path)) else {
-                    outdated.push(Arc::clone(path));
-                    continue;
-                };
-                let entry = join(path, &name.to_string_lossy());
-                let entry = directory.paths.get(&*entry).cloned().unwrap_or_else(|| entry.into());
-                if event.events().intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
-                    directory.paths.insert(Arc::clone(&entry));
-                } else if event.events().intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM) {
-                    directory.paths.remove(&entry);
+            Event::Entry(watch, name, change) => {
+                for path in self.watches.get(&watch).into_iter().flatten() {
+                    let Some(directory) = self.listings.get_mut(path) else {
+                        outdated.push(Arc::clone(path));
+                        continue;
+                    };
+                    let entry = join(path, &name.to_string_lossy());
+                    let entry = directory.paths.get(&*entry).cloned().unwrap_or_else(|| entry.into());
+                    if change == Change::Added {
+                        directory.paths.insert(Arc::clone(&entry));
+                    } else if change == Change::Removed {
+                        directory.paths.remove(&entry);
+                    }
+                    self.changed.insert(entry);
                 }
-                self.changed.insert(entry);
             }
-        }
+        });
+
         for path in outdated {
             self.remove(&path);
             // A directory that can't be listed any more is reported when `files` adds it again.

@@ -7,8 +7,8 @@ use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::Arc;
 
+use loggos_platform::process::{descriptor_limit, raise_descriptor_limit};
 use rustix::io::Errno;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::directories::{Directories, file_id, nanoseconds, or_dot};
 use crate::file_identity::{Disk, FileId, FileStat};
@@ -40,11 +40,10 @@ struct Open {
 /// Raises the limit of descriptors as far as allowed. Returns how many files may be open; sockets need the
 /// rest.
 pub fn descriptor_budget() -> usize {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+    if let Err(error) = raise_descriptor_limit() {
         tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
     }
-    getrlimit(Resource::Nofile).current.map_or(OPEN_LIMIT, |limit| (limit / 2).clamp(1, OPEN_LIMIT)) as usize
+    descriptor_limit().map_or(OPEN_LIMIT, |limit| (limit / 2).clamp(1, OPEN_LIMIT)) as usize
 }
 
 impl FileSystem {

@@ -1,28 +1,22 @@
 //! Host metrics from `/proc`: CPU, memory, load, network and disks. One JSON record per interval; counters
 //! are the kernel's own, since boot.
 
-use std::fs;
-
+use loggos_platform::machine::Statistics;
 use serde_json::{Map, Value, json};
 
 /// Bytes of a sector as the kernel counts disks.
 const SECTOR: u64 = 512;
 
 /// One record's text.
-pub fn sample() -> String {
+pub fn sample(statistics: &Statistics) -> String {
     json!({
-        "cpu": cpu(&read("/proc/stat")),
-        "load": load(&read("/proc/loadavg")),
-        "memory": memory(&read("/proc/meminfo")),
-        "network": network(&read("/proc/net/dev")),
-        "disk": disks(&read("/proc/diskstats")),
+        "cpu": cpu(&statistics.stat),
+        "load": load(&statistics.loadavg),
+        "memory": memory(&statistics.meminfo),
+        "network": network(&statistics.net_dev),
+        "disk": disks(&statistics.diskstats),
     })
     .to_string()
-}
-
-fn read(path: &str) -> String {
-    // Outside Linux, and in some containers, a file is missing; the others are still useful.
-    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Hundredths of a second that all processors together have spent.

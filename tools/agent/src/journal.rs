@@ -1,5 +1,8 @@
 //! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. Whenever
 //! the program ends, it is started again after the last cursor.
+//!
+//! Recent versions of `journalctl --follow` show only the current boot, and skip its first entry after a
+//! cursor of an earlier boot. So each round first reads to the end without `--follow`.
 
 use std::io;
 use std::process::Stdio;
@@ -32,6 +35,18 @@ const STDERR_LIMIT: usize = 1_024;
 /// How long its stderr must be quiet before it is reported. A failure ends the program sooner, and is
 /// reported as such.
 const STDERR_QUIET: Duration = Duration::from_millis(500);
+/// The end of the error with which some versions of `journalctl` refuse `--follow --merge`.
+const MERGE_REFUSED: &str = "with --merge is not supported";
+
+/// How one run of `journalctl` reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// To the end, as the agent's only run.
+    Once,
+    /// To the end, before following.
+    CatchUp,
+    Follow,
+}
 
 /// One `[[journal]]`.
 #[derive(Debug)]
@@ -52,7 +67,7 @@ impl Follower {
     /// Follows from after `cursor`; with `once`, to the end.
     pub async fn run(self, mut cursor: Option<String>, once: bool) {
         loop {
-            if let Err(error) = self.read(&mut cursor, once).await {
+            if let Err(error) = self.round(&mut cursor, once).await {
                 let next = if once { "" } else { "; it will be started again" };
                 self.status.faults.report(&self.input, format!("journalctl failed: {error}{next}"));
             }
@@ -63,11 +78,34 @@ impl Follower {
         }
     }
 
-    fn command(&self, cursor: Option<&str>, once: bool) -> Command {
+    /// Reads to the end, and then follows if that skips nothing. Otherwise the next round polls.
+    async fn round(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
+        if once {
+            return self.read(cursor, Mode::Once).await;
+        }
+        self.read(cursor, Mode::CatchUp).await?;
+
+        if self.has_path() || cursor.as_deref().is_none_or(is_of_this_boot) {
+            self.read(cursor, Mode::Follow).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the journal is given by its files, and so may be another machine's.
+    fn has_path(&self) -> bool {
+        !self.options.files.is_empty() || self.options.directory.is_some()
+    }
+
+    fn command(&self, cursor: Option<&str>, mode: Mode) -> Command {
         let mut command = Command::new("journalctl");
         command.args(["--output=json", "--all", "--quiet", "--no-pager"]).env("SYSTEMD_COLORS", "0");
-        if !once {
+        if mode == Mode::Follow {
             command.args(["--follow", "--no-tail"]);
+            // Another machine can boot while we follow. `--merge` shows all boots, but without a path it
+            // would also add the journals that this machine has received from others.
+            if self.has_path() {
+                command.arg("--merge");
+            }
         }
         for file in &self.options.files {
             command.arg(format!("--file={}", file.display()));
@@ -83,8 +121,8 @@ impl Follower {
     }
 
     /// Runs `journalctl` until it ends or the sender stops.
-    async fn read(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
-        let mut child = self.command(cursor.as_deref(), once).spawn()?;
+    async fn read(&self, cursor: &mut Option<String>, mode: Mode) -> io::Result<()> {
+        let mut child = self.command(cursor.as_deref(), mode).spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
         let message = tokio::select! {
             outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
@@ -96,7 +134,11 @@ impl Follower {
             self.report_if_empty(cursor.as_deref());
             return Ok(());
         }
-        if message.contains("seek to cursor: Invalid argument") && !once {
+        if message.contains(MERGE_REFUSED) {
+            // Each round still catches up.
+            return Ok(());
+        }
+        if message.contains("seek to cursor: Invalid argument") && mode != Mode::Once {
             tracing::warn!(input = %self.input, "the saved cursor is invalid; the journal is read from its start");
             *cursor = None;
         }
@@ -198,4 +240,10 @@ impl Follower {
             items.push(stamp.item(frame.text, sequence, time, headers, origin));
         }
     }
+}
+
+/// Whether a cursor, such as `s=…;i=…;b=BOOT;…`, names an entry of the running kernel.
+fn is_of_this_boot(cursor: &str) -> bool {
+    loggos_platform::machine::boot_id()
+        .is_some_and(|id| cursor.contains(&format!("b={}", id.replace('-', ""))))
 }

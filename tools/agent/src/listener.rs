@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::PathBuf;
 
@@ -70,7 +71,7 @@ pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, Lis
     let bound = match transport {
         Transport::Tcp => TcpListener::bind(address).await.map(Socket::Tcp),
         Transport::Udp => UdpSocket::bind(address).await.and_then(|socket| {
-            socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER)?;
+            loggos_platform::socket::request_receive_buffer(socket.as_fd(), UDP_BUFFER)?;
             Ok(Socket::Udp(socket))
         }),
         Transport::Unix => bind_path(address, mode, UnixListener::bind).map(Socket::Unix),

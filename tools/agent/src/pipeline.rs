@@ -167,9 +167,15 @@ async fn ship_metrics(outlet: Outlet, interval: Duration, once: bool) {
     let mut number = 0;
     loop {
         ticks.tick().await;
+        let statistics = loggos_platform::machine::statistics().expect("only Linux accepts this input");
         status::add(&outlet.status.records_read, 1);
-        let item =
-            outlet.stamp.item(host_metrics::sample().into(), number, options::now(), None, Origin::None);
+        let item = outlet.stamp.item(
+            host_metrics::sample(&statistics).into(),
+            number,
+            options::now(),
+            None,
+            Origin::None,
+        );
         number += 1;
         if outlet.batches.send(vec![item]).await.is_err() || once {
             return;

@@ -279,7 +279,7 @@ impl Sender {
             && !self.in_flight.has_failed()
             && !self.waiting.is_empty()
             && !self.once
-            && self.spooler.copy(&mut self.in_flight)?
+            && self.spooler.copy(self.in_flight.unspooled().collect())?
         {
             let waiting = self.waiting.drain(..).collect();
             self.waiting = self.spooler.append(waiting)?.into();

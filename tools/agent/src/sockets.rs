@@ -5,14 +5,13 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_runtime::options;
-use rustix::net::RecvFlags;
-use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncReadExt, Interest};
 use tokio::net::UnixDatagram;
 use tokio::sync::{Semaphore, mpsc};
@@ -122,7 +121,7 @@ pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
 
 /// Receives a datagram of any size: only the sender's buffer limits it.
 fn receive_whole(socket: &UnixDatagram, buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let peek = || Ok(rustix::net::recv(socket, &mut [0_u8; 0], RecvFlags::PEEK | RecvFlags::TRUNC)?.1);
+    let peek = || loggos_platform::socket::next_datagram_bytes(socket.as_fd());
     let size = socket.try_io(Interest::READABLE, peek)?;
     buffer.resize(size.max(buffer.len()), 0);
     socket.try_recv(buffer)
@@ -133,7 +132,7 @@ where
     S: AsyncRead + Unpin + Send + 'static,
     F: Future<Output = io::Result<(S, Option<SocketAddr>)>>,
 {
-    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let descriptors = loggos_platform::process::descriptor_limit().unwrap_or(u64::MAX);
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
     let (slots, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
     // The connections end with the listener, so that their senders notice a reload.

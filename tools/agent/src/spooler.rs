@@ -8,7 +8,6 @@ use std::sync::Arc;
 use loggos_client::Message;
 use rustix::io::Errno;
 
-use crate::in_flight::InFlight;
 use crate::item::{Item, ItemBatch, Origin};
 use crate::spool::{Cursor, Spool};
 use crate::status::{Status, add, set};
@@ -84,15 +83,11 @@ impl Spooler {
 
     /// The next record to be sent.
     pub fn next(&mut self) -> io::Result<Option<Item>> {
-        while let Some((from, to)) = self.copies.front().copied()
-            && self.spool.read() >= from
-        {
-            self.spool.skip_to(to);
-            self.copies.pop_front();
+        if let Some(item) = self.next_of_batch() {
+            return Ok(Some(item));
         }
-        if self.read.is_empty()
-            && let Some((topic, messages, after)) = self.spool.next()?
-        {
+
+        if let Some((topic, messages, after)) = self.spool.next()? {
             let items = messages.into_iter().map(|message| Item {
                 record: Some((topic.clone(), message)),
                 origin: Origin::None,
@@ -111,7 +106,22 @@ impl Spooler {
 
     /// The next record of the batch that was read last. The spool's position moves only with whole batches.
     pub fn next_of_batch(&mut self) -> Option<Item> {
-        self.read.pop_front()
+        self.read.pop_front().or_else(|| self.skip_copies())
+    }
+
+    /// Skips the copies of records in flight, if reading has reached them. Returns the position after them.
+    ///
+    /// The position may delete all that lies before it. That is safe only from here on: the originals of the
+    /// copies, and every earlier record of the spool, have been sent, and so are acknowledged before it.
+    fn skip_copies(&mut self) -> Option<Item> {
+        let (from, to) = self.copies.front().copied()?;
+        if self.spool.read() < from {
+            return None;
+        }
+
+        self.copies.pop_front();
+        self.spool.skip_to(to);
+        Some(Item { record: None, origin: Origin::Spool(to), in_spool: true })
     }
 
     /// Takes a record back that couldn't be sent.
@@ -148,18 +158,21 @@ impl Spooler {
 
     /// Copies the records in flight, so that a run after a crash finds them all in order. Returns whether all
     /// fit.
-    pub fn copy(&mut self, in_flight: &mut InFlight) -> io::Result<bool> {
-        let items: Vec<Item> = in_flight.unspooled().map(|item| item.clone()).collect();
-        if items.is_empty() {
+    pub fn copy(&mut self, in_flight: Vec<&mut Item>) -> io::Result<bool> {
+        if in_flight.is_empty() {
             return Ok(true);
         }
-        let (count, from) = (items.len(), self.spool.end());
-        let left = self.append(items)?.len();
-        let to = self.spool.end();
-        in_flight.unspooled().take(count - left).for_each(|item| item.in_spool = true);
-        if left < count {
-            self.copies.push_back((from, to));
-            in_flight.pass(Origin::Spool(to));
+
+        let from = self.spool.end();
+        let copies = in_flight.iter().map(|item| (**item).clone()).collect();
+        let left = self.append(copies)?.len();
+        let copied = in_flight.len() - left;
+
+        for item in in_flight.into_iter().take(copied) {
+            item.in_spool = true;
+        }
+        if copied > 0 {
+            self.copies.push_back((from, self.spool.end()));
         }
         Ok(left == 0)
     }
@@ -196,5 +209,41 @@ impl Spooler {
     /// Why an append has failed for lack of disk space since the last call.
     pub const fn take_disk_error(&mut self) -> Option<io::Error> {
         self.disk_error.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::TopicName;
+
+    use super::*;
+    use crate::config::WhenFull;
+
+    fn item(text: &'static str) -> Item {
+        let record = (TopicName::from("logs"), Message::of(text));
+        Item { record: Some(record), origin: Origin::None, in_spool: false }
+    }
+
+    #[test]
+    fn the_position_after_copies_follows_the_unsent_records_before_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let spool = Spool::open(directory.path(), 1 << 20, WhenFull::Block, Cursor::default()).unwrap();
+        let mut spooler = Spooler::new(spool, Arc::default());
+
+        spooler.take(vec![item("from a socket")]).unwrap();
+        let mut in_flight = item("from a file");
+        assert!(spooler.copy(vec![&mut in_flight]).unwrap());
+        assert!(in_flight.in_spool);
+
+        // The window is full, so the socket's record comes back.
+        let unsent = spooler.next().unwrap().unwrap();
+        spooler.put_back(unsent);
+        let (_, message) = spooler.next().unwrap().unwrap().record.unwrap();
+        assert_eq!(message.value.unwrap(), "from a socket");
+
+        let after_copies = spooler.next().unwrap().unwrap();
+        assert!(after_copies.record.is_none());
+        assert!(matches!(after_copies.origin, Origin::Spool(position) if position == spooler.spool.end()));
+        assert!(spooler.is_empty());
     }
 }

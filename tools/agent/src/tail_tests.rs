@@ -371,13 +371,10 @@ fn play(seed: u64) -> Option<String> {
 
 #[test]
 fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
-    let seeds = loggos_seeds::Seeds::from_env("LOGGOS_TAIL_SEED", "LOGGOS_TAIL_SEEDS", SEEDS);
-    let mut failures: Vec<String> = seeds.all().filter_map(play).collect();
-    failures.sort_by_key(String::len);
-    assert!(
-        failures.is_empty(),
-        "{} histories fail; shortest first:\n{}",
-        failures.len(),
-        failures.join("\n\n")
-    );
+    let seeds = loggos_seeds::Seeds::first(SEEDS);
+    seeds.run(seeds.all(), |seed| {
+        if let Some(failure) = play(seed) {
+            panic!("{failure}");
+        }
+    });
 }

@@ -7,11 +7,9 @@ use std::time::Duration;
 use loggos_client::admin::Admin;
 use loggos_client::{ClientError, Cluster, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
-use tokio::time::{Instant, sleep};
 
 /// How long a partition without a leader is waited for; an election takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub struct Ends {
@@ -21,11 +19,6 @@ pub struct Ends {
 }
 
 impl Ends {
-    /// The offset, or a question mark.
-    pub fn shown(&self, partition: &TopicPartition) -> String {
-        self.known.get(partition).map_or_else(|| "?".to_owned(), ToString::to_string)
-    }
-
     /// Fails with the first error if no offset was found.
     pub fn or_error(self) -> Result<Self, ClientError> {
         match self.unknown.values().next() {
@@ -61,37 +54,35 @@ pub async fn chosen_partitions(
     }
 }
 
-/// Resolves `spec` in each of `partitions`.
+/// Resolves `spec` in each of `partitions`. Starts and ends take one request per leader.
 pub async fn offsets(
     consumer: &SimpleConsumer,
     partitions: impl IntoIterator<Item = TopicPartition>,
     spec: OffsetSpec,
 ) -> Ends {
-    let each = partitions.into_iter().map(|partition| async move {
-        let found = tokio::select! {
-            found = consumer.offset(&partition, spec) => found,
-            () = stays_leaderless(consumer, &partition) => Err(ClientError::NoLeader { partition: partition.clone() }),
-        };
-        (partition, found)
-    });
+    let cluster = consumer.cluster();
+    let has_leader = |at: &TopicPartition| cluster.known().leader(&at.topic, at.partition).is_some();
     let mut ends = Ends::default();
-    for (partition, found) in futures::future::join_all(each).await {
-        match found {
-            Ok(offset) => drop(ends.known.insert(partition, offset)),
-            Err(error) => drop(ends.unknown.insert(partition, error)),
+    let mut pending = Vec::from_iter(partitions);
+    let mut timeout = LEADER_TIMEOUT;
+    let mut time_left = cluster.config().request_timeout;
+
+    // Each round gives up on the partitions without a leader, and gives slow leaders more time.
+    while !pending.is_empty() {
+        let results = consumer.offsets_of(std::mem::take(&mut pending), spec, timeout.min(time_left)).await;
+        time_left = time_left.saturating_sub(timeout);
+        timeout += LEADER_TIMEOUT;
+
+        for (partition, result) in results {
+            match result {
+                Ok(offset) => drop(ends.known.insert(partition, offset)),
+                Err(error) if error.retriable() && !has_leader(&partition) => {
+                    ends.unknown.insert(partition.clone(), ClientError::NoLeader { partition });
+                }
+                Err(error) if error.retriable() && !time_left.is_zero() => pending.push(partition),
+                Err(error) => drop(ends.unknown.insert(partition, error)),
+            }
         }
     }
     ends
-}
-
-/// Returns when a partition has had no leader for a while. The concurrent offset request refreshes the
-/// metadata.
-async fn stays_leaderless(consumer: &SimpleConsumer, partition: &TopicPartition) {
-    let mut led = Instant::now();
-    while led.elapsed() < LEADER_TIMEOUT {
-        sleep(LEADER_POLL_INTERVAL).await;
-        if consumer.cluster().known().leader(&partition.topic, partition.partition).is_some() {
-            led = Instant::now();
-        }
-    }
 }

@@ -220,32 +220,35 @@ fn show_members(status: &Value) -> String {
     let zones = members(status).any(|member| member["zone"] != "");
     let zone = |text: &str| if zones { format!("{text:<12}") } else { String::new() };
     let mut shown = format!(
-        "{:<8}{:<10}{:<8}{}{:<28}{:<27} health\n",
+        "{:<8}{:<10}{:<8}{}{:<27} {:<27} {:<8}health\n",
         "server",
         "role",
         "leads",
         zone("zone"),
         "peer",
-        "clients"
+        "clients",
+        "broker"
     );
     for member in members(status) {
         let leads = if member["leader"] == true { "yes" } else { "" };
         let _ = writeln!(
             shown,
-            "{:<8}{:<10}{leads:<8}{}{:<28}{:<27} {}",
+            "{:<8}{:<10}{leads:<8}{}{:<27} {:<27} {:<7} {}{}",
             text(&member["server"]),
             text(&member["role"]),
             zone(&text(&member["zone"])),
             text(&member["peer"]),
             text(&member["client"]),
+            member["broker"].as_i64().map_or_else(|| "-".to_owned(), |id| id.to_string()),
             show_health(&member["health"]),
+            if member["dismissed"] == true { ", removed by an operator" } else { "" },
         );
     }
     shown
 }
 
 /// Sends one command, and returns the JSON response or its error.
-async fn call(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
+pub(crate) async fn call(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
     let Response { status, body } = server.request(method, &format!("/commands/{path}")).await?;
     let response: Value = serde_json::from_str(&body).map_err(|_| {
         Failure::Failed(format!(

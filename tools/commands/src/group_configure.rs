@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
+use loggos_inspect::model::config::DEAD_LETTER_TOPIC;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_runtime::instant::duration;
-use loggos_runtime::options::topic_name;
+use loggos_runtime::options::{pair, topic_name};
 
-use crate::{Failure, table, topic};
+use crate::configs::with_units;
+use crate::{Failure, table};
 
-/// The group config that names the dead-letter topic.
-pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 /// The topic config without which a topic takes no dead letters.
 const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
@@ -23,7 +23,7 @@ const MAX_BYTES: &str = "max.message.bytes";
 #[group(skip)]
 pub struct Options {
     /// Configs to set, such as share.delivery.count.limit=10
-    #[arg(value_name = "KEY=VALUE", value_parser = topic::config)]
+    #[arg(value_name = "KEY=VALUE", value_parser = pair)]
     configs: Vec<(String, String)>,
 
     /// Reset a config to its default; may be given several times
@@ -42,7 +42,7 @@ pub struct Options {
 }
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
-    let mut configs = options.configs;
+    let mut configs = with_units(options.configs)?;
     let backoff = options.backoff.map(|backoff| backoff.as_millis().to_string());
     configs.extend(backoff.map(|millis| ("loggos.share.retry.backoff.ms".to_owned(), millis)));
     let mut created = None;

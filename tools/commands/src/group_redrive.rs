@@ -12,6 +12,7 @@ use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
 use loggos_client::{
     ClientError, Marks, Message, OffsetSpec, Producer, ProducerConfig, Record, SimpleConsumer, Uncommitted,
 };
+use loggos_inspect::model::config::DEAD_LETTER_TOPIC;
 use loggos_inspect::model::humanize::count;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition};
@@ -21,7 +22,6 @@ use loggos_registry::clock;
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::terminal;
 
-use crate::group_configure::DEAD_LETTER_TOPIC;
 use crate::{Failure, ends};
 
 const HEADER_PREFIX: &str = "__dlq.errors.";

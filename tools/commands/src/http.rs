@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::Failure;
 
-const DEFAULT_ADDRESS: &str = "127.0.0.1:9644";
+pub const DEFAULT_PORT: u16 = 9644;
 /// Long enough for a membership change; other requests complete at once.
 const DEADLINE: Duration = Duration::from_secs(40);
 
@@ -59,7 +59,7 @@ impl Server {
         self.http
             .clone()
             .or_else(|| access.local_address("http"))
-            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned())
+            .unwrap_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"))
     }
 
     async fn connect(&self, access: &Access) -> Result<Stream, Error> {

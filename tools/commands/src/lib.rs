@@ -2,8 +2,10 @@
 //!
 //! | file | command |
 //! |---|---|
-//! | `topic`, `reassign`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, delete-records` |
-//! | `broker` | `loggos broker list, describe, drain` |
+//! | `topic`, `reassign`, `topic_elect`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, elect-leaders, delete-records` |
+//! | `apply` | `loggos apply`, and what `serve --apply` and `kubernetes apply` share with it |
+//! | `broker` | `loggos broker list, describe, drain, maintenance, retire, log-level`; `loggos config describe, set, reset` |
+//! | `balance`, `follower` | `loggos balance`; the progress of the controller's moves |
 //! | `produce` | `loggos produce`: lines to records |
 //! | `group`, `group_reset`, `group_configure`, `group_redrive` | `loggos group list, describe, reset-offsets, configure, redrive, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
@@ -20,19 +22,24 @@
 //! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `kubernetes` | `loggos kubernetes`: what the pods of the Helm chart run |
+//! | `configs` | requests about the configs of any resource |
 //! | `ends` | independent offset lookups in many partitions |
 //! | `preview` | dry runs, and what a change deletes, skips or replays |
 //!
-//! All but `dump-log`, `ensemble` and `recover` are clients like any other: they see Kafka's wire, or
-//! ZooKeeper's, and nothing else.
+//! All but `dump-log`, `ensemble`, `recover` and `broker retire` are clients like any other: they see Kafka's
+//! wire, or ZooKeeper's, and nothing else.
 
+mod apply;
+mod balance;
 mod broker;
 mod compaction;
+mod configs;
 mod consume;
 mod doctor;
 mod dump_log;
 mod ends;
 pub mod ensemble;
+mod follower;
 mod group;
 mod group_configure;
 mod group_redrive;
@@ -52,6 +59,7 @@ mod schema;
 mod security;
 mod template;
 mod topic;
+mod topic_elect;
 mod topic_records;
 mod topic_tier;
 mod transaction;
@@ -63,15 +71,25 @@ use clap::Subcommand;
 use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::{json, registry_access, table};
 
+pub use self::apply::file::{DeclaredFile, FileError as DeclaredFileError};
+pub use self::apply::startup::{Rejected as DeclaredFileRejected, Start};
+pub use self::broker::config::Command as BrokerConfigCommand;
+
 /// A command about topics, brokers, records, groups, users or transactions.
 #[derive(Subcommand)]
 pub enum ClientTool {
-    /// Create, list, describe, alter, fork and delete topics
+    /// Create, list, describe, alter, fork and delete topics, and elect their leaders
     #[command(subcommand)]
     Topic(topic::Command),
-    /// List, describe and drain brokers
+    /// Make topics, group configs, users, ACLs and quotas match a file; it deletes no topic or user
+    #[command(after_help = apply::command::EXAMPLES)]
+    Apply(Box<json::Shown<apply::command::Options>>),
+    /// List, describe, drain and retire brokers, put one into maintenance, or change their log levels
     #[command(subcommand)]
     Broker(broker::Command),
+    /// Show or run the moves that even out the brokers, and see what is moving
+    #[command(after_help = balance::EXAMPLES)]
+    Balance(Box<balance::Options>),
     /// Send lines of files or of stdin to a topic, one record each
     #[command(after_help = produce::EXAMPLES)]
     Produce(Box<produce::Options>),
@@ -90,6 +108,9 @@ pub enum ClientTool {
     /// List, describe and abort transactions
     #[command(subcommand)]
     Transaction(transaction::Command),
+    /// The subcommands of `loggos config` for a running cluster
+    #[command(skip)]
+    BrokerConfig(BrokerConfigCommand),
 }
 
 /// A command about machines, servers and their files.
@@ -124,7 +145,10 @@ impl ClientTool {
         exit::run_tool(async {
             match self {
                 Self::Topic(command) => topic::run(command).await,
+                Self::Apply(options) => apply::command::run(*options).await,
                 Self::Broker(command) => broker::run(command).await,
+                Self::BrokerConfig(command) => broker::config::run(command).await,
+                Self::Balance(options) => balance::run(*options).await,
                 Self::Produce(options) => produce::run(*options).await,
                 Self::Consume(options) => consume::run(*options).await,
                 Self::Group(command) => group::run(command).await,

@@ -1,6 +1,7 @@
 //! Prints consumed records on stdout: as text, as JSON or by a template.
 
 use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd;
 
 use bytes::Bytes;
 use clap::Args;
@@ -10,7 +11,6 @@ use loggos_protocol::ids::TopicPartition;
 use loggos_runtime::record_json::{Decoded, Line};
 use loggos_runtime::telemetry::complain;
 use loggos_schema_registry::Resolver;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::Failure;
 use crate::template::Template;
@@ -42,10 +42,7 @@ pub struct Options {
 
 /// Whether stdout still has a reader. A closed pipe only fails the next write, which may never come.
 fn has_reader() -> bool {
-    let stdout = io::stdout();
-    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut polled, Some(&now)).is_err() || !polled[0].revents().contains(PollFlags::ERR)
+    !loggos_platform::file::is_broken_pipe(io::stdout().as_fd())
 }
 
 /// The JSON that replaces a key or value in a template. Otherwise the bytes stay, and stderr says why.

@@ -51,6 +51,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
         let state = match state {
             PeerState::Lost => "does not respond as a member",
             PeerState::Running => "runs without a leader, and may have more: stop it, and compare",
+            PeerState::WithoutVote => "runs without a leader, and can't vote: stop it",
             PeerState::Serving => "runs and has a leader",
             PeerState::Recovered => "has been recovered already",
         };
@@ -61,10 +62,10 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     write!(io::stdout(), "{text}{CONSEQUENCES}").map_err(unprinted)?;
     let any = |expected| peers.iter().any(|(_, state)| *state == expected);
     let obstacle = if any(PeerState::Recovered) {
-        Some(format!("move {} away, and this server joins the recovered ensemble", dir.display()))
+        Some("start this server, and it joins the recovered ensemble".to_owned())
     } else if any(PeerState::Serving) || survivor.has_majority(&peers) {
         Some("the ensemble still has a majority; start this server again".to_owned())
-    } else if any(PeerState::Running) {
+    } else if any(PeerState::Running) || any(PeerState::WithoutVote) {
         Some("stop the other servers of the ensemble first".to_owned())
     } else {
         (!yes).then(|| "repeat with --yes".to_owned())
@@ -74,7 +75,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     }
     let ensemble =
         survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
-    let next = "Start it as before, and then its replacements on empty directories.";
+    let next = "Start it as before, and then the other servers or their replacements.";
     Ok(writeln!(io::stdout(), "\nThis server is now the only member of ensemble {ensemble}.\n{next}")?)
 }
 

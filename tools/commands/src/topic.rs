@@ -1,27 +1,27 @@
-//! `loggos topic`: create, list, describe, alter, delete, fork; the rest is in `reassign`, `topic_records`
-//! and `topic_tier`.
+//! `loggos topic`: create, list, describe, alter, delete, fork; the rest is in `reassign`, `topic_elect`,
+//! `topic_records` and `topic_tier`.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
-use loggos_client::{ClientError, OffsetSpec};
 use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
-use loggos_inspect::model::topic::{RETENTION_KEYS, TopicSummary};
-use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName, TopicPartition};
+use loggos_inspect::model::topic::{RETENTION_KEYS, Topic, TopicSummary};
+use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::tiering::TierQuery;
-use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, pair, time, topic_name};
-use loggos_runtime::{instant, terminal};
+use loggos_runtime::terminal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use crate::configs::with_units;
 use crate::json::{self, Shown};
-use crate::{Failure, compaction, ends, preview, reassign, table, topic_records, topic_tier};
+use crate::{Failure, compaction, preview, reassign, table, topic_elect, topic_records, topic_tier};
 
 /// How long a command waits for its change to show in the metadata; the timeout is not an error.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,14 +32,14 @@ const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub enum Command {
     /// Create a topic
     Create(Create),
-    /// Print the topics' names
+    /// Print the topics' names, or with --long a table
     List(Shown<List>),
-    /// Print a topic's partitions, and the configurations that differ from the defaults
-    Describe(Shown<Named>),
+    /// Print the partitions of topics, and the configurations that differ from the defaults
+    Describe(Shown<Several>),
     /// Add partitions to a topic, or change its configurations
     Alter(Alter),
-    /// Delete a topic and its records
-    Delete(Named),
+    /// Delete topics and their records
+    Delete(Several),
     /// Create a topic that begins with a tiered topic's records, without copying them; or undelete one
     #[command(after_help = FORK_EXAMPLES)]
     Fork(Fork),
@@ -48,6 +48,9 @@ pub enum Command {
     DeleteRecords(topic_records::Options),
     /// Move a topic's replicas to other brokers, or change its replication factor
     Reassign(reassign::Options),
+    /// Give partitions their preferred leaders back, or with --unclean give them any leader
+    #[command(after_help = topic_elect::EXAMPLES)]
+    ElectLeaders(Shown<topic_elect::Options>),
 }
 
 /// A topic to be created.
@@ -64,8 +67,8 @@ pub struct Create {
     #[arg(long, short = 'r', alias = "replicas", value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
 
-    /// A configuration, for instance retention.ms=86400000 or retention.ms=1d; may be given several times
-    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
+    /// A configuration, for instance retention.ms=1d or retention.bytes=50MB; may be given several times
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = pair)]
     config: Vec<(String, String)>,
 
     /// Succeed if the topic exists, whatever its settings
@@ -100,7 +103,7 @@ pub struct Fork {
 
     /// A configuration that differs from the source's, for instance retention.ms=1d; may be given several
     /// times
-    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = pair)]
     config: Vec<(String, String)>,
 
     #[command(flatten)]
@@ -133,6 +136,37 @@ pub struct Named {
     bootstrap: Bootstrap,
 }
 
+/// One or more topics.
+#[derive(Args)]
+pub struct Several {
+    /// The topics; a failure of one doesn't stop the others
+    #[arg(value_name = "NAME", required = true, value_parser = topic_name)]
+    topics: Vec<TopicName>,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+impl Several {
+    /// The topics in the given order, each once.
+    fn distinct(&self) -> Vec<&TopicName> {
+        let mut seen = BTreeSet::new();
+        self.topics.iter().filter(|name| seen.insert(*name)).collect()
+    }
+
+    /// Fails if any topic has failed. `verb` says what was not done to them.
+    fn conclude(&self, verb: &str, mut errors: Vec<ClientError>) -> Result<(), Failure> {
+        match self.distinct().len() {
+            _ if errors.is_empty() => Ok(()),
+            1 => Err(errors.remove(0).into()),
+            all => Err(Failure::Listed(
+                format!("{} of {all} topics could not be {verb}", errors.len()),
+                errors.iter().map(ToString::to_string).collect(),
+            )),
+        }
+    }
+}
+
 /// Options of `alter`.
 #[derive(Args)]
 pub struct Alter {
@@ -143,8 +177,8 @@ pub struct Alter {
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
-    /// Set a configuration, for instance retention.ms=7d; may be given several times
-    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = config)]
+    /// Set a configuration, for instance retention.ms=7d or segment.bytes=1GiB; may be given several times
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = pair)]
     config: Vec<(String, String)>,
 
     /// Reset a configuration to its default; may be given several times
@@ -156,23 +190,17 @@ pub struct Alter {
     dry_run: bool,
 }
 
-/// `KEY=VALUE`, where a key in milliseconds also takes a duration.
-pub fn config(text: &str) -> Result<(String, String), String> {
-    let (key, value) = pair(text)?;
-    let span = instant::duration(&value).ok().filter(|_| key.ends_with(".ms"));
-    Ok((key, span.map_or(value, |span| span.as_millis().to_string())))
-}
-
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(options).await,
         Command::List(options) => list(options).await,
-        Command::Describe(named) => describe(named).await,
+        Command::Describe(options) => describe(options).await,
         Command::Alter(options) => alter(options).await,
-        Command::Delete(named) => delete(named).await,
+        Command::Delete(options) => delete(options).await,
         Command::Fork(options) => fork(options).await,
         Command::DeleteRecords(options) => topic_records::run(options).await,
         Command::Reassign(options) => reassign::run(options).await,
+        Command::ElectLeaders(options) => topic_elect::run(options).await,
     }
 }
 
@@ -183,7 +211,7 @@ async fn create(options: Create) -> Result<(), Failure> {
         name: name.clone(),
         partitions: options.partitions,
         replication_factor: options.replication_factor,
-        configs: options.config.into_iter().collect(),
+        configs: with_units(options.config)?.into_iter().collect(),
     };
     match admin.create_topic(&topic).await {
         Err(error) if options.if_not_exists && error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
@@ -201,7 +229,8 @@ async fn create(options: Create) -> Result<(), Failure> {
 }
 
 async fn fork(options: Fork) -> Result<(), Failure> {
-    let Fork { source, name, at, replication_factor, config: configs, bootstrap } = options;
+    let Fork { source, name, at, replication_factor, config, bootstrap } = options;
+    let configs = with_units(config)?;
     let admin = bootstrap.admin().await?;
     let fork = topic_tier::Fork { source, name, at, replication_factor, configs };
     let report = fork.request(admin.cluster()).await?;
@@ -219,7 +248,7 @@ fn confirm(message: &str) -> Result<(), Failure> {
 
 /// The numbers of partitions and replicas, as text.
 fn describe_size(topic: &TopicMetadata) -> String {
-    let copies = topic.partitions.values().map(|partition| partition.replicas.len()).max().unwrap_or(0);
+    let copies = topic.partitions.values().map(|partition| partition.replicas.len()).min().unwrap_or(0);
     let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     format!("{}, {} of each", counted(topic.partitions.len(), "partition"), counted(copies, "replica"))
 }
@@ -273,59 +302,82 @@ fn print_long(topics: &[TopicSummary]) -> Result<(), Failure> {
     table::show(["topic", "partitions", "replicas", "size", "lag", "retention"], rows)
 }
 
-async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
-    let (admin, name) = (named.bootstrap.admin().await?, named.topic);
-    let topic = admin.describe_topic(&name).await?;
-    if json {
-        let topic =
-            Inspector::collect(admin.cluster(), async |inspector| inspector.topic(&name).await).await?;
-        return json::print(&json!(topic));
+async fn describe(Shown { options, json }: Shown<Several>) -> Result<(), Failure> {
+    let admin = options.bootstrap.admin().await?;
+    let mut topics = Vec::new();
+    let mut errors = Vec::new();
+    for name in options.distinct() {
+        match inspect(&admin, name, json).await {
+            Ok(topic) => topics.push(topic),
+            Err(error) => errors.push(error),
+        }
     }
-    let consumer = ends::consumer(&admin);
-    let at = |partition: PartitionId| TopicPartition { topic: name.clone(), partition };
-    // Only a leader knows a partition's offsets.
-    let led: Vec<TopicPartition> = topic
-        .partitions
-        .iter()
-        .filter(|(_, known)| known.leader.is_some())
-        .map(|(number, _)| at(*number))
-        .collect();
-    let (starts, ends) = tokio::join!(
-        ends::offsets(&consumer, led.clone(), OffsetSpec::Earliest),
-        ends::offsets(&consumer, led, OffsetSpec::Latest)
-    );
-    let configs = admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
-    let is_compacted = configs.compacts();
-    let statuses =
-        if is_compacted { admin.describe_compaction(&name).await? } else { compaction::Statuses::new() };
-    let is_tiered = configs.is_enabled("remote.storage.enable");
-    let query = TierQuery::partitions_of(Some(name.clone()));
-    let collect = async |inspector: &Inspector| Ok(inspector.tiering(&query).await.topics.remove(&name));
-    let tiered = if is_tiered { Inspector::collect(admin.cluster(), collect).await? } else { None };
-    let configs = configs.into_iter().filter(|config| !config.is_default);
+
+    // The form of the JSON depends only on the command line: an object for one name, and a list for several.
+    if json && options.topics.len() > 1 {
+        json::print(&json!(topics))?;
+    } else if json {
+        topics.iter().try_for_each(|topic| json::print(&json!(topic)))?;
+    } else {
+        for (index, topic) in topics.iter().enumerate() {
+            if index > 0 {
+                writeln!(terminal::stdout())?;
+            }
+            print_topic(topic)?;
+        }
+    }
+    options.conclude("described", errors)
+}
+
+/// A topic with all that its JSON has, or with what its text needs.
+async fn inspect(admin: &Admin, name: &TopicName, is_for_json: bool) -> Result<Topic, ClientError> {
+    // An inspection can't tell a missing topic from one that the user may not see.
+    admin.describe_topic(name).await?;
+
+    let collect = async |inspector: &Inspector| match is_for_json {
+        true => inspector.topic(name).await,
+        false => inspector.topic_outline(name).await,
+    };
+    let topic = Inspector::collect(admin.cluster(), collect).await?;
+
+    if !is_for_json && topic.retention.is_none() {
+        // The configs are unknown, which text would show as all defaults. This request fails with the reason.
+        admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
+    }
+    Ok(topic)
+}
+
+fn print_topic(topic: &Topic) -> Result<(), Failure> {
+    let mut out = terminal::stdout();
+    writeln!(out, "topic {}", topic.topic)?;
+    writeln!(out, "id {}", topic.id)?;
+
+    let shown = |offset: Option<Offset>| offset.map_or_else(|| "?".to_owned(), |offset| offset.to_string());
     let mut rows =
         vec![["partition", "leader", "epoch", "replicas", "isr", "first", "next"].map(str::to_owned)];
-    for (number, partition) in &topic.partitions {
+    for partition in &topic.partitions {
         rows.push([
-            number.to_string(),
+            partition.partition.to_string(),
             partition.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
-            partition.leader_epoch.to_string(),
+            partition.epoch.to_string(),
             brokers(&partition.replicas),
             brokers(&partition.isr),
-            starts.shown(&at(*number)),
-            ends.shown(&at(*number)),
+            shown(partition.first),
+            shown(partition.next),
         ]);
     }
-    let mut out = terminal::stdout();
-    writeln!(out, "topic {name}")?;
-    writeln!(out, "id {}", topic.id)?;
     table::print(&mut out, &rows)?;
-    for config in configs {
-        let origin = if config.is_own { "" } else { "  (the broker's)" };
-        writeln!(out, "{}={}{origin}", config.name, config.value.unwrap_or_default())?;
+
+    for (name, value) in &topic.configs {
+        let origin = if topic.overrides.contains(name) { "" } else { "  (the broker's)" };
+        writeln!(out, "{name}={}{origin}", value.as_deref().unwrap_or_default())?;
     }
-    compaction::print(&mut out, &statuses)?;
-    tiered.iter().try_for_each(|partitions| topic_tier::print(&mut out, partitions))?;
+    compaction::print(&mut out, &topic.compaction)?;
+
+    if topic.tier.is_some() {
+        let tiered = topic.partitions.iter().filter_map(|one| Some((one.partition, one.tier.clone()?)));
+        topic_tier::print(&mut out, &tiered.collect())?;
+    }
     Ok(out.flush()?)
 }
 
@@ -334,7 +386,7 @@ fn brokers(ids: &[BrokerId]) -> String {
 }
 
 async fn alter(options: Alter) -> Result<(), Failure> {
-    let set = options.config.into_iter().map(|(name, value)| ConfigChange::Set(name, value));
+    let set = with_units(options.config)?.into_iter().map(|(name, value)| ConfigChange::Set(name, value));
     let delete = options.delete_config.into_iter().map(ConfigChange::Delete);
     let changes: Vec<ConfigChange> = set.chain(delete).collect();
     if changes.is_empty() && options.partitions.is_none() {
@@ -394,9 +446,14 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn delete(named: Named) -> Result<(), Failure> {
-    let admin = named.bootstrap.admin().await?;
-    admin.delete_topic(&named.topic).await?;
-    await_metadata(&admin, &named.topic, |topic| topic.is_err()).await;
-    Ok(())
+async fn delete(options: Several) -> Result<(), Failure> {
+    let admin = options.bootstrap.admin().await?;
+    let mut errors = Vec::new();
+    for name in options.distinct() {
+        match admin.delete_topic(name).await {
+            Ok(()) => await_metadata(&admin, name, |topic| topic.is_err()).await,
+            Err(error) => errors.push(error),
+        }
+    }
+    options.conclude("deleted", errors)
 }

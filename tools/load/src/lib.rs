@@ -53,7 +53,7 @@ use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::share::Share;
-use loggos_runtime::{exit, signals, telemetry};
+use loggos_runtime::{exit, signals, size, telemetry};
 use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -96,8 +96,8 @@ pub struct Options {
     #[arg(long, value_enum, value_name = "PERIOD")]
     partition_by: Option<Period>,
 
-    /// Start a new file when keys, values and headers reach this size
-    #[arg(long, value_name = "BYTES", default_value_t = 128 * 1024 * 1024, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Start a new file when keys, values and headers reach this size, such as 128MiB
+    #[arg(long, value_name = "BYTES", default_value_t = 128 * 1024 * 1024, value_parser = size::between::<u64, 1, { size::MAX }>)]
     max_bytes: u64,
 
     /// Start a new file after this many records

@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 
 use loggos_protocol::ids::TopicPartition;
+#[cfg(feature = "cloud")]
+use loggos_tier::store::cloud::Bucket;
 use tokio::task::block_in_place;
 
 use crate::local;
@@ -24,7 +26,7 @@ pub fn dir_of(tp: &TopicPartition) -> String {
 pub enum Root {
     Local(PathBuf),
     #[cfg(feature = "cloud")]
-    Object(object::Bucket),
+    Object(Bucket),
 }
 
 impl Root {
@@ -37,7 +39,7 @@ impl Root {
             return Ok(Self::Local(PathBuf::from(text)));
         }
         #[cfg(feature = "cloud")]
-        return object::Bucket::open(text).map(Self::Object);
+        return Bucket::open(text).map(Self::Object).map_err(StoreError::InvalidUrl);
         #[cfg(not(feature = "cloud"))]
         Err(StoreError::CloudUnsupported(text.to_owned()))
     }
@@ -47,7 +49,7 @@ impl Root {
         match self {
             Self::Local(path) => local::read_manifest(&path.join(dir)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => bucket.objects_in(dir).manifest().await,
+            Self::Object(bucket) => object::Prefix::new(bucket, dir).manifest().await,
         }
     }
 
@@ -56,7 +58,7 @@ impl Root {
         match self {
             Self::Local(path) => Ok(local::Directory::claim(path.join(dir))?.map(Store::Local)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => Ok(Some(Store::Object(bucket.objects_in(dir)))),
+            Self::Object(bucket) => Ok(Some(Store::Object(object::Prefix::new(bucket, dir)))),
         }
     }
 }

@@ -25,17 +25,14 @@ pub enum StoreError {
     #[error("--to {0}: this program was built without object stores (cargo build --features cloud)")]
     CloudUnsupported(String),
     #[cfg(feature = "cloud")]
-    #[error("--to {0}: {1}")]
-    InvalidUrl(String, #[source] url::ParseError),
-    #[cfg(feature = "cloud")]
-    #[error("--to {0}: {1}")]
-    InvalidStore(String, #[source] ::object_store::Error),
+    #[error("--to: {0}")]
+    InvalidUrl(#[source] loggos_tier::store::StoreError),
     #[error("{what}: {source}")]
     Disk { what: String, source: io::Error },
     /// An object store, after its client's own retries.
     #[cfg(feature = "cloud")]
     #[error("{what}: {source}")]
-    Object { what: String, source: ::object_store::Error },
+    Object { what: String, source: loggos_tier::store::cloud::UploadError },
 }
 
 impl StoreError {

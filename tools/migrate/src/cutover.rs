@@ -68,6 +68,7 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
         require_none(NOT_PROMOTED, migration.copy_access().await.unwrap_or_else(|error| vec![error]))
     };
     copy_access().await?;
+    migration.close_declared(&survey).await?;
     migration.move_in_again(&survey).await?;
     let (verified, left_behind) = tokio::try_join!(
         settle(migration, Direction::Forward, &topics, options, NOT_PROMOTED),

@@ -17,12 +17,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, interval_at};
 
 use crate::access::{Access, AccessPlan, Progress};
-use crate::error::MigrateError;
+use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
-use crate::model::{Names, Phase, Snapshot, Survey};
+use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Survey, Topic};
 use crate::samples::{self, Tolerance};
 use crate::side::{IN_FLIGHT, Side};
-use crate::{access_log, groups, output, state};
+use crate::{access_log, checks, groups, output, state};
 
 /// A broker config that only Loggos has.
 const LOGGOS_CONFIG: &str = "loggos.expose";
@@ -187,6 +187,38 @@ impl<'a> Migration<'a> {
             report = loggos_mirror::copy(spec, stopped, reports) => Ok(report?),
             never = stopper => never,
         }
+    }
+
+    /// Closes the empty topics that were declared in the new cluster beforehand, so that they are like the
+    /// copies that the mirror creates.
+    pub async fn close_declared(&self, survey: &Survey) -> Result<(), MigrateError> {
+        let mut declared = survey.old_topics(|phase| phase == Phase::NotStarted);
+        declared.retain(|name| {
+            let Some(copy) = survey.new.topics.get(name) else { return false };
+            // Producers may have moved to a topic that a promotion or its user has opened.
+            let was_opened = copy.configs.iter().any(|config| config.name == APPEND_OFFSETS && config.is_own);
+            let can_be_promoted = checks::ahead(name, &survey.old.topics[name], copy).is_empty();
+            !copy.is_adopted() && !was_opened && can_be_promoted
+        });
+        if declared.is_empty() {
+            return Ok(());
+        }
+        self.new.set_config(&declared, APPEND_OFFSETS, CLOSED).await?;
+
+        // A producer may have written since the survey. A topic stays closed only if it is seen to be empty
+        // now, because the records of a closed topic count as copied.
+        let closed = self.new.topics(&|name| declared.contains(name)).await?;
+        let mut in_use = declared;
+        in_use.retain(|name| !closed.topics.get(name).is_some_and(Topic::is_unwritten));
+        if !in_use.is_empty() {
+            self.new.set_config(&in_use, APPEND_OFFSETS, OPEN).await?;
+        }
+
+        let finding = |name| match closed.unreadable.get(&name) {
+            Some(error) => Finding::Unreadable(name, error.clone()),
+            None => Finding::Conflict(name),
+        };
+        require_none("nothing was copied", in_use.into_iter().map(finding).collect())
     }
 
     /// Makes the new cluster's topics that have returned copies again. Only such a short run may change

@@ -44,6 +44,11 @@ impl Topic {
         self.configs.is_enabled(SCHEMAS_WRITABLE)
     }
 
+    /// Whether it has never had a record.
+    pub fn is_unwritten(&self) -> bool {
+        self.partitions.values().all(|offsets| offsets.end == Offset::ZERO)
+    }
+
     pub fn is_compacted(&self) -> bool {
         self.configs.compacts()
     }
@@ -122,7 +127,7 @@ impl Phase {
             (Some((Stage::Returned, ends)), true) if *ends == copy.ends() => Self::Returned,
             (_, true) => Self::Copying,
             (Some((Stage::Promoted, _)), false) => Self::Promoted,
-            _ if copy.partitions.values().all(|offsets| offsets.end == Offset::ZERO) => Self::NotStarted,
+            _ if copy.is_unwritten() => Self::NotStarted,
             _ => Self::Open,
         }
     }

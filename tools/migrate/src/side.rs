@@ -5,10 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, EARLIEST, LATEST, Results};
-use loggos_client::cluster::Metadata;
+use loggos_client::admin::{BrokerAdmin, ConfigChange, ConfigOwner, ConfigValue, Results};
 use loggos_client::{Admin, ClientError, Cluster, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
-use loggos_mirror::{Groups, list_offsets};
+use loggos_mirror::{Groups, Reassignments};
 use loggos_protocol::acl::{Acl, AclFilter};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::internal::MIGRATION_TOPIC;
@@ -91,11 +90,12 @@ impl Side {
             .filter(|(name, topic)| !topic.internal && name.as_str() != MIGRATION_TOPIC && is_chosen(name))
             .collect();
         let names: Names = chosen.iter().map(|(name, _)| (*name).clone()).collect();
+        let reassignments = Reassignments::read(&self.admin, &Vec::from_iter(names.iter().cloned())).await;
         let partitions_of = |name: &TopicName| -> Vec<TopicPartition> {
             metadata.topics[name].partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect()
         };
         let partitions: Vec<_> = names.iter().flat_map(partitions_of).collect();
-        let list = |spec, isolation| self.offsets(&metadata, &partitions, spec, isolation);
+        let list = |spec, isolation| self.offsets(&partitions, spec, isolation);
         let ends = async {
             // In this order, a stable offset below the end is an open transaction and not a later write.
             let ends = list(OffsetSpec::Latest, Isolation::ReadUncommitted).await;
@@ -115,7 +115,7 @@ impl Side {
                     partitions.insert(partition, Offsets { start, stable, end });
                 }
                 found.error.ok().map_err(refused)?;
-                let replicas = found.partitions.values().map(|one| one.replicas.len()).min().unwrap_or(1);
+                let replicas = reassignments.replication_factor(name, found);
                 Ok(Topic {
                     id: found.id,
                     replicas,
@@ -131,20 +131,13 @@ impl Side {
         Ok(snapshot)
     }
 
-    /// One request per leader. The partitions that it leaves unresolved are retried one by one.
     async fn offsets(
         &self,
-        metadata: &Metadata,
         partitions: &[TopicPartition],
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Results<TopicPartition, Offset> {
-        let at = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
-        let mut found = list_offsets(&self.admin, metadata, partitions, at, isolation, LEADER_TIMEOUT).await;
-        let rest: Vec<_> =
-            found.iter().filter(|(_, offset)| offset.is_err()).map(|(id, _)| id.clone()).collect();
-        found.extend(self.consumer(isolation).offsets_of(rest, spec, LEADER_TIMEOUT).await);
-        found
+        self.consumer(isolation).offsets_of(partitions.to_vec(), spec, LEADER_TIMEOUT).await
     }
 
     /// Fails with `OffsetOutOfRange` for deleted records. A range reader would skip them, which looks like a

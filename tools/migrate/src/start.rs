@@ -31,6 +31,7 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
     let mut failure = migration.copy_access().await.map_err(failed)?;
     output::section("needs attention", &failure);
     output::line(format_args!("copying {}", output::count(awaiting.len(), "topic")));
+    migration.close_declared(&survey).await?;
     migration.move_in_again(&survey).await?;
     let mut excluded = survey.old_topics(|phase| !phase.awaits_promotion());
     excluded.extend(awaiting.into_iter().filter(|topic| survey.is_recreated(topic)));

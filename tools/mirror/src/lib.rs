@@ -6,6 +6,7 @@
 //! | `session` | one source: a pass every few seconds, and when it is done |
 //! | `survey`, `offsets` | what a cluster holds at the start of a pass |
 //! | `topic`, `settings` (pure) | whether a topic is mirrored; its copy's configs |
+//! | `replication_factor` | how many replicas a topic has, also while it is being moved |
 //! | `origin` (pure), `recreated` (pure) | where a copy has come from; topics that were created again |
 //! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
 //! | `copier`, `shape` (pure), `writer` | fetches batches, fits them to the target, and writes them |
@@ -27,6 +28,7 @@ mod partition;
 mod plan;
 mod reconcile;
 mod recreated;
+mod replication_factor;
 mod report;
 mod session;
 mod settings;
@@ -55,11 +57,11 @@ use tokio::task::JoinSet;
 pub use self::error::MirrorError;
 pub use self::group_plan::GroupPlan;
 pub use self::groups::{GroupCopy, Groups};
-pub use self::offsets::list_offsets;
 pub use self::origin::Origin;
 pub use self::plan::{Selection, SelectionError, whole};
 pub use self::reconcile::{Changed, Copied, reconcile};
 use self::recreated::OnRecreated;
+pub use self::replication_factor::Reassignments;
 pub use self::report::{PartitionReport, Report, TopicReport, TopicState};
 pub use self::settings::{
     APPEND_OFFSETS, ASSIGNED, GIVEN, KEEPS_TIMES, TopicPlan, config_differences, is_safer, plan_topic,

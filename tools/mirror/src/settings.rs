@@ -124,8 +124,13 @@ impl TopicPlan {
             let (Some(planned), Some(value)) = (changes.get(name), value.as_deref()) else { continue };
             let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
             let (changed, _) = reconcile(Some(&planned.as_str()), Some(&value), &Copied::settled(earlier));
+            // A 2 that its user has set under 0.3.0 is described as the broker's.
+            let was_lowered = value == "2" && earlier.is_some_and(|earlier| is_safer(name, earlier, value));
             if changed != Changed::Source
-                && (*is_own || keeps_less(name, planned, value) || is_safer(name, value, planned))
+                && (*is_own
+                    || was_lowered
+                    || keeps_less(name, planned, value)
+                    || is_safer(name, value, planned))
             {
                 changes.remove(name);
             }

@@ -13,6 +13,7 @@ use crate::compare::{Comparer, Pair};
 use crate::error::{Trouble, is_lasting};
 use crate::origin::Origin;
 use crate::recreated::{OnRecreated, Recreated, TopicIds};
+use crate::replication_factor::Reassignments;
 use crate::report::TopicState;
 use crate::settings::{self, APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan};
 use crate::shape::{Gaps, Rules};
@@ -163,7 +164,11 @@ impl Topic {
             }
         }
         self.grow(pass, metadata, copy).await?;
-        let plan = self.plan(pass, metadata, &configs, replicas(copy), mode == Some(GIVEN));
+        // A factor that a move has inflated is corrected by a later pass, so it is worth no request.
+        let listed = Reassignments::default();
+        let factor = listed.replication_factor(&self.name, metadata);
+        let copy_factor = listed.replication_factor(&self.target, copy);
+        let plan = self.plan(pass, factor, &configs, copy_factor, mode == Some(GIVEN));
         let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
         let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
         self.note_shortfalls(&plan, &in_target);
@@ -327,12 +332,12 @@ impl Topic {
     fn plan(
         &self,
         pass: &Pass<'_>,
-        metadata: &TopicMetadata,
+        factor: usize,
         configs: &[ConfigValue],
         most_replicas: usize,
         is_given: bool,
     ) -> TopicPlan {
-        let mut plan = settings::plan_topic(configs, replicas(metadata), most_replicas);
+        let mut plan = settings::plan_topic(configs, factor, most_replicas);
         if !is_given || pass.gaps.0 != Gaps::Padded {
             plan.keep_times(!self.is_returning);
         }
@@ -348,7 +353,9 @@ impl Topic {
         metadata: &TopicMetadata,
         configs: &[ConfigValue],
     ) -> Result<(), ClientError> {
-        let plan = self.plan(pass, metadata, configs, pass.to.metadata.brokers.len(), true);
+        let reassignments = Reassignments::read(&pass.from.admin, std::slice::from_ref(&self.name)).await;
+        let factor = reassignments.replication_factor(&self.name, metadata);
+        let plan = self.plan(pass, factor, configs, pass.to.metadata.brokers.len(), true);
         let mut set = plan.configs;
         set.retain(|name, _| configs.iter().any(|config| config.name == *name && !config.is_default));
         let given = BTreeMap::from([(APPEND_OFFSETS.to_owned(), GIVEN.to_owned())]);
@@ -360,7 +367,7 @@ impl Topic {
                 name: self.target.clone(),
                 partitions: i32::try_from(metadata.partitions.len()).ok(),
                 // The target's default is at least as safe as one replica.
-                replication_factor: (replicas(metadata) > 1).then_some(plan.replication_factor),
+                replication_factor: (factor > 1).then_some(plan.replication_factor),
                 configs,
             };
             created = pass.to.admin.create_topic(&new).await;
@@ -420,11 +427,6 @@ impl Topic {
 
 async fn describe(admin: &Admin, topic: &TopicName) -> Result<Vec<ConfigValue>, ClientError> {
     admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await
-}
-
-/// The replication factor. A partition that is being moved has more replicas.
-fn replicas(topic: &TopicMetadata) -> usize {
-    topic.partitions.values().map(|partition| partition.replicas.len()).min().unwrap_or(1)
 }
 
 fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {

@@ -87,6 +87,13 @@ configs! {
             ("log.retention.check.interval.ms", Long(at_least(1)), "300000");
         /// The audit log: auto is on while ACLs are enforced; all adds allowed requests.
         loggos_audit: AuditLevel = ("loggos.audit", OneOf(AuditLevel::NAMES), "auto").read_only();
+        /// How long a broker may be absent before its replicas are rebuilt on others.
+        loggos_balance_broker_timeout: Duration =
+            ("loggos.balance.broker.timeout.ms", Long(at_least(1000)), "1800000");
+        /// How long the set of live brokers must be unchanged before replicas and leaders are evened out.
+        loggos_balance_delay: Duration = ("loggos.balance.delay.ms", Long(at_least(0)), "300000");
+        /// What the controller moves by itself. It is off by default in an upgraded or imported cluster.
+        loggos_balance_mode: BalanceMode = ("loggos.balance.mode", OneOf(BalanceMode::NAMES), "balance");
         /// Checkpoint interval; a half-full journal also triggers one.
         loggos_checkpoint_interval: Duration = ("loggos.checkpoint.interval.ms", Long(at_least(10)), "60000")
             .read_only();
@@ -100,8 +107,6 @@ configs! {
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
         /// Committed offsets that all groups may have, and as many share partitions; split among the brokers.
         loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000");
-        /// How long records may wait without a commit before their group counts as stuck.
-        loggos_group_stall_ms: i64 = ("loggos.group.stall.ms", Int(at_least(1)), "20000");
         /// Whether small appends share the commit journal, or each flush syncs each segment.
         loggos_journal: Journal = ("loggos.journal", OneOf(Journal::NAMES), "direct").read_only();
         /// The size of the commit journal.
@@ -223,6 +228,15 @@ choice! {
         On = "on",
         /// Allowed requests too.
         All = "all",
+    }
+    /// What the controller moves by itself.
+    pub enum BalanceMode {
+        /// Nothing but what a command requests.
+        Off = "off",
+        /// Lost replicas, and those on nearly full disks.
+        Repair = "repair",
+        /// Also what spreads replicas over racks, and evens out replicas and leaders.
+        Balance = "balance",
     }
     /// How appends become durable.
     pub enum Journal {

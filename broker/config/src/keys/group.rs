@@ -27,6 +27,9 @@ configs! {
             ("errors.deadletterqueue.copy.record.enable", Boolean, "false");
         /// The topic for a share group's rejected and exhausted records; empty for none.
         errors_deadletterqueue_topic_name: String = ("errors.deadletterqueue.topic.name", Text, "");
+        /// How long records may wait without a commit before their group counts as stuck.
+        loggos_group_stall_ms: i64 = ("loggos.group.stall.ms", Int(at_least(1)), "20000")
+            broker("loggos.group.stall.ms");
         /// With record_limit, no fetch acquires more records than it requests, whatever its client's mode.
         loggos_share_acquire_mode: AcquireMode =
             ("loggos.share.acquire.mode", OneOf(AcquireMode::NAMES), "batch_optimized");

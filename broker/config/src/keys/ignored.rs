@@ -35,7 +35,8 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("group.coordinator.background.threads", Int(at_least(1)), THREADS),
     Key::new("group.coordinator.cached.buffer.max.bytes", Int(at_least(524_288)), BUFFERS),
     Key::new("group.coordinator.threads", Int(at_least(1)), THREADS),
-    Key::new("inter.broker.protocol.version", Text, VERSIONS),
+    // UIs read the Kafka version from it, and switch features off without one.
+    Key::new("inter.broker.protocol.version", Text, VERSIONS).with_default("4.3"),
     Key::new("log.cleaner.io.buffer.load.factor", Double, COMPACTION),
     Key::new("log.cleaner.io.buffer.size", Int(at_least(0)), COMPACTION),
     Key::new("log.cleaner.threads", Int(at_least(0)), COMPACTION),

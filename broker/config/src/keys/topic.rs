@@ -78,8 +78,8 @@ configs! {
             ("loggos.append.offsets", OneOf(AppendOffsets::NAMES), "assigned");
         /// What consumers see and producers wait for: flushed records, or appended ones as in Kafka.
         loggos_expose: Expose = ("loggos.expose", OneOf(Expose::NAMES), "flushed") broker("loggos.expose");
-        /// Set on a topic created while brokers were absent. It gets three replicas when three brokers are
-        /// live.
+        /// Set on a topic that took the default replication factor with fewer than three brokers. It gets
+        /// three replicas when three are live.
         loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
         /// Whether schema validation checks only the id, or also decodes the payload.
         loggos_schema_validation: SchemaValidation =

@@ -27,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use instances::{Instances, Push};
 pub use otlp::Values;
 pub use otlp::decode;
-pub use software::can_push;
+pub use software::Offer;
 use subscription::Subscription;
 
 use loggos_config::Configs;
@@ -48,11 +48,23 @@ pub struct ClientMetrics {
 struct Cache {
     read_at: Option<Instant>,
     subscriptions: Arc<[Subscription]>,
+    /// Whether `subscriptions` are an operator's, and not the default.
+    is_subscribed: bool,
+}
+
+impl Cache {
+    fn is_stale(&self) -> bool {
+        self.read_at.is_none_or(|at| at.elapsed() > CACHE_AGE)
+    }
 }
 
 impl ClientMetrics {
     pub fn new(registry: Registry) -> Self {
-        let cache = Cache { read_at: None, subscriptions: subscription::parse_all(&BTreeMap::new()).into() };
+        let cache = Cache {
+            read_at: None,
+            subscriptions: subscription::parse_all(&BTreeMap::new()).into(),
+            is_subscribed: false,
+        };
         Self { registry, started: Instant::now(), cache: Mutex::new(cache), instances: Mutex::default() }
     }
 
@@ -100,8 +112,19 @@ impl ClientMetrics {
             );
         }
         let subscriptions = subscription::parse_all(&stored).into();
-        *self.cache.lock() = Cache { read_at: Some(Instant::now()), subscriptions };
+        *self.cache.lock() =
+            Cache { read_at: Some(Instant::now()), subscriptions, is_subscribed: !stored.is_empty() };
         Ok(stored)
+    }
+
+    /// Whether an operator had created a subscription when the registry was last read.
+    pub fn is_subscribed(&self) -> bool {
+        self.cache.lock().is_subscribed
+    }
+
+    /// Whether [`Self::subscriptions`] would read the registry again.
+    pub fn is_stale(&self) -> bool {
+        self.cache.lock().is_stale()
     }
 
     /// The current subscriptions; the last known ones while the registry does not respond.
@@ -109,7 +132,7 @@ impl ClientMetrics {
     pub async fn subscriptions(&self) -> Arc<[Subscription]> {
         let is_stale = {
             let mut cache = self.cache.lock();
-            let is_stale = cache.read_at.is_none_or(|at| at.elapsed() > CACHE_AGE);
+            let is_stale = cache.is_stale();
             if is_stale {
                 // One request refreshes for all, once there is something for the others to use.
                 cache.read_at = cache.read_at.map(|_| Instant::now());

@@ -1,20 +1,49 @@
 //! Which clients are offered the telemetry APIs. Kafka doesn't offer them by default, so client bugs in this
-//! area would first show here: librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes. Pure.
+//! area would first show here. Pure.
 
-/// The first version of librdkafka without those bugs.
+/// librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes.
 const LIBRDKAFKA_MIN: [u32; 3] = [2, 10, 1];
+/// Earlier consumers can wait 30 s for a last push when they close (KAFKA-17731).
+const JAVA_MIN: [u32; 3] = [3, 8, 1];
+/// [`JAVA_MIN`] in the numbering of Confluent's builds, such as `7.8.1-ccs`.
+const CONFLUENT_JAVA_MIN: [u32; 3] = [7, 8, 1];
 
-/// Whether a client that names this software in ApiVersions can push safely.
-pub fn can_push(name: &str, version: &str) -> bool {
-    // Bindings append librdkafka's version to their own; Confluent's share its numbering.
-    let librdkafka = match version.rsplit_once("rdkafka-") {
-        Some((_, version)) => version,
-        None if name.contains("rdkafka") || name.starts_with("confluent-kafka") => version,
-        None => return true,
-    };
+/// When a client is offered the telemetry APIs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offer {
+    Always,
+    /// Once an operator has created a subscription.
+    IfSubscribed,
+    Never,
+}
+
+impl Offer {
+    /// For a client that names this software in ApiVersions.
+    pub fn to(name: &str, version: &str) -> Self {
+        // Bindings append librdkafka's version to their own; Confluent's share its numbering.
+        let librdkafka = match version.rsplit_once("rdkafka-") {
+            Some((_, version)) => Some(version),
+            None if name.contains("rdkafka") || name.starts_with("confluent-kafka") => Some(version),
+            None => None,
+        };
+        let is_confluent_build = version.ends_with("-ccs") || version.ends_with("-ce");
+        let java_min = if is_confluent_build { CONFLUENT_JAVA_MIN } else { JAVA_MIN };
+
+        match (librdkafka, name) {
+            (Some(version), _) if is_at_least(version, LIBRDKAFKA_MIN) => Self::Always,
+            (Some(_), _) => Self::Never,
+            (None, "apache-kafka-java") if is_at_least(version, java_min) => Self::Always,
+            // Our own client never pushes, nor does one that is too old to name itself.
+            (None, "loggos" | "") => Self::Always,
+            (None, _) => Self::IfSubscribed,
+        }
+    }
+}
+
+fn is_at_least(version: &str, minimum: [u32; 3]) -> bool {
     let numbers =
-        librdkafka.split(|sign: char| !sign.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok());
-    numbers.ge(LIBRDKAFKA_MIN)
+        version.split(|sign: char| !sign.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok());
+    numbers.ge(minimum)
 }
 
 #[cfg(test)]
@@ -22,18 +51,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_versions_of_librdkafka_may_not_push() {
+    fn only_tested_software_pushes_by_default() {
         for (name, version, expected) in [
-            ("librdkafka", "2.5.0", false),
-            ("librdkafka", "v2.10.0-RC3", false),
-            ("librdkafka", "2.10.1", true),
-            ("librdkafka", "", false),
-            ("confluent-kafka-python", "2.16.1-rdkafka-2.8.0", false),
-            ("confluent-kafka-javascript", "1.4.0-librdkafka-2.11.0", true),
-            ("confluent-kafka-go", "2.6.1", false),
-            ("apache-kafka-java", "4.3.1", true),
+            ("librdkafka", "2.5.0", Offer::Never),
+            ("librdkafka", "v2.10.0-RC3", Offer::Never),
+            ("librdkafka", "2.10.1", Offer::Always),
+            ("librdkafka", "", Offer::Never),
+            ("confluent-kafka-python", "2.16.1-rdkafka-2.8.0", Offer::Never),
+            ("confluent-kafka-javascript", "1.4.0-librdkafka-2.11.0", Offer::Always),
+            ("confluent-kafka-go", "2.6.1", Offer::Never),
+            ("apache-kafka-java", "4.3.1", Offer::Always),
+            ("apache-kafka-java", "3.8.1", Offer::Always),
+            ("apache-kafka-java", "3.8.0", Offer::IfSubscribed),
+            ("apache-kafka-java", "7.7.1-ccs", Offer::IfSubscribed),
+            ("apache-kafka-java", "7.9.0-ce", Offer::Always),
+            ("kgo", "1.19.0", Offer::IfSubscribed),
         ] {
-            assert_eq!(can_push(name, version), expected, "{name} {version}");
+            assert_eq!(Offer::to(name, version), expected, "{name} {version}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub fn due(view: &View, percentage: i64) -> Vec<Due> {
         let (count, able) = preferred.entry(*first).or_default();
         *count += 1;
         // A reassignment elects its own leader when it completes.
-        if let Ok(elected) = election::prefer(partition, |broker| view.is_online(broker, topic.id, *id))
+        if let Ok(elected) = election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
             && !partition.is_reassigning()
         {
             able.push((topic.name.clone(), *id, elected));
@@ -67,6 +67,7 @@ mod tests {
             id: TopicId::NONE,
             configs: BTreeMap::new(),
             partitions: Default::default(),
+            placement: Default::default(),
             version: 0,
         };
         for number in 0..10 {

@@ -7,7 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::RegistryError;
 
-use super::{ATTEMPTS, Admin, AdminError, schemas, tiering};
+use super::{ATTEMPTS, Admin, AdminError, schemas};
 use crate::metadata::View;
 
 static NO_CONFIGS: Configs = Configs::new();
@@ -57,7 +57,6 @@ impl Admin {
         after: &mut Configs,
     ) -> Result<(), AdminError> {
         schemas::pin(topic, partitions, before, after)?;
-        tiering::keep_enabled(before, after);
         self.check_tiering(topic, before, after).await?;
         self.require_for_configs(before, after).await
     }

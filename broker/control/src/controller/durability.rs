@@ -4,7 +4,7 @@
 use loggos_config::{Configs, keys};
 
 /// The replication factor that survives the loss of one broker.
-pub(super) const REPLICAS: usize = 3;
+pub const REPLICAS: usize = 3;
 const MIN_IN_SYNC: usize = 2;
 /// The topic config that marks a topic as short of replicas.
 pub(super) const GROW: &str = keys::topic::loggos_replicas_grow.name;

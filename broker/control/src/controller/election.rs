@@ -152,6 +152,16 @@ pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
     Ok(Elected::next(partition, preferred, partition.isr.clone()))
 }
 
+/// Elects the first other replica in sync that `may_lead`, in place of a leader that stays in the ISR. Like
+/// every member of the ISR, it has all acknowledged records. `None` if there is no such replica.
+pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<Elected> {
+    let is_successor = |replica: &BrokerId| {
+        *replica != partition.leader && partition.isr.contains(replica) && may_lead(*replica)
+    };
+    let successor = partition.replicas.iter().copied().find(is_successor)?;
+    Some(Elected::next(partition, successor, partition.isr.clone()))
+}
+
 /// Elects any live replica of an offline partition, at the risk of data loss.
 ///
 /// # Errors

@@ -6,7 +6,7 @@
 //! | `mod` | [`Admin`]: requests on topics and producer ids |
 //! | `configs` | Changes of configs, and the checks across their keys |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
-//! | `defaults` | A new topic's defaults; replicas that are added later |
+//! | `defaults` | A new topic's defaults |
 //! | `deleted_topics` | The last deletions, for brokers that have missed them |
 //! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `upgrade` | What waits until all brokers support it |
@@ -23,7 +23,7 @@ mod deleted_topics;
 mod durability;
 pub mod election;
 mod moves;
-pub mod placement;
+mod placement;
 pub mod reassignment;
 pub mod schemas;
 pub mod states;
@@ -41,6 +41,7 @@ use loggos_protocol::ids::{
 };
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -49,12 +50,13 @@ use crate::features::IGNORES_CASE;
 use crate::group::offsets_topic;
 use crate::metadata::{Metadata, TopicView, View};
 use loggos_config::change::{Change, ConfigResourceType};
-use loggos_config::{ChangeError, Configs};
-use placement::{LeaderCounts, Leads};
+use loggos_config::{BrokerConfig, ChangeError, Configs, layers};
+use placement::Placer;
 
 pub use active::Controller;
 pub use configs::Entity;
-pub use moves::{Target, TopicPartition};
+pub use durability::REPLICAS;
+pub use moves::{Target, Terms, TopicPartition};
 pub use upgrade::FeatureError;
 
 /// The size of a broker's block of producer ids.
@@ -139,13 +141,20 @@ impl TopicSpec {
     }
 }
 
+/// A topic that [`Admin::check_topic`] has validated.
+#[derive(Clone, Debug)]
+pub struct CheckedTopic {
+    pub topic: NewTopic,
+    pub notes: PlacementNotes,
+}
+
 #[derive(Clone)]
 pub struct Admin {
     me: BrokerId,
     registry: Registry,
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
-    leader_counts: Arc<parking_lot::Mutex<LeaderCounts>>,
+    placer: Arc<parking_lot::Mutex<Placer>>,
     /// The configs that the broker was started with, and when.
     start: Arc<Configs>,
     started: Instant,
@@ -161,16 +170,21 @@ impl Admin {
             registry,
             metadata,
             producer_ids: Arc::default(),
-            leader_counts: Arc::default(),
+            placer: Arc::default(),
             start,
             started,
             finalized: Arc::default(),
         }
     }
 
+    /// This broker's configs in `view`.
+    pub fn broker_config(&self, view: &View) -> BrokerConfig {
+        view.broker_config(self.me, &self.start)
+    }
+
     /// Validates a requested topic and fills in the defaults, without creating it.
     #[boxed]
-    pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
+    pub async fn check_topic(&self, spec: &TopicSpec) -> Result<CheckedTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
         check_topic_name(name)?;
@@ -192,6 +206,8 @@ impl Admin {
         if !spec.is_internal {
             self.check_case(&view, name).await?;
         }
+
+        let overrides = &spec.configs;
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
@@ -201,10 +217,17 @@ impl Admin {
             Placement::Explicit(assigned) => assigned.len(),
         };
         self.check_topic_configs(&spec.name, partitions, &Configs::new(), &mut configs).await?;
-        let replicas = assign_replicas(&view, self.leader_counts.lock().at(&view), &spec.placement)?;
+        layers::mark_overrides(&mut configs, |name| overrides.contains_key(name));
+
+        let replicas = assign_replicas(&view, &mut self.placer.lock(), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
+
+        let mut notes = PlacementNotes::default();
+        if matches!(spec.placement, Placement::Explicit(_)) {
+            replicas.keys().for_each(|partition| notes.pinned.set(*partition, true));
+        }
         let id = TopicId::new(uuid::Uuid::new_v4());
-        Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
+        Ok(CheckedTopic { topic: NewTopic { name: spec.name.clone(), id, replicas, configs }, notes })
     }
 
     /// Refuses a name whose directories would be another topic's on some broker. Any broker counts, because a
@@ -232,7 +255,7 @@ impl Admin {
     ///
     /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
     #[boxed]
-    pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), AdminError> {
+    pub async fn create_topic(&self, topic: &CheckedTopic) -> Result<(), AdminError> {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[]).await
     }
 
@@ -259,7 +282,7 @@ impl Admin {
     #[boxed]
     pub async fn create_topic_in(
         &self,
-        topic: &NewTopic,
+        topic: &CheckedTopic,
         epoch: LeaderEpoch,
         checks: &[Op],
     ) -> Result<(), AdminError> {
@@ -282,18 +305,18 @@ impl Admin {
 
     async fn try_to_create(
         &self,
-        topic: &NewTopic,
+        CheckedTopic { topic, notes }: &CheckedTopic,
         epoch: LeaderEpoch,
         checks: &[Op],
     ) -> Result<(), RegistryError> {
         let fence = self.registry.current_fence().await?;
-        match self.registry.create_topic_in(topic, epoch, checks, &fence).await {
+        match self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await {
             Err(RegistryError::Exists) => match self.registry.topic_partitions(&topic.name).await? {
                 Some((id, _)) if id == topic.id => Ok(()),
                 Some(_) => Err(RegistryError::Exists),
                 None => {
                     self.registry.delete_unfinished(&topic.name, &fence).await?;
-                    self.registry.create_topic_in(topic, epoch, checks, &fence).await
+                    self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await
                 }
             },
             other => other,
@@ -360,12 +383,14 @@ impl Admin {
             return rejected(format!("A topic may have {PARTITIONS_MAX} partitions, not {total}."));
         }
         let added = total - had;
-        let factor = topic.partitions.values().next().map_or(1, |partition| partition.replicas.len());
+        let factor = topic.partitions.values().next().map_or(1, |partition| partition.target().len());
+        let are_pinned = assigned.is_some();
         let added = match assigned {
-            None => assign_added(&view, self.leader_counts.lock().at(&view), topic, added, factor)?,
+            None => assign_added(&view, &mut self.placer.lock(), topic, added, factor)?,
             Some(lists) if i32::try_from(lists.len()).ok() == Some(added) => {
                 placement::check(&lists, Some(factor), |broker| view.brokers.contains_key(broker))
                     .map_err(unassignable)?;
+                check_not_retiring(&view, lists.iter().flatten())?;
                 (had..total).map(PartitionId::new).zip(lists).collect()
             }
             Some(lists) => {
@@ -381,7 +406,7 @@ impl Admin {
             return Ok(());
         }
         let fence = self.registry.current_fence().await?;
-        match self.registry.add_partitions(name, &added, &fence).await {
+        match self.registry.add_placed_partitions(name, &added, are_pinned, &fence).await {
             Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {
                 Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, "The topic was changed concurrently."))
             }
@@ -448,15 +473,21 @@ fn check_assignment_size<'a>(
     Err(AdminError::new(code, message))
 }
 
-fn racks(view: &View) -> BTreeMap<BrokerId, Option<String>> {
-    view.brokers.iter().map(|(id, broker)| (*id, broker.rack.clone())).collect()
+/// Rejects new replicas on a retiring broker, whose machine may go at any time once it is empty.
+fn check_not_retiring<'a>(
+    view: &View,
+    brokers: impl IntoIterator<Item = &'a BrokerId>,
+) -> Result<(), AdminError> {
+    let Some(broker) = brokers.into_iter().find(|broker| view.is_retiring(**broker)) else { return Ok(()) };
+    let message = format!("Broker {broker} is retiring, and takes no new replica.");
+    Err(AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
 }
 
 fn too_few(view: &View, factor: usize) -> AdminError {
     let message = format!(
         "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
          reached because only {} broker(s) are registered.",
-        view.brokers.len()
+        view.staying_brokers().count()
     );
     AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
 }
@@ -467,7 +498,7 @@ fn unassignable(error: placement::AssignmentError) -> AdminError {
 
 fn assign_replicas(
     view: &View,
-    leads: &mut Leads,
+    placer: &mut Placer,
     assignment: &Placement,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     match assignment {
@@ -485,10 +516,10 @@ fn assign_replicas(
                 };
                 return Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
             }
-            placement::assign(&racks(view), leads, &[], partitions, factor)
-                .ok_or_else(|| too_few(view, factor))
+            placer.place(view, &[], partitions, factor).ok_or_else(|| too_few(view, factor))
         }
         Placement::Explicit(assigned) => {
+            check_not_retiring(view, assigned.iter().flat_map(|(_, replicas)| replicas))?;
             placement::numbered(assigned, |broker| view.brokers.contains_key(broker)).map_err(unassignable)
         }
     }
@@ -497,20 +528,19 @@ fn assign_replicas(
 /// The replicas of the partitions that a topic gains.
 fn assign_added(
     view: &View,
-    leads: &mut Leads,
+    placer: &mut Placer,
     topic: &TopicView,
     added: i32,
     factor: usize,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     let first = topic.partitions.values().map(|partition| partition.replicas.first());
     let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
-    let live = factor.min(view.brokers.len());
-    let mut lists =
-        placement::assign(&racks(view), leads, &leaders, added, live).ok_or_else(|| too_few(view, factor))?;
+    let live = factor.min(view.staying_brokers().count());
+    let mut lists = placer.place(view, &leaders, added, live).ok_or_else(|| too_few(view, factor))?;
     // The topic's stopped brokers follow where the live ones are too few.
     let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
-    let stopped =
-        Vec::from_iter(replicas.copied().filter(|id| !view.brokers.contains_key(id)).take(factor - live));
+    let is_stopped = |id: &BrokerId| !view.brokers.contains_key(id) && !view.is_retiring(*id);
+    let stopped = Vec::from_iter(replicas.copied().filter(is_stopped).take(factor - live));
     lists.values_mut().for_each(|list| list.extend(&stopped));
     Ok(lists)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::{FutureExt, StreamExt};
 use loggos_boxed::boxed;
+use loggos_planner::messages::Pin;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
@@ -12,15 +13,30 @@ use tokio::time::Instant;
 
 use super::active::{CHANGES_MAX, STATES_MAX, shows};
 use super::election::{self, Elected, NotElected};
-use super::reassignment::{self, Step};
+use super::reassignment::{self, Step, TopicSteps};
 use super::states::new_state;
-use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
+use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size, check_not_retiring};
 use crate::metadata::{PartitionView, TopicView, View};
 
 pub type TopicPartition = (TopicName, PartitionId);
 
 /// A reassignment's target replicas; `None` cancels the one in progress.
 pub type Target = Option<Vec<BrokerId>>;
+
+/// What a request says about its reassignments besides their targets.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    pub pin: Pin,
+    /// In bytes per second and broker, until the topic's last reassignment has ended.
+    pub throttle: Option<u64>,
+}
+
+impl Default for Terms {
+    /// Those of Kafka's tools, whose users choose the replicas by hand.
+    fn default() -> Self {
+        Self { pin: Pin::Set, throttle: None }
+    }
+}
 
 impl Admin {
     /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
@@ -85,6 +101,7 @@ impl Admin {
         &self,
         name: &TopicName,
         targets: &BTreeMap<PartitionId, Target>,
+        terms: Terms,
         deadline: Instant,
     ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
         let mut last =
@@ -97,9 +114,11 @@ impl Admin {
                 last = error;
                 break;
             }
-            match self.write_steps(&view, topic, &steps).await {
+
+            let write = with_notes(topic, steps, targets, terms);
+            match self.write_steps(&view, topic, &write).await {
                 Ok(()) => {
-                    let done = steps.keys().map(|id| (*id, Ok(())));
+                    let done = write.steps.keys().map(|id| (*id, Ok(())));
                     return rejected.into_iter().chain(done).collect();
                 }
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
@@ -124,11 +143,12 @@ impl Admin {
         targets.keys().map(|id| (*id, Err(last.clone()))).collect()
     }
 
-    async fn write_steps(
+    /// Writes steps of a topic, unless it has changed since `view`.
+    pub(crate) async fn write_steps(
         &self,
         view: &View,
         topic: &TopicView,
-        steps: &BTreeMap<PartitionId, Step>,
+        TopicSteps { steps, notes }: &TopicSteps,
     ) -> Result<(), RegistryError> {
         let fence = self.registry.current_fence().await?;
         let changed: BTreeMap<PartitionId, Assignment> =
@@ -137,7 +157,8 @@ impl Admin {
             .iter()
             .filter_map(|(id, step)| new_state(view, topic, *id, step.state.clone()?, fence.epoch))
             .collect();
-        self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, &fence).await
+        let unchanged = (&topic.name, topic.id, topic.version);
+        self.registry.reassign_with_notes(unchanged, &changed, Some(notes), &states, &fence).await
     }
 
     /// Leaves the ISRs of `partitions`, and returns how many it left.
@@ -281,11 +302,10 @@ fn election_of(
     let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
     let found = topic.and_then(|topic| topic.partitions.get(id).map(|partition| (topic, partition)));
     let (topic, partition) = found.ok_or_else(unknown)?;
-    let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
     let elected: Result<Elected, NotElected> = if unclean {
-        election::elect_unclean(partition, is_alive)
+        election::elect_unclean(partition, |broker| view.is_online(broker, topic.id, *id))
     } else {
-        election::prefer(partition, is_alive)
+        election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
     };
     let elected = elected.map_err(|reason| not_elected(reason, partition))?;
     new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)
@@ -310,7 +330,7 @@ fn steps_of(
                     ),
                     other => not_elected(other, partition),
                 }),
-                Some(target) => check_target(view, target).and_then(|()| {
+                Some(target) => check_target(view, partition, target).and_then(|()| {
                     reassignment::begin(partition, target, is_alive)
                         .map_err(|reason| not_elected(reason, partition))
                 }),
@@ -328,6 +348,32 @@ fn steps_of(
     (steps, rejected)
 }
 
+/// A user's steps, with what the balancer must know of them.
+fn with_notes(
+    topic: &TopicView,
+    steps: BTreeMap<PartitionId, Step>,
+    targets: &BTreeMap<PartitionId, Target>,
+    terms: Terms,
+) -> TopicSteps {
+    let mut notes = topic.placement.clone();
+    notes.throttle = terms.throttle.or(notes.throttle);
+
+    for id in steps.keys() {
+        let was_balancers = notes.reasons.remove(id).is_some();
+        let is_cancelled = targets.get(id).is_some_and(Option::is_none);
+        let pin = match (is_cancelled, was_balancers) {
+            (false, _) => terms.pin,
+            // Without a pin, the balancer would begin the cancelled move again.
+            (true, true) => Pin::Set,
+            (true, false) => Pin::Keep,
+        };
+        if pin != Pin::Keep {
+            notes.pinned.set(*id, pin == Pin::Set);
+        }
+    }
+    TopicSteps { steps, notes }
+}
+
 fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> Result<(), AdminError> {
     let lists = topic.partitions.iter().flat_map(|(id, known)| {
         let lists = match steps.get(id).map(|step| &step.assignment) {
@@ -339,16 +385,16 @@ fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> R
     check_assignment_size(lists, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
 }
 
-fn check_target(view: &View, target: &[BrokerId]) -> Result<(), AdminError> {
+fn check_target(view: &View, partition: &PartitionView, target: &[BrokerId]) -> Result<(), AdminError> {
     let invalid = |message: String| AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
     let distinct: std::collections::BTreeSet<_> = target.iter().collect();
     if target.is_empty() || distinct.len() != target.len() {
         return Err(invalid("There are no replicas in the list, or one twice.".to_owned()));
     }
-    match target.iter().find(|broker| !view.brokers.contains_key(broker)) {
-        Some(unknown) => Err(invalid(format!("The list names broker {unknown}, which is not there."))),
-        None => Ok(()),
+    if let Some(unknown) = target.iter().find(|broker| !view.brokers.contains_key(broker)) {
+        return Err(invalid(format!("The list names broker {unknown}, which is not there.")));
     }
+    check_not_retiring(view, target.iter().filter(|broker| !partition.replicas.contains(broker)))
 }
 
 fn unknown() -> AdminError {
@@ -367,7 +413,7 @@ fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {
         ),
         NotElected::PreferredNotAvailable => AdminError::new(
             ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
-            "The preferred leader is not alive, or not in sync.",
+            "The preferred leader is not alive, not in sync, or in maintenance.",
         ),
         NotElected::NoneEligible => AdminError::new(
             ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,

@@ -1,87 +1,38 @@
-//! Assigns replicas to brokers. Pure.
-//!
-//! A partition's leader is a broker that leads the fewest of its topic, and among those the fewest overall,
-//! which is round robin across topics in a balanced cluster. The followers are Kafka's, at a shift that moves
-//! with each partition that a broker leads, so that a lost broker's load spreads over all others. Racks are
-//! interleaved, and no rack gets a second replica while another has none.
+//! The replicas of new partitions: the planner's choice, or a check of the user's. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use loggos_planner::Load;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 
 use crate::metadata::View;
 
-/// Each broker's number of preferred leaderships.
-pub type Leads = BTreeMap<BrokerId, usize>;
-
-/// The preferred leaderships in a view plus those assigned since, so that topics created in a row are spread
-/// too.
+/// The brokers' loads in a view plus what was placed since, so that topics created in a row are spread too.
 #[derive(Debug, Default)]
-pub struct LeaderCounts {
-    version: u64,
-    leads: Leads,
+pub struct Placer {
+    view_version: u64,
+    loads: BTreeMap<BrokerId, Load>,
 }
 
-impl LeaderCounts {
-    /// The current counts, given the newest view.
-    pub fn at(&mut self, view: &View) -> &mut Leads {
-        if self.version != view.version {
-            self.version = view.version;
-            self.leads = view.replica_counts.iter().map(|(id, counts)| (*id, counts.preferred)).collect();
+impl Placer {
+    /// Places `count` more partitions of a topic whose preferred leaders are `had`, given the newest view.
+    /// `None` if fewer than `factor` brokers take replicas.
+    pub fn place(
+        &mut self,
+        view: &View,
+        had: &[BrokerId],
+        count: i32,
+        factor: usize,
+    ) -> Option<BTreeMap<PartitionId, Vec<BrokerId>>> {
+        if self.view_version != view.version {
+            let loads = view.replica_counts.iter().map(|(id, counts)| {
+                (*id, Load { replicas: counts.all, leaders: counts.preferred, ..Load::default() })
+            });
+            self.loads = loads.collect();
+            self.view_version = view.version;
         }
-        &mut self.leads
+        loggos_planner::place(&view.live_brokers_for_planner(), &mut self.loads, had, count, factor)
     }
-}
-
-/// Assigns `count` more partitions to a topic whose preferred leaders are `had`, and adds them to `leads`;
-/// `None` if there are fewer brokers than `factor`.
-pub fn assign(
-    brokers: &BTreeMap<BrokerId, Option<String>>,
-    leads: &mut Leads,
-    had: &[BrokerId],
-    count: i32,
-    factor: usize,
-) -> Option<BTreeMap<PartitionId, Vec<BrokerId>>> {
-    if factor == 0 || brokers.len() < factor {
-        return None;
-    }
-    let order = interleaved(brokers);
-    let of_topic = |broker: &BrokerId| had.iter().filter(|leader| *leader == broker).count();
-    let mut led: Vec<(usize, usize)> =
-        order.iter().map(|broker| (of_topic(broker), leads.get(broker).copied().unwrap_or(0))).collect();
-    let first = i32::try_from(had.len()).ok()?;
-    let mut assignment = BTreeMap::new();
-    for number in first..first.checked_add(count)? {
-        let start = (0..order.len()).min_by_key(|at| led[*at])?;
-        let (of_topic, of_all) = led[start];
-        assignment.insert(PartitionId::new(number), replicas(brokers, &order, start, of_all, factor));
-        led[start] = (of_topic + 1, of_all + 1);
-        leads.insert(order[start], of_all + 1);
-    }
-    Some(assignment)
-}
-
-/// Adds brokers to a partition's `replicas` until there are `factor`: from new racks first, and of those the
-/// ones with the lowest `counts`, which it raises.
-pub fn widen(
-    brokers: &BTreeMap<BrokerId, Option<String>>,
-    counts: &mut BTreeMap<BrokerId, usize>,
-    replicas: &[BrokerId],
-    factor: usize,
-) -> Vec<BrokerId> {
-    let mut chosen = replicas.to_vec();
-    while chosen.len() < factor {
-        let is_used =
-            |rack: &Option<String>| rack.is_some() && chosen.iter().any(|id| brokers.get(id) == Some(rack));
-        let others = brokers.iter().filter(|(id, _)| !chosen.contains(id));
-        let Some((&next, _)) = others.min_by_key(|(id, rack)| (is_used(rack), counts.get(id).copied()))
-        else {
-            break;
-        };
-        *counts.entry(next).or_default() += 1;
-        chosen.push(next);
-    }
-    chosen
 }
 
 /// An invalid manual assignment, with Kafka's message.
@@ -153,115 +104,12 @@ pub(super) fn numbered(
     Ok(assignment)
 }
 
-fn replicas(
-    brokers: &BTreeMap<BrokerId, Option<String>>,
-    order: &[BrokerId],
-    start: usize,
-    shift: usize,
-    factor: usize,
-) -> Vec<BrokerId> {
-    let leader = order[start % order.len()];
-    let mut chosen = vec![leader];
-    let mut racks = BTreeSet::from([brokers.get(&leader).cloned().flatten()]);
-    let others = order.len() - 1;
-    let candidates: Vec<BrokerId> =
-        (0..others).map(|step| order[(start + 1 + (shift + step) % others.max(1)) % order.len()]).collect();
-    // First from racks that have no replica, then from any.
-    for wants_new_rack in [true, false] {
-        for candidate in &candidates {
-            let rack = brokers.get(candidate).cloned().flatten();
-            let is_new = rack.is_none() || !racks.contains(&rack);
-            if chosen.len() < factor && !chosen.contains(candidate) && (is_new || !wants_new_rack) {
-                chosen.push(*candidate);
-                racks.insert(rack);
-            }
-        }
-    }
-    chosen
-}
-
-/// Brokers of different racks side by side.
-fn interleaved(brokers: &BTreeMap<BrokerId, Option<String>>) -> Vec<BrokerId> {
-    let mut racks: BTreeMap<&Option<String>, Vec<BrokerId>> = BTreeMap::new();
-    for (id, rack) in brokers {
-        racks.entry(rack).or_default().push(*id);
-    }
-    let longest = racks.values().map(Vec::len).max().unwrap_or(0);
-    (0..longest).flat_map(|at| racks.values().filter_map(move |ids| ids.get(at).copied())).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{TopicId, TopicName};
-    use proptest::prelude::*;
+    use loggos_protocol::ids::{BrokerEpoch, TopicId, TopicName};
 
     use super::*;
-    use crate::metadata::{PartitionView, TopicView};
-
-    /// By how much the busiest of `brokers` has more than the idlest.
-    fn spread(
-        brokers: &BTreeMap<BrokerId, Option<String>>,
-        work: impl IntoIterator<Item = BrokerId>,
-    ) -> usize {
-        let mut counts: Leads = brokers.keys().map(|id| (*id, 0)).collect();
-        work.into_iter().for_each(|id| *counts.entry(id).or_default() += 1);
-        let (most, least) = (counts.values().max(), counts.values().min());
-        most.copied().unwrap_or(0) - least.copied().unwrap_or(0)
-    }
-
-    proptest! {
-        #[test]
-        fn replicas_differ_leaders_are_spread_and_racks_are_used(
-            racks in proptest::collection::vec(proptest::option::of(0..3u8), 1..9),
-            others in proptest::collection::vec(0..20usize, 9),
-            count in 1..40i32,
-            added in 0..10i32,
-            factor in 1..4usize,
-        ) {
-            let brokers: BTreeMap<BrokerId, Option<String>> = racks
-                .iter()
-                .enumerate()
-                .map(|(id, rack)| (BrokerId::new(id as i32), rack.map(|rack| rack.to_string())))
-                .collect();
-            let mut leads: Leads = brokers.keys().copied().zip(others).collect();
-            let Some(mut assignment) = assign(&brokers, &mut leads, &[], count, factor) else {
-                prop_assert!(brokers.len() < factor);
-                return Ok(());
-            };
-            // Some of its partitions may come later.
-            let had: Vec<BrokerId> = assignment.values().map(|replicas| replicas[0]).collect();
-            assignment.extend(assign(&brokers, &mut leads, &had, added, factor).expect("as before"));
-            prop_assert!(assignment.keys().map(|id| id.raw()).eq(0..count + added));
-            for replicas in assignment.values() {
-                let distinct: BTreeSet<_> = replicas.iter().collect();
-                prop_assert_eq!(distinct.len(), factor);
-                let known: BTreeSet<_> = replicas.iter().filter_map(|id| brokers[id].clone()).collect();
-                let all: BTreeSet<_> = brokers.values().flatten().cloned().collect();
-                let nameless = replicas.iter().filter(|id| brokers[id].is_none()).count();
-                prop_assert!(known.len() + nameless >= factor.min(all.len()));
-            }
-            prop_assert!(spread(&brokers, assignment.values().map(|replicas| replicas[0])) <= 1);
-        }
-
-        #[test]
-        fn many_small_topics_share_the_brokers(
-            (racks, of_each) in (1..4i32, 1..4i32),
-            topics in proptest::collection::vec(1..4i32, 1..60),
-            factor in 1..4usize,
-        ) {
-            let brokers: BTreeMap<BrokerId, Option<String>> =
-                (0..racks * of_each).map(|id| (BrokerId::new(id), Some((id % racks).to_string()))).collect();
-            prop_assume!(brokers.len() >= factor);
-            let mut leads = Leads::new();
-            let assignment: Vec<Vec<BrokerId>> = topics
-                .into_iter()
-                .flat_map(|count| assign(&brokers, &mut leads, &[], count, factor).expect("enough brokers"))
-                .map(|(_, replicas)| replicas)
-                .collect();
-            prop_assert!(spread(&brokers, assignment.iter().map(|replicas| replicas[0])) <= 1);
-            prop_assert!(spread(&brokers, assignment.into_iter().flatten()) <= factor);
-        }
-    }
+    use crate::metadata::{BrokerView, PartitionView, TopicView};
 
     #[test]
     fn assigned_partitions_begin_at_0_follow_one_another_and_are_alike() {
@@ -286,38 +134,40 @@ mod tests {
     }
 
     #[test]
-    fn added_replicas_go_to_new_racks_and_idle_brokers() {
-        let brokers = (1..)
-            .map(BrokerId::new)
-            .zip(["a", "a", "b", "b", "c"].map(|rack| Some(rack.to_owned())))
-            .collect();
-        let mut counts = BTreeMap::new();
-        let mut widened = || widen(&brokers, &mut counts, &[BrokerId::new(1)], 3);
-        assert_eq!([widened(), widened()], [[1, 3, 5], [1, 4, 5]].map(|ids| ids.map(BrokerId::new)));
+    fn new_partitions_avoid_a_disk_that_the_controller_has_found_nearly_full() {
+        let brokers = (1..=3).map(|id| (BrokerId::new(id), BrokerView::in_epoch(BrokerEpoch::new(1))));
+        let mut view = View { version: 1, brokers: brokers.collect(), ..View::default() };
+        let disk = loggos_planner::Disk { total_bytes: 1_000, available_bytes: 100 };
+        view.broker_states.nearly_full_disks.insert(BrokerId::new(2), disk);
+
+        let placed = Placer::default().place(&view, &[], 6, 2).expect("enough brokers");
+        assert!(placed.values().flatten().all(|broker| broker.raw() != 2), "{placed:?}");
     }
 
     #[test]
     fn topics_count_before_a_view_shows_them_and_once_when_it_does() {
-        let brokers = (1..=3).map(|id| (BrokerId::new(id), None)).collect();
-        let mut view = View { version: 1, ..View::default() };
-        let mut leader_counts = LeaderCounts::default();
-        let mut make = |view: &View| {
-            assign(&brokers, leader_counts.at(view), &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)]
-                .clone()
+        let broker = BrokerView::in_epoch(BrokerEpoch::new(1));
+        let brokers = (1..=3).map(|id| (BrokerId::new(id), broker.clone())).collect();
+        let mut view = View { version: 1, brokers, ..View::default() };
+        let mut placer = Placer::default();
+        let mut next_leader = |view: &View| {
+            placer.place(view, &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)][0].raw()
         };
-        let made: Vec<Vec<BrokerId>> = (0..30).map(|_| make(&view)).collect();
-        assert_eq!(spread(&brokers, made.iter().map(|replicas| replicas[0])), 0);
-        assert_eq!(spread(&brokers, made.into_iter().flatten()), 0);
+
+        let leaders: Vec<i32> = (0..30).map(|_| next_leader(&view)).collect();
+        assert_eq!(leaders, [1, 2, 3].repeat(10));
+
         let partition = PartitionView { replicas: vec![BrokerId::new(1)], ..PartitionView::default() };
         let topic = TopicView {
             name: TopicName::new("seen"),
             id: TopicId::NONE,
             configs: BTreeMap::new(),
             partitions: vec![(PartitionId::new(0), partition)].into(),
+            placement: Default::default(),
             version: 1,
         };
         view.set_topic(&topic.name.clone(), Some(topic));
         view.version = 2;
-        assert_eq!([make(&view)[0], make(&view)[0], make(&view)[0]].map(|id| id.raw()), [2, 3, 1]);
+        assert_eq!([next_leader(&view), next_leader(&view), next_leader(&view)], [2, 3, 1]);
     }
 }

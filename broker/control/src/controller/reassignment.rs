@@ -2,16 +2,33 @@
 //! alone once they are all in sync. The topic's node holds all state, so any controller can resume or cancel
 //! it. Pure.
 
-use loggos_protocol::ids::BrokerId;
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::{BrokerId, PartitionId};
+use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::Assignment;
 
 use super::election::{self, Elected, NotElected};
-use crate::metadata::PartitionView;
+use crate::metadata::{PartitionView, TopicView};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub assignment: Assignment,
     pub state: Option<Elected>,
+}
+
+/// The steps of one topic's partitions, with the notes that the topic has after them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSteps {
+    pub steps: BTreeMap<PartitionId, Step>,
+    pub notes: PlacementNotes,
+}
+
+impl TopicSteps {
+    /// No steps yet.
+    pub fn new(topic: &TopicView) -> Self {
+        Self { steps: BTreeMap::new(), notes: topic.placement.clone() }
+    }
 }
 
 /// The replicas from before the reassignment in progress.

@@ -3,19 +3,10 @@
 
 use loggos_config::Configs;
 use loggos_config::keys::topic::loggos_schemas_writable as WRITABLE;
+use loggos_config::layers::PINNED_FOR_SCHEMAS as PINNED;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::internal::SCHEMAS_TOPIC as TOPIC;
 use loggos_protocol::kafka::ErrorCode;
-
-/// They are stored with the topic, so that brokers of older releases obey them too, whatever their defaults.
-const PINNED: [(&str, &str); 5] = [
-    ("cleanup.policy", "compact"),
-    // A broker that has been away from the topic for half as long loads it again.
-    ("delete.retention.ms", "86400000"),
-    ("loggos.append.offsets", "given"),
-    ("loggos.expose", "flushed"),
-    ("unclean.leader.election.enable", "false"),
-];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemasError {

@@ -25,7 +25,7 @@ pub fn new_state(
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
     let Elected { leader, leader_epoch, isr, elr } = elected;
-    let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replicas.len());
+    let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     // An older leader would advance the high watermark past the eligible replicas.
     let elr = if is_enough || view.lacks(leader, features::ELR) { Elr::NONE } else { elr };
     let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr).with_elr(elr);
@@ -39,6 +39,7 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
     let settled = settled.filter(|settled| {
         settled.brokers == view.brokers
             && settled.offline == view.offline
+            && settled.broker_states == view.broker_states
             && settled.broker_configs == view.broker_configs
     });
     let empty = View::default();
@@ -83,7 +84,7 @@ pub fn due_elections(
 }
 
 fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
-    !view.is_online(partition.leader, topic, id)
+    !view.may_lead(partition.leader, topic, id)
         || view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.epoch))
 }
 
@@ -98,6 +99,12 @@ fn elect(
     let is_alive = |broker: BrokerId| view.is_online(broker, topic, id);
     let leader = view.brokers.get(&partition.leader);
     let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
+    if is_alive(partition.leader) && !has_restarted {
+        // The leader works, and is in maintenance.
+        let elected = election::hand_over(partition, |broker| view.may_lead(broker, topic, id))?;
+        return Some((elected, Vec::new()));
+    }
+
     let holds = |broker: BrokerId, incarnation: &str| {
         view.brokers
             .get(&broker)
@@ -135,6 +142,7 @@ mod tests {
             id: TopicId::NONE,
             configs: Default::default(),
             partitions: (0..100).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
+            placement: Default::default(),
             version: 0,
         };
         let settled = View { topics: vec![(name.clone(), Arc::new(topic))].into(), ..View::default() };

@@ -94,13 +94,6 @@ impl Admin {
     }
 }
 
-/// Only an explicit `false` disables tiering, since that deletes records.
-pub(super) fn keep_enabled(before: &Configs, after: &mut Configs) {
-    if remote_storage_enable.is_enabled(before) {
-        after.entry(remote_storage_enable.name.to_owned()).or_insert_with(|| true.to_string());
-    }
-}
-
 /// Checks the `given` configs of a topic that is or was tiered. A broker's default for the local retention
 /// may exceed the topic's retention, which then applies.
 fn check_configs(given: &Configs, config: &TopicConfig) -> Result<(), TieringError> {

@@ -50,7 +50,8 @@ const fn marker(feature: Feature) -> Option<&'static str> {
     match feature {
         Feature::GroupTypes => Some(path::GROUP_CONFIGS),
         Feature::Transactions => Some(path::TRANSACTIONS),
-        Feature::Compaction
+        Feature::Balance
+        | Feature::Compaction
         | Feature::LargeMembers
         | Feature::PayloadValidation
         | Feature::SchemaValidation
@@ -161,7 +162,8 @@ mod tests {
     use crate::features::{SUPPORTED, TIER_STORE};
     use crate::metadata::{BrokerView, ReplicaCounts};
 
-    const ALL: [Feature; 8] = [
+    const ALL: [Feature; 9] = [
+        Feature::Balance,
         Feature::Compaction,
         Feature::GroupTypes,
         Feature::LargeMembers,

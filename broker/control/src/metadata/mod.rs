@@ -1,6 +1,7 @@
 //! This broker's view of the cluster, read from the registry and kept current by watches. Brokers don't push
 //! metadata to each other.
 
+mod broker_states;
 mod offline;
 mod view;
 
@@ -16,6 +17,7 @@ use loggos_protocol::registry::path::{self, Subject};
 use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
+pub use broker_states::BrokerStates;
 pub use offline::OfflineReplicas;
 pub use view::{BrokerView, PartitionView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
 use view::{min_in_sync_of, topic_view};
@@ -192,7 +194,10 @@ async fn read(
                 });
                 view.brokers = brokers.collect();
                 let live = view.brokers.keys().copied().collect();
-                view.offline = offline::read(registry, live).await?;
+                let (offline, states) =
+                    tokio::try_join!(offline::read(registry, live), BrokerStates::read(registry))?;
+                view.offline = offline;
+                view.broker_states = states;
             }
             Subject::Topics => {
                 let names: BTreeSet<TopicName> = registry.topic_names().await?.into_iter().collect();
@@ -218,15 +223,39 @@ async fn read(
     // A topic that is read anyway brings its states.
     states.retain(|(name, _)| !topics.contains(name));
     let read = registry.states(&states).await?;
-    view.set_states(states.into_iter().zip(read).collect());
+    view.set_states(states.iter().cloned().zip(read).collect());
+
+    for (name, id) in states {
+        let partition = view.topics.get(&name).and_then(|topic| topic.partitions.get(&id));
+        if partition.is_some_and(PartitionView::is_torn) && !view.deletions.contains(&name) {
+            topics.insert(name);
+        }
+    }
+
     let reads =
-        topics.into_iter().map(|name| async { registry.topic(&name).await.map(|stored| (name, stored)) });
+        topics.into_iter().map(|name| async { read_topic(registry, &name).await.map(|topic| (name, topic)) });
     let mut reads = futures::stream::iter(reads).buffer_unordered(TOPIC_READS);
-    while let Some((name, stored)) = reads.try_next().await? {
-        view.set_topic(&name, stored.map(|stored| topic_view(&name, stored)));
+    while let Some((name, topic)) = reads.try_next().await? {
+        view.set_topic(&name, topic);
     }
     view.session.take_if(|session| *session != registry.session().id());
     Ok(())
+}
+
+/// Reads a topic, and again while a reassignment comes between the reads of its replicas and of its states.
+async fn read_topic(registry: &Registry, name: &TopicName) -> Result<Option<TopicView>, RegistryError> {
+    let mut last_version = None;
+    loop {
+        let Some((stored, notes)) = registry.topic_with_notes(name).await? else { return Ok(None) };
+        let topic = topic_view(name, stored, notes);
+
+        // If the topic's node has not changed, the registry itself is inconsistent, and no read mends that.
+        let is_torn = topic.partitions.values().any(PartitionView::is_torn);
+        if !is_torn || last_version == Some(topic.version) {
+            return Ok(Some(topic));
+        }
+        last_version = Some(topic.version);
+    }
 }
 
 /// Consecutive failures, of which only the first is a warning.
@@ -258,7 +287,9 @@ impl Watcher {
             let (mut subjects, mut groups) = (BTreeSet::new(), BTreeSet::new());
             let mut note = |path: String| match path::group_of_config(&path) {
                 Some(group) => groups.insert(group),
-                None if path.starts_with(offline::ROOT) => subjects.insert(Subject::Brokers),
+                None if path.starts_with(offline::ROOT) || path == broker_states::NODE => {
+                    subjects.insert(Subject::Brokers)
+                }
                 None => subjects.insert(path::subject(&path)),
             };
             tokio::select! {

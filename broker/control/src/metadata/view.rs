@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
+use loggos_planner::{Broker, BrokerState};
 use loggos_protocol::ids::{
     BrokerEpoch, BrokerId, GroupId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid,
 };
 use loggos_protocol::registry::endpoints::Endpoints;
+use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::{StoredState, StoredTopic};
 
-use super::OfflineReplicas;
+use super::{BrokerStates, OfflineReplicas};
 
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 
@@ -43,6 +45,7 @@ pub struct TopicView {
     pub id: TopicId,
     pub configs: Configs,
     pub partitions: Partitions,
+    pub placement: PlacementNotes,
     /// The version of its node.
     pub version: i32,
 }
@@ -101,10 +104,13 @@ pub struct View {
     pub brokers: BTreeMap<BrokerId, BrokerView>,
     /// The replicas that live brokers can't serve; see [`View::is_online`].
     pub offline: BTreeMap<BrokerId, Arc<OfflineReplicas>>,
+    pub broker_states: BrokerStates,
     pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
     pub names: imbl::OrdMap<TopicId, TopicName>,
     /// The brokers that hold replicas, live or not.
     pub replica_counts: BTreeMap<BrokerId, ReplicaCounts>,
+    /// The throttles of the topics that are being reassigned under one, in bytes per second.
+    pub move_throttles: BTreeMap<TopicName, u64>,
     /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
     /// The overrides of the groups that have any.
@@ -113,6 +119,24 @@ pub struct View {
     pub static_min_in_sync: Option<usize>,
     /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
+}
+
+impl BrokerView {
+    /// A broker without addresses or features.
+    #[cfg(test)]
+    pub(crate) fn in_epoch(epoch: BrokerEpoch) -> Self {
+        Self {
+            host: String::new(),
+            port: 1,
+            replication: String::new(),
+            endpoints: Endpoints::default(),
+            rack: None,
+            features: BTreeSet::new(),
+            epoch,
+            incarnation_count: 1,
+            incarnations: Vec::new(),
+        }
+    }
 }
 
 impl Default for PartitionView {
@@ -150,6 +174,17 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
+    /// Whether its state names a broker that is no replica. Replicas and states are separate nodes, so a
+    /// state that was read later can show a replica that a reassignment has added meanwhile.
+    pub(super) fn is_torn(&self) -> bool {
+        self.isr.iter().any(|broker| !self.replicas.contains(broker))
+    }
+
+    /// How many replicas it has without those that a reassignment is adding.
+    pub fn replication_factor(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding.len())
+    }
+
     /// The replicas after the reassignment.
     pub fn target(&self) -> Vec<BrokerId> {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
@@ -184,6 +219,45 @@ impl View {
     pub fn is_online(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
         let Some(live) = self.brokers.get(&broker) else { return false };
         self.offline.get(&broker).is_none_or(|offline| !offline.contains(live.epoch, topic, partition))
+    }
+
+    /// Whether a replica may be chosen as the leader of a partition that has a working one.
+    pub fn may_lead(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
+        self.is_online(broker, topic, partition) && self.broker_states.of(broker) != BrokerState::Maintenance
+    }
+
+    pub fn is_retiring(&self, broker: BrokerId) -> bool {
+        self.broker_states.of(broker) == BrokerState::Retiring
+    }
+
+    /// The live brokers that take new replicas.
+    pub fn staying_brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        self.brokers.keys().copied().filter(|id| !self.is_retiring(*id))
+    }
+
+    /// The brokers that are not live, but have replicas or a state.
+    pub fn absent_brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        let without_replicas =
+            self.broker_states.brokers().filter(|id| !self.replica_counts.contains_key(id));
+        self.replica_counts
+            .keys()
+            .copied()
+            .chain(without_replicas)
+            .filter(|id| !self.brokers.contains_key(id))
+    }
+
+    /// The live brokers with their racks and states. Of their disks, a view knows only the nearly full ones.
+    pub fn live_brokers_for_planner(&self) -> BTreeMap<BrokerId, Broker> {
+        let for_planner = |(id, live): (&BrokerId, &BrokerView)| {
+            let broker = Broker {
+                rack: live.rack.clone(),
+                state: self.broker_states.of(*id),
+                disk: self.broker_states.nearly_full_disks.get(id).copied(),
+                ..Broker::default()
+            };
+            (*id, broker)
+        };
+        self.brokers.iter().map(for_planner).collect()
     }
 
     /// A broker's dynamic configs, or with `None` the cluster default.
@@ -253,14 +327,18 @@ impl View {
         prefixes.into_iter().find(|other| self.topics.contains_key(other))
     }
 
-    /// Adds, replaces or removes a topic, with its entries in `names` and `replica_counts`.
+    /// Adds, replaces or removes a topic, with its entries in `names`, `replica_counts` and `move_throttles`.
     pub fn set_topic(&mut self, name: &TopicName, topic: Option<TopicView>) {
         if let Some(gone) = self.topics.remove(name) {
             self.names.remove(&gone.id);
+            self.move_throttles.remove(name);
             self.count_replicas(&gone, |count| *count -= 1);
         }
         if let Some(topic) = topic {
             self.names.insert(topic.id, name.clone());
+            if let Some(throttle) = topic.placement.throttle {
+                self.move_throttles.insert(name.clone(), throttle);
+            }
             self.count_replicas(&topic, |count| *count += 1);
             self.topics.insert(name.clone(), Arc::new(topic));
         }
@@ -295,7 +373,7 @@ pub(super) fn min_in_sync_of(configs: &Configs) -> Option<usize> {
     configs.get(MIN_IN_SYNC)?.trim().parse().ok()
 }
 
-pub(super) fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
+pub(super) fn topic_view(name: &TopicName, stored: StoredTopic, placement: PlacementNotes) -> TopicView {
     let partitions = stored.partitions.into_iter().map(|(id, stored)| {
         let mut view = PartitionView {
             replicas: stored.replicas,
@@ -313,6 +391,7 @@ pub(super) fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
         id: stored.id,
         configs: stored.configs,
         partitions: partitions.collect(),
+        placement,
         version: stored.version,
     }
 }
@@ -339,7 +418,7 @@ mod tests {
                     let replicas = [leader, leader + 1].map(BrokerId::new).into();
                     let partition = PartitionView { replicas, ..PartitionView::default() };
                     let partitions = Partitions::unit(PartitionId::new(0), partition);
-                    TopicView { name: name.clone(), id: TopicId::NONE, configs: Configs::new(), partitions, version }
+                    TopicView { name: name.clone(), id: TopicId::NONE, configs: Configs::new(), partitions, placement: Default::default(), version }
                 }));
                 let expected = Some((before.topics.get(&name), view.topics.get(&name))).filter(|(a, b)| a != b);
                 prop_assert!(view.topic_changes(&before).map(|one| (one.before, one.after)).eq(expected));
@@ -362,7 +441,7 @@ mod tests {
                 id: TopicId::NONE,
                 configs: Configs::new(),
                 partitions: (0..count).map(|id| (PartitionId::new(id), PartitionView::default())).collect(),
-                version: 0,
+                placement: Default::default(), version: 0,
             };
             let mut after = before.clone();
             for (id, state_version) in edits {

@@ -1,5 +1,6 @@
-//! The group machines in virtual time: single events, situations and seeded simulations.
+//! The group machines and the balancer in virtual time: single events, situations and seeded simulations.
 
+mod balancer_sim;
 mod group_events;
 mod group_ownership_sim;
 mod group_sim;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_storage::journal::Lsn;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use crate::segment_list::{Segments, Swap};
 use crate::{Core, Log, LogError, Recorded, TopicConfig, Writer, replay_fence};

@@ -3,9 +3,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
 
 use loggos_storage::journal::Lsn;
+use loggos_sync::Instant;
 
 use super::{Inner, JOURNAL};
 use crate::checkpoint::Checkpoint;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{PartitionId, TopicId};
-use parking_lot::{Mutex, RwLock};
+use loggos_sync::{Mutex, RwLock};
 
 use super::{Inner, LogDir};
 use crate::checkpoint::LogRecord;

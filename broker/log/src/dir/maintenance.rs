@@ -2,8 +2,10 @@
 //! erasure.
 
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use loggos_sync::Instant;
+use loggos_sync::thread::{self, JoinHandle};
 
 use super::Inner;
 use crate::{LogError, sync_pool};
@@ -29,7 +31,7 @@ struct Schedule {
 impl Inner {
     pub(super) fn start_maintenance(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
         let mine = Arc::clone(inner);
-        std::thread::Builder::new()
+        thread::Builder::new()
             .name("log-upkeep".to_owned())
             .spawn(move || mine.maintain())
             .map_err(|error| LogError::io("start the maintenance thread of", &inner.path, error))

@@ -26,14 +26,14 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Space};
 use loggos_storage::reserve::Reserve;
-use parking_lot::{Condvar, Mutex, RwLock};
+use loggos_sync::thread::JoinHandle;
+use loggos_sync::{Condvar, Mutex, RwLock};
 
 use crate::checkpoint::{self, Checkpoint};
 use crate::commit::{Backpressure, Commit, JournalMode};

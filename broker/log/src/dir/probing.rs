@@ -8,7 +8,7 @@ use loggos_storage::disk::{OpenMode, is_full};
 use loggos_storage::journal::Lsn;
 use loggos_storage::probe::{self, WriteProbe};
 use loggos_storage::reserve;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use super::{Inner, LogDir};
 use crate::{LogError, checkpoint};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use loggos_storage::disk::Disk;
-use parking_lot::Mutex;
+use loggos_sync::{Mutex, thread};
 
 pub(super) struct Remover {
     disk: Arc<dyn Disk>,
@@ -26,8 +26,7 @@ impl Remover {
             Some(queue) => return queue.extend(paths),
             idle => *idle = Some(paths),
         }
-        let (thread, remover) =
-            (std::thread::Builder::new().name("log-deletion".to_owned()), Arc::clone(self));
+        let (thread, remover) = (thread::Builder::new().name("log-deletion".to_owned()), Arc::clone(self));
         if is_inline || thread.spawn(move || remover.run()).is_err() {
             self.run();
         }

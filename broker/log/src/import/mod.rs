@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
 use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::journal::Lsn;
+use loggos_sync::thread;
 
 use crate::checkpoint::Checkpoint;
 use crate::segment::INDEX_SUFFIX;
@@ -142,7 +143,7 @@ fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     work: impl Fn(&T) -> Result<R, ImportError> + Sync,
 ) -> Result<Vec<R>, ImportError> {
-    let (next, results) = (AtomicUsize::new(0), parking_lot::Mutex::new(Vec::new()));
+    let (next, results) = (AtomicUsize::new(0), loggos_sync::Mutex::new(Vec::new()));
     let run = || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
@@ -153,10 +154,10 @@ fn in_parallel<T: Sync, R: Send>(
             results.lock().push((at, result));
         }
     };
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 1..threads.min(items.len()) {
             // Fewer threads do the same work.
-            let _ = std::thread::Builder::new().name("import".to_owned()).spawn_scoped(scope, run);
+            let _ = thread::Builder::new().name("import".to_owned()).spawn_scoped(scope, run);
         }
         run();
     });

@@ -361,7 +361,10 @@ impl Recovering {
         if offset > self.end && self.is_suspect() && has_unread {
             self.skip_to(offset);
         } else if offset > self.end {
-            for segment in self.segments.drain(..) {
+            // Later segments stay. A later entry may move the start into them, and its deletion is then why
+            // `offset` is missing. Otherwise they don't continue the log, and `finish` removes them.
+            let unusable = self.segments.partition_point(|segment| segment.base <= offset);
+            for segment in self.segments.drain(..unusable) {
                 segment.remove().map_err(&failed)?;
             }
             self.begin_at(offset);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 
 use crate::file_system_sync::FileSystemSync;
 use crate::index::Index;

@@ -2,7 +2,7 @@
 //! member, fetches of any size, and configs that jump between their limits. The share partition must not
 //! panic, must store only what it can read back, and must let a correct member finish the log afterwards.
 //!
-//! `LOGGOS_REQUEST_SEEDS` sets the number of seeds, and `LOGGOS_REQUEST_SEED` replays one.
+//! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_seeds::Seeds;
@@ -174,7 +174,7 @@ impl World {
 
 #[test]
 fn a_share_partition_survives() {
-    let seeds = Seeds::from_env("LOGGOS_REQUEST_SEED", "LOGGOS_REQUEST_SEEDS", 100);
+    let seeds = Seeds::first(100);
     seeds.run(seeds.all(), |seed| {
         let mut world = World::new(seed);
         world.reload();

@@ -35,7 +35,15 @@ pub(super) fn lone_leader(
     fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
     let partition = Partition::new(ME, log, config, fencing);
     let (elr, isr) = (Default::default(), [ME].into());
-    partition.set_role(Role { leader: ME, leader_epoch, elr, isr, replicas: vec![ME], version: 1 });
+    partition.set_role(Role {
+        leader: ME,
+        leader_epoch,
+        elr,
+        isr,
+        replicas: vec![ME],
+        replication_factor: 1,
+        version: 1,
+    });
     partition
 }
 

@@ -209,9 +209,16 @@ impl Table {
         &self.fencing
     }
 
-    /// Whether `leader.replication.throttled.rate` allows sending more to throttled followers.
+    /// The lowest of a `configured` rate and the throttles of the reassignments in progress.
+    fn throttled_rate(&self, configured: i64) -> f64 {
+        let view = self.view.read();
+        view.move_throttles.values().map(|rate| *rate as f64).fold(configured as f64, f64::min)
+    }
+
+    /// Whether the leaders' throttle allows sending more to throttled followers.
     pub fn may_send_throttled(&self) -> bool {
-        self.given.lock().has_token(self.configs().leader_replication_throttled_rate as f64, Instant::now())
+        let rate = self.throttled_rate(self.configs().leader_replication_throttled_rate);
+        self.given.lock().has_token(rate, Instant::now())
     }
 
     /// Counts bytes sent to throttled followers.
@@ -219,11 +226,10 @@ impl Table {
         self.given.lock().take(bytes as f64, Instant::now());
     }
 
-    /// Whether `follower.replication.throttled.rate` allows fetching more for throttled replicas.
+    /// Whether the followers' throttle allows fetching more for throttled replicas.
     pub fn may_fetch_throttled(&self) -> bool {
-        self.copied
-            .lock()
-            .has_token(self.configs().follower_replication_throttled_rate as f64, Instant::now())
+        let rate = self.throttled_rate(self.configs().follower_replication_throttled_rate);
+        self.copied.lock().has_token(rate, Instant::now())
     }
 
     /// Counts bytes fetched for throttled replicas.
@@ -248,6 +254,7 @@ impl Table {
                     isr: new.state.isr.iter().copied().collect(),
                     elr: new.state.elr.clone(),
                     replicas: replication.role().replicas.clone(),
+                    replication_factor: replication.role().replication_factor,
                     version: new.version.saturating_add(1),
                 })
             });

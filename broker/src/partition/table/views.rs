@@ -9,9 +9,9 @@ use std::time::Instant;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use super::Table;
-use crate::config::TopicConfig;
+use crate::config::{BrokerConfig, ThrottledReplicas, TopicConfig};
 use crate::log::{Log, LogError, LogId};
-use crate::metadata::{PartitionView, View};
+use crate::metadata::{PartitionView, TopicView, View};
 use crate::partition::Partition;
 use crate::partition::changes::{ChangedTopic, changed_topics};
 use crate::partition::creation::open_or_create;
@@ -160,9 +160,7 @@ impl Table {
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
             .iter()
-            .map(|ChangedTopic { topic, .. }| {
-                (topic.id, Arc::new(TopicConfig::new(&topic.configs, &configs)))
-            })
+            .map(|ChangedTopic { topic, .. }| (topic.id, topic_config(topic, &configs)))
             .collect();
         for log in logs {
             let config = Arc::clone(&of_topics[&log.id().topic_id]);
@@ -191,7 +189,7 @@ impl Table {
 
     /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.
     fn update_topic(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
-        let config = Arc::new(TopicConfig::new(&topic.configs, &self.configs()));
+        let config = topic_config(topic, &self.configs());
         let epoch = *self.epoch.lock();
         let (mut taken, mut given, mut changed) = (0, 0, Vec::new());
         for &(id, view) in partitions {
@@ -209,6 +207,7 @@ impl Table {
                 isr: view.isr.iter().copied().collect(),
                 elr: view.elr.clone(),
                 replicas: view.replicas.clone(),
+                replication_factor: view.replication_factor(),
                 version: view.state_version.unwrap_or(-1),
             });
             taken += usize::from(!led && partition.leads());
@@ -275,6 +274,16 @@ impl Table {
     }
 }
 
+/// A topic's configs. The throttle of its reassignments covers all its replicas that are not in sync.
+fn topic_config(topic: &TopicView, configs: &BrokerConfig) -> Arc<TopicConfig> {
+    let mut config = TopicConfig::new(&topic.configs, configs);
+    if topic.placement.throttle.is_some() {
+        config.leader_replication_throttled_replicas = ThrottledReplicas::All;
+        config.follower_replication_throttled_replicas = ThrottledReplicas::All;
+    }
+    Arc::new(config)
+}
+
 /// Whether two views are of one session.
 fn is_continuous(last: &View, view: &View) -> bool {
     view.session.is_some() && view.session == last.session
@@ -313,6 +322,7 @@ mod tests {
                 id,
                 configs: BTreeMap::new(),
                 partitions: vec![(PartitionId::new(0), partition)].into(),
+                placement: Default::default(),
                 version: 0,
             };
             view.set_topic(&name, Some(topic));

@@ -27,15 +27,16 @@ use loggos_trust::Trust;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::facts::{Reporter, snapshot_facts};
-use crate::config::Configs;
 use crate::config::keys::topic as keys;
-use crate::controller::{Admin, AdminError, Placement, TopicSpec};
+use crate::config::{Configs, layers};
+use crate::controller::{Admin, AdminError, CheckedTopic, Placement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::Metadata;
 use from_snapshot::{Guard, Kept};
 
-/// The configs that describe the source's replicas or a pause, and not its records.
-const NOT_INHERITED: [&str; 4] = [
+/// The stored entries that describe the source's layers, its replicas or a pause, and not its records.
+const NOT_INHERITED: [&str; 5] = [
+    layers::EXPLICIT,
     keys::loggos_replicas_grow.name,
     keys::leader_replication_throttled_replicas.name,
     keys::follower_replication_throttled_replicas.name,
@@ -130,6 +131,16 @@ pub struct Source {
     snapshot: Option<Kept>,
 }
 
+impl Source {
+    /// Leaves each config that a fork has inherited, and not `requested`, in the layer that it has here.
+    pub fn keep_layers(&self, fork: &mut NewTopic, requested: &Configs) {
+        let overrides = layers::overrides(&self.configs);
+        layers::mark_overrides(&mut fork.configs, |name| {
+            requested.contains_key(name) || overrides.contains_key(name)
+        });
+    }
+}
+
 /// What a fork gets of a partition.
 #[derive(Clone, Copy, Debug)]
 struct Share {
@@ -190,7 +201,11 @@ impl Forker<'_> {
         let requested = match &mut spec.placement {
             Placement::Explicit(assigned) => assigned.len(),
             Placement::Automatic { partitions, factor } => {
-                if *factor == -1 && source.replication_factor <= self.metadata.view().brokers.len() {
+                // A source that has yet to grow took the default factor. So does its fork, which then grows
+                // too.
+                let is_chosen = !keys::loggos_replicas_grow.is_enabled(&source.configs);
+                let fits = source.replication_factor <= self.metadata.view().staying_brokers().count();
+                if *factor == -1 && is_chosen && fits {
                     *factor = source.replication_factor as i16;
                 }
                 if *partitions == -1 {
@@ -229,7 +244,8 @@ impl Forker<'_> {
     }
 
     /// Creates `topic` as a fork. After an error there is no topic, unless the registry's response was lost.
-    pub async fn create(&self, topic: &NewTopic, source: &Source) -> Result<ForkReport, AdminError> {
+    pub async fn create(&self, checked: &CheckedTopic, source: &Source) -> Result<ForkReport, AdminError> {
+        let topic = &checked.topic;
         let copied = match &source.snapshot {
             Some(kept) => self.copy_snapshot(topic, source, kept).await,
             None => {
@@ -243,7 +259,7 @@ impl Forker<'_> {
                     shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
                 // Garbage collection removes the heads of a fork that it takes for abandoned.
                 let checks = [Op::Check { path: parent, version: -1 }];
-                match self.admin.create_topic_in(topic, last.next(), &checks).await {
+                match self.admin.create_topic_in(checked, last.next(), &checks).await {
                     // Only the name of another topic proves that no attempt has succeeded.
                     Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
                     created => created.map(|()| report(source, &shares)),

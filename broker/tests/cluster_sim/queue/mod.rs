@@ -7,7 +7,7 @@
 //! | `server` | a broker's tasks, and the members that are connected to it |
 //! | `books` | the share partitions' nodes, and the oracle |
 //!
-//! `LOGGOS_QUEUE_SEED` replays one seed, and `LOGGOS_QUEUE_SEEDS` is a number or a range of them.
+//! `LOGGOS_SEED` replays one seed, and `LOGGOS_SEEDS` is a number or a range of them.
 
 mod books;
 mod server;
@@ -22,6 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::faults::Scenario;
 use crate::invariant::{Invariant, ensure};
+use crate::plan::Plan;
 use crate::registry::TOPIC;
 use crate::world::{PARTITIONS, World};
 use books::Books;
@@ -119,7 +120,7 @@ impl Queue {
                 before.filter(|one| one.address == process.address).unwrap_or_else(|| Server::new(process));
             if process.paused_until <= self.world.now && !self.world.is_hung(broker) {
                 self.serve(&mut server);
-                let may_stop = self.world.scenario == Scenario::Storm
+                let may_stop = self.world.plan.scenario == Scenario::Storm
                     && !self.world.is_healing
                     && !self.world.faults.disk_faults.contains_key(&broker);
                 if may_stop && self.world.rng.random_bool(0.004) {
@@ -134,10 +135,12 @@ impl Queue {
 
 #[test]
 fn every_record_of_a_queue_is_accounted_for() {
-    let seeds = Seeds::from_env("LOGGOS_QUEUE_SEED", "LOGGOS_QUEUE_SEEDS", 12);
+    let seeds = Seeds::first(12);
     let runs = seeds.run(seeds.all(), |seed| {
-        let world = World::new(seed, None);
-        Queue::new(if seeds.is_replay() { world.tracing() } else { world }, None).run()
+        let world = World::planned(Plan::plain(seed), None);
+        let seen = Queue::new(if seeds.is_replay() { world.tracing() } else { world }, None).run();
+        seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
+        seen
     });
     let seen = BTreeSet::from_iter(runs.into_iter().flatten());
     let expected = ["accepted", "dead-lettered", "dropped", "expired", "fenced", "repeated", "stopped"];

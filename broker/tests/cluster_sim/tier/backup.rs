@@ -76,7 +76,7 @@ impl World {
             _ if self.is_healing => {}
             0..3 => (self.tier.backup.round, self.tier.backup.collector) = Default::default(),
             3..15 => self.change_forks(),
-            15 if self.now > self.scenario.duration_ms() * 2 / 3 => self.restore_elsewhere(),
+            15 if self.now > self.plan.scenario.duration_ms() * 2 / 3 => self.restore_elsewhere(),
             _ => {}
         }
         let next = match self.tier.backup.round.take() {

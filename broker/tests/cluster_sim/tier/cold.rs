@@ -42,7 +42,7 @@ impl World {
     /// Repeats a fetch until it is served, and then continues or seeks.
     fn consume_cold(&mut self, broker: BrokerId, cold: &ColdReads, partition: &Arc<Partition>) {
         let (id, start, local_start) = (partition.id(), partition.log_start(), partition.log().log_start());
-        let may_seek = self.now < self.scenario.duration_ms() + SEEKING_MS;
+        let may_seek = self.now < self.plan.scenario.duration_ms() + SEEKING_MS;
         let history = self.histories.get_mut(&id).unwrap();
         let seek = Offset::new(self.rng.random_range(start.min(local_start).raw()..=local_start.raw()));
         let position = history.tier.position.take().filter(|(from, _)| *from < local_start);

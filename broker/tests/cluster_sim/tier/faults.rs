@@ -23,8 +23,8 @@ impl World {
             6..9 => self.heal(),
             9 | 10 => self.delete_records(broker),
             11 => self.faults.idle_until = self.now + downtime,
-            12 | 13 if self.scenario == Scenario::Unclean => self.elect_uncleanly(),
-            _ if self.scenario == Scenario::Unclean => {}
+            12 | 13 if self.plan.scenario == Scenario::Unclean => self.elect_uncleanly(),
+            _ if self.plan.scenario == Scenario::Unclean => {}
             12 => self.administer(broker),
             _ => self.reconfigure(),
         }
@@ -79,7 +79,7 @@ impl World {
     pub(super) fn end_orphans(&self, partition: &Partition) {
         for (id, state) in partition.log().producer_store().producer_states() {
             let is_running = self.producers.iter().any(|producer| producer.id == id);
-            if self.scenario == Scenario::Unclean && state.transaction.is_some() && !is_running {
+            if self.plan.scenario == Scenario::Unclean && state.transaction.is_some() && !is_running {
                 let _ = partition.appender.end_orphan(id, &state, false);
             }
         }

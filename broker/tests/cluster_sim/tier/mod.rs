@@ -255,7 +255,7 @@ impl World {
             }
             Ok(Settling::Done) if end < stored.head.end => self.count("restarted from the tier"),
             // A leader on a disk that was rolled back may need the store.
-            Err(TieringError::Tier(_)) if self.scenario == Scenario::Corruption => {
+            Err(TieringError::Tier(_)) if self.plan.scenario == Scenario::Corruption => {
                 self.faults.changed_at = self.now;
             }
             _ => {}

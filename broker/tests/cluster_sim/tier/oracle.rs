@@ -91,7 +91,7 @@ impl World {
         let is_forwards = head.start >= before.start
             && head.stamp >= before.stamp
             && (head.end >= before.end
-                || (head.root.is_none() && self.scenario == Scenario::Reconfiguration));
+                || (head.root.is_none() && self.plan.scenario == Scenario::Reconfiguration));
         ensure!(HeadMovesForwards, is_forwards, "{before:?} becomes {head:?}");
         assert!(head.start <= self.histories[&id].deleted_end, "{head:?} lacks records that nothing deleted");
         assert!(head.to_bytes().len() <= HEAD_BYTES_MAX, "{head:?} is too large");
@@ -113,7 +113,7 @@ impl World {
                     [false, true].map(|is_committed| self.consume_tier(id, from, is_committed));
                 self.check_consumed((broker, id), from, &all, false);
                 self.check_consumed((broker, id), from, &committed, true);
-                if self.scenario == Scenario::Unclean {
+                if self.plan.scenario == Scenario::Unclean {
                     self.histories.get_mut(&id).unwrap().adopt(&all.records, &committed.records);
                 }
             }

@@ -44,7 +44,7 @@ pub enum StoreError {
     Rejected(String),
     #[error("the bucket of {0} doesn't exist; create it, or correct the URL")]
     NoBucket(String),
-    #[error("the object store lacks conditional writes, without which two clusters could both own it: {0}")]
+    #[error("the object store lacks conditional writes, without which two writers could both own it: {0}")]
     Unconditional(String),
     /// Only from [`open`].
     #[error("can't use {url}: {reason}")]

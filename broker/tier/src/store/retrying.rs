@@ -33,17 +33,25 @@ impl Retrying {
         Self { store, retries: 2 }
     }
 
-    fn retry<T>(&self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        for failures in 0..self.retries {
-            match request() {
-                Err(StoreError::Throttled(_) | StoreError::Unavailable(_)) => {
-                    std::thread::sleep(backoff(failures))
-                }
-                done => return done,
-            }
-        }
-        request()
+    fn retry<T>(&self, request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        retry(self.retries, request)
     }
+}
+
+/// Repeats a request up to `retries` times while its failure may pass.
+pub(super) fn retry<T>(
+    retries: u32,
+    mut request: impl FnMut() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    for failures in 0..retries {
+        match request() {
+            Err(StoreError::Throttled(_) | StoreError::Unavailable(_)) => {
+                std::thread::sleep(backoff(failures))
+            }
+            done => return done,
+        }
+    }
+    request()
 }
 
 impl Store for Retrying {

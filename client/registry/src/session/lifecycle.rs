@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use loggos_boxed::boxed;
 use loggos_protocol::zookeeper::broker_session::negotiated_ms;
 use loggos_protocol::zookeeper::{WORD_REFUSED, meant_session_ms};
+use parking_lot::RwLock;
 use zookeeper_client as zk;
 
 use super::established::{Established, declarable_min};
@@ -63,6 +64,9 @@ pub(super) struct Dialer {
     /// The preferred server.
     pub near: Option<String>,
     pub is_broker: bool,
+    /// The client addresses in the ensemble's last known membership. `servers` are tried first, because the
+    /// operator may have chosen another route.
+    pub members: RwLock<Vec<String>>,
 }
 
 impl Dialer {
@@ -135,7 +139,13 @@ impl Dialer {
                 Err(error) => tracing::debug!(near, %error, "trying another server of the coordinator"),
             }
         }
-        let session = self.establish(&self.servers.rooted().await, timeout, false).await?;
+        let session = match self.establish(&self.servers.rooted().await, timeout, false).await {
+            Ok(session) => session,
+            Err(error) => {
+                let others = self.servers.others_among(&self.members.read()).ok_or(error)?;
+                self.establish(&others.rooted().await, timeout, false).await?
+            }
+        };
         if let Some(chroot) = self.servers.chroot() {
             create_chroot(&session.client, chroot).await?;
         }

@@ -6,6 +6,7 @@
 //! | `established` | one session and its timeout |
 //! | `calls` | a request's deadline, retries and errors |
 //! | `servers` | parses and resolves the connection string |
+//! | `members` | follows the ensemble's membership, for brokers |
 //! | `capabilities` | detects operations that an older ZooKeeper lacks |
 //! | `node`, `tree_watch` | nodes, operations and watches |
 //! | `security`, `node_acls` | TLS and login; the nodes' ACLs in an external ZooKeeper |
@@ -22,6 +23,7 @@ mod ephemeral;
 mod established;
 mod four_letter;
 mod lifecycle;
+mod members;
 mod node;
 mod node_acls;
 mod request_size;
@@ -175,7 +177,7 @@ impl Session {
             reason: error.to_string(),
         })?;
         servers.security = security.clone();
-        let dialer = lifecycle::Dialer { servers, near, is_broker };
+        let dialer = lifecycle::Dialer { servers, near, is_broker, members: RwLock::default() };
         let established = dialer.first(timeout).await?;
         let capabilities = Capabilities::default();
         capabilities.learn(&established.client).await;
@@ -195,6 +197,9 @@ impl Session {
         let renewal = lifecycle::replace_expired(Arc::downgrade(&shared));
         let rotation = security.follow_secret(shared.generation.subscribe());
         tokio::spawn(futures::future::join(renewal, rotation).map(move |_| has_returned.send_replace(true)));
+        if is_broker {
+            tokio::spawn(members::follow(Arc::downgrade(&shared), shared.generation.subscribe()));
+        }
         Ok(Self { shared })
     }
 

@@ -64,6 +64,13 @@ impl Servers {
         })
     }
 
+    /// The same ensemble at those of `members` that are not in this list; `None` if there are none.
+    pub fn others_among(&self, members: &[String]) -> Option<Self> {
+        let hosts: Vec<String> =
+            members.iter().filter(|member| !self.hosts.contains(member)).cloned().collect();
+        (!hosts.is_empty()).then(|| Self { hosts, ..self.clone() })
+    }
+
     pub fn text(&self) -> &str {
         &self.text
     }

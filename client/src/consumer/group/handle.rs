@@ -6,6 +6,7 @@ use std::sync::Arc;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use tokio::time::Instant;
 
 use super::heartbeat::Command;
 use super::reconciler::Request;
@@ -14,6 +15,7 @@ use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::{Mailbox, Reply};
 use crate::consumer::metrics::ConsumerMetrics;
 use crate::consumer::prefetch::{Cursor, Offsets, Positions, Prefetch, check_committed};
+use crate::deadline::deadline_after;
 use crate::simple::OffsetSpec;
 
 /// Commits, seeks and pauses for a [`GroupConsumer`](crate::GroupConsumer) while another task polls it. It
@@ -65,12 +67,23 @@ impl GroupHandle {
         self.prefetch.metrics()
     }
 
-    pub(super) async fn commit_stored(&self, mut cursors: Vec<Arc<Cursor>>) -> Result<(), ConsumerError> {
+    pub(super) async fn commit_stored(&self, cursors: Vec<Arc<Cursor>>) -> Result<(), ConsumerError> {
+        self.commit_stored_until(cursors, self.request_deadline()).await
+    }
+
+    /// Gives up at `deadline`, or at the request timeout if that is earlier.
+    pub(super) async fn commit_stored_until(
+        &self,
+        mut cursors: Vec<Arc<Cursor>>,
+        deadline: Instant,
+    ) -> Result<(), ConsumerError> {
         cursors.retain(|cursor| cursor.progress().uncommitted().is_some());
         if cursors.is_empty() && !self.mailbox.is_closed() {
             return Ok(());
         }
-        self.retrying("committing offsets", |reply| Request::Commit(cursors.clone(), reply)).await
+
+        let deadline = deadline.min(self.request_deadline());
+        self.retrying("committing offsets", deadline, |reply| Request::Commit(cursors.clone(), reply)).await
     }
 
     #[boxed]
@@ -78,14 +91,19 @@ impl GroupHandle {
         &self,
         partitions: BTreeSet<TopicPartition>,
     ) -> Result<Positions, ConsumerError> {
-        self.retrying("fetching committed offsets", |reply| Request::Committed(partitions.clone(), reply))
-            .await
+        let request = |reply| Request::Committed(partitions.clone(), reply);
+        self.retrying("fetching committed offsets", self.request_deadline(), request).await
+    }
+
+    fn request_deadline(&self) -> Instant {
+        deadline_after(self.prefetch.consumer.cluster().config().request_timeout)
     }
 
     /// The retries wait here, so that the member's task sends heartbeats in between.
     async fn retrying<T>(
         &self,
         operation: &'static str,
+        deadline: Instant,
         request: impl Fn(Reply<T>) -> Request,
     ) -> Result<T, ConsumerError> {
         let attempt = || async {
@@ -94,7 +112,7 @@ impl GroupHandle {
                 other => Ok(other),
             }
         };
-        let retry = self.prefetch.consumer.cluster().retry(operation);
+        let retry = self.prefetch.consumer.cluster().retry(operation).until(deadline);
         retry
             .when(|error| is_transient(error) && error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
             .run(attempt)

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::heartbeat::{Assignee, Command, Heartbeat, Member, Subscription};
 use super::requests::GroupCoordinator;
 use crate::cluster::Cluster;
+use crate::consumer::closing::{CLOSE_TIMEOUT, Closing};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::prefetch::Assignment;
 use crate::error::ClientError;
@@ -70,11 +71,12 @@ impl Membership {
         self.heartbeat.failure.get()
     }
 
-    /// Leaves the group, which reassigns the partitions at once. After an error it waits for the session to
-    /// expire.
+    /// Leaves the group, which reassigns the partitions at once. It takes at most 10 s. After an error, the
+    /// group waits for the session to expire.
     #[boxed]
     pub async fn leave(self) -> Result<(), ConsumerError> {
-        self.heartbeat.mailbox.call(Command::Leave).await
+        let leave = self.heartbeat.mailbox.call(Command::Leave);
+        Closing::within(CLOSE_TIMEOUT).step("leaving the group", leave).await?
     }
 }
 

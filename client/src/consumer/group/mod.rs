@@ -34,6 +34,7 @@ use self::heartbeat::{Command, Heartbeat};
 use self::hooks::Callback;
 use self::reconciler::{Reconciler, Request};
 use self::requests::GroupCoordinator;
+use super::closing::{CLOSE_TIMEOUT, Closing};
 use super::error::ConsumerError;
 use super::metrics::ConsumerMetrics;
 use super::prefetch::{Offsets, Prefetch, Receiver};
@@ -161,9 +162,9 @@ impl GroupConsumer {
 
     /// Sets a hook that runs before partitions go to another member, and at [`close`](Self::close). Their
     /// delivery has stopped by then, and the consumer has been polled after their last record. They stay this
-    /// member's until the hook's future is done, for at most `rebalance_timeout`, so it can commit with a
-    /// [`handle`](Self::handle). Partitions that are lost are reported afterwards. No new partition starts
-    /// during the hook.
+    /// member's until the hook's future is done, so it can commit with a [`handle`](Self::handle). It is
+    /// cancelled after `rebalance_timeout`, or at the timeout of `close`. Partitions that are lost are
+    /// reported afterwards. No new partition starts during the hook.
     ///
     /// # Errors
     /// `Closed`.
@@ -322,17 +323,46 @@ impl GroupConsumer {
         self.handle.commit_offsets(offsets).await
     }
 
-    /// Commits the processed records and leaves the group, which reassigns the partitions at once.
+    /// Commits the processed records and leaves the group, which reassigns the partitions at once. It takes
+    /// at most 10 s, the revoke hook included.
     ///
     /// # Errors
-    /// `Client`; the group then waits for the member's session to end.
-    #[boxed]
+    /// As [`close_within`](Self::close_within).
     pub async fn close(self) -> Result<(), ConsumerError> {
+        self.close_within(CLOSE_TIMEOUT).await
+    }
+
+    /// As [`close`](Self::close), with another timeout.
+    ///
+    /// # Errors
+    /// Those of [`commit`](Self::commit), where a `Timeout` names the offsets; their records may be read
+    /// again. Otherwise `Client` if leaving failed; the group then waits for the member's session to end.
+    #[boxed]
+    pub async fn close_within(self, timeout: Duration) -> Result<(), ConsumerError> {
+        let closing = Closing::within(timeout);
         let Self { handle, receiver, heartbeat, .. } = self;
+        let is_transactional = receiver.advanced.is_some();
         drop(receiver);
-        heartbeat.mailbox.call(|reply| Command::Request(Request::Drain(reply))).await?;
-        let committed = handle.commit_stored(handle.prefetch.cursors()).await;
-        heartbeat.mailbox.call(Command::Leave).await.and(committed)
+
+        // Taken before the first wait: a partition that is lost meanwhile must fail the commit.
+        let mut cursors = handle.prefetch.cursors();
+        if is_transactional {
+            cursors.clear();
+        }
+
+        let drain = heartbeat.mailbox.call(|reply| Command::Request(Request::Drain(reply)));
+        match closing.step("waiting for the revoke hook or the coordinator", drain).await {
+            Ok(drained) => drained?,
+            // The hook may not have saved its work, so neither the commit nor the leave may follow.
+            Err(timeout) => return Err(closing.name_failed_commit(&cursors, timeout.into())),
+        }
+
+        let committed = handle.commit_stored_until(cursors.clone(), closing.deadline).await;
+        let committed = committed.map_err(|error| closing.name_failed_commit(&cursors, error));
+
+        let left = closing.step("leaving the group", heartbeat.mailbox.call(Command::Leave)).await;
+        committed?;
+        left?
     }
 }
 

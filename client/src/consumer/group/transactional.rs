@@ -125,11 +125,16 @@ impl TransactionalConsumer {
         Ok(())
     }
 
-    /// Leaves the group, which reassigns the partitions at once.
+    /// Leaves the group, which reassigns the partitions at once. It takes at most 10 s.
     ///
     /// # Errors
     /// As [`GroupConsumer::close`].
     pub async fn close(self) -> Result<(), ConsumerError> {
         self.0.close().await
+    }
+
+    /// As [`close`](Self::close), with another timeout.
+    pub async fn close_within(self, timeout: Duration) -> Result<(), ConsumerError> {
+        self.0.close_within(timeout).await
     }
 }

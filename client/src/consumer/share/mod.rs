@@ -22,7 +22,7 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -35,7 +35,8 @@ use tokio::task::JoinSet;
 
 pub use self::config::{AcquireMode, ShareConfig};
 use self::locks::{AckType, Reply};
-use self::state::{Ready, ShareState, Shared};
+use self::state::{Leader, Ready, ShareState, Shared};
+use super::closing::{CLOSE_TIMEOUT, Closing};
 use super::error::ConsumerError;
 use super::received::Received;
 use crate::Security;
@@ -149,23 +150,40 @@ impl ShareConsumer {
             for (broker, leader) in &state.leaders {
                 let is_pending = !leader.locks.pending.is_empty();
                 let last = *awaited.entry(*broker).or_insert(leader.acks_begun + u64::from(is_pending));
-                is_done &=
-                    leader.acks_ended >= last || (leader.acks_ended == leader.acks_begun && !is_pending);
+                is_done &= leader.acks_ended >= last || !leader.has_unconfirmed_acks();
             }
             is_done.then(|| state.ack_error.take())
         });
         error.await.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Sends the last acknowledgements, releases the records that it still holds, and leaves the group.
+    /// Sends the last acknowledgements, releases the records that it still holds, and leaves the group. It
+    /// takes at most 10 s.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush).
+    /// As [`flush`](Self::flush), or a `Timeout` if acknowledgements are still unconfirmed.
+    pub async fn close(self) -> Result<(), ConsumerError> {
+        self.close_within(CLOSE_TIMEOUT).await
+    }
+
+    /// As [`close`](Self::close), with another timeout.
     #[boxed]
-    pub async fn close(mut self) -> Result<(), ConsumerError> {
+    pub async fn close_within(mut self, timeout: Duration) -> Result<(), ConsumerError> {
         self.shared.update(|state| state.is_closing = true);
-        self.task.join_next().await;
-        self.shared.state.lock().ack_error.take().map_or(Ok(()), |error| Err(error.into()))
+        let ended = Closing::within(timeout).step("the last acknowledgements", self.task.join_next()).await;
+
+        let mut state = self.shared.state.lock();
+        if let Some(error) = state.ack_error.take() {
+            return Err(error.into());
+        }
+        match ended {
+            Ok(_) => Ok(()),
+            Err(timeout) if state.leaders.values().any(Leader::has_unconfirmed_acks) => Err(timeout.into()),
+            Err(_) => {
+                tracing::warn!("failed to leave the share group in time; the member will time out");
+                Ok(())
+            }
+        }
     }
 }
 

@@ -65,6 +65,13 @@ pub struct Leader {
     pub acks_ended: u64,
 }
 
+impl Leader {
+    /// Whether acknowledgements wait to be sent, or for their response.
+    pub fn has_unconfirmed_acks(&self) -> bool {
+        !self.locks.pending.is_empty() || self.acks_ended < self.acks_begun
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Activity {
     #[default]

@@ -23,13 +23,14 @@ use futures::Stream;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::registry::group::RunBy;
-use loggos_registry::Registry;
+use loggos_registry::{Registry, RegistryError};
 use loggos_trust::client::Security;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::member::{Command, Member, Status};
+use super::closing::{CLOSE_TIMEOUT, Closing};
 use super::error::ConsumerError;
 use super::mailbox::Mailbox;
 use super::metrics::ConsumerMetrics;
@@ -39,9 +40,6 @@ use crate::error::ClientError;
 use crate::simple::OffsetSpec;
 
 pub use self::stream::{MessageStream, Messages};
-
-/// How long leaving may take: a few attempts to commit and to release partitions.
-const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A member of a group that its members run: it shares the partitions of its topics with the other members,
 /// over ephemeral nodes in the coordinator's tree, with no broker in between (Algorithm 1 of the 2011 paper).
@@ -238,17 +236,42 @@ impl ConsumerConnector {
         offsets.get(&partition).copied().ok_or(ConsumerError::NotAssigned { partition })
     }
 
-    /// Commits the processed messages, releases the partitions and leaves the group. The streams end.
+    /// Commits the processed messages, releases the partitions and leaves the group. The streams end. It
+    /// takes at most 10 s.
     ///
     /// # Errors
-    /// `Registry` if the coordinator doesn't respond in time; the other members then wait for the session to
-    /// expire.
-    #[boxed]
+    /// As [`close_within`](Self::close_within).
     pub async fn close(self) -> Result<(), ConsumerError> {
-        // The task may have ended already.
-        let _ = self.commands.send(Command::Close).await;
-        let ended = timeout(CLOSE_DEADLINE, self.member).await;
-        ended.map(|_| ()).map_err(|_| ConsumerError::from(loggos_registry::RegistryError::Timeout))
+        self.close_within(CLOSE_TIMEOUT).await
+    }
+
+    /// As [`close`](Self::close), with another timeout.
+    ///
+    /// # Errors
+    /// If the commit failed, `Client` with a `Timeout` that names the offsets, or `Fenced`; their messages
+    /// may be read again. Otherwise `Registry` if the coordinator doesn't respond in time. After a timeout,
+    /// the other members wait for the session to expire.
+    #[boxed]
+    pub async fn close_within(mut self, timeout: Duration) -> Result<(), ConsumerError> {
+        let closing = Closing::within(timeout);
+        // Taken before the first wait: a partition that is lost meanwhile has missed its commit.
+        let cursors = self.prefetch.cursors();
+
+        let leave = async {
+            // The task may have ended already.
+            let _ = self.commands.send(Command::Close).await;
+            let _ = (&mut self.member).await;
+        };
+        if closing.step("leaving the group", leave).await.is_err() {
+            self.member.abort();
+            self.prefetch.close();
+            return Err(closing.name_failed_commit(&cursors, RegistryError::Timeout.into()));
+        }
+
+        if cursors.iter().any(|cursor| cursor.progress().is_lost()) {
+            return Err(ConsumerError::Fenced { group: self.prefetch.config.group.clone() });
+        }
+        Ok(())
     }
 }
 

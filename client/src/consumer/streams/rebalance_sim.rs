@@ -1,5 +1,5 @@
 //! Simulates many members on one tree, with kills, pauses, lost responses, spurious wake-ups and growing
-//! topics. `LOGGOS_REBALANCE_SEED=n` replays one seed, and `LOGGOS_REBALANCE_SEEDS=n` sets their number.
+//! topics. `LOGGOS_SEED=n` replays one seed, and `LOGGOS_SEEDS=n` sets their number.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -454,7 +454,7 @@ impl World {
 const SLICE: u64 = 4;
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_REBALANCE_SEED", "LOGGOS_REBALANCE_SEEDS", 20)
+    Seeds::first(20)
 }
 
 #[test]

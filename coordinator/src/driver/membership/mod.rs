@@ -6,14 +6,13 @@
 //! | `server_list` | memberships as text: ZooKeeper's `server.N=…` lines |
 //!
 //! A server that was away during its removal never applies it, so a server without a leader polls its peers.
-//! Ids are assigned once and in ascending order: a membership that lacks this server and has assigned a
-//! higher id has removed it. If the peer that reports it also has a leader, the removal is complete and this
+//! If one has a leader and a membership that has removed this server, the removal is complete, and this
 //! server's engine stops.
 
 mod promotion_log;
 mod server_list;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::zookeeper::{ErrorCode, Id};
@@ -23,7 +22,8 @@ use tokio::time::timeout;
 use super::replica::{RECONFIG_DEADLINE, Replica, clocks};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::{Event, RequestId};
-use crate::paxos::membership::{Change, ChangeError, Config, apply_change};
+use crate::paxos::membership::{Change, ChangeError, Config, Member, apply_change};
+use crate::peer::calls::Calls;
 use crate::peer::handshake::{PeerRequest, PeerResponse, ReconfigRequest, ServerInfo};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
@@ -41,8 +41,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) enum PeerReply {
     /// The leader's response to a client's `reconfig`; `None` if it was lost.
     Reconfig(ConnectionId, Option<PeerResponse>),
-    /// A peer's view of the ensemble.
-    Info(Box<ServerInfo>),
+    /// The view of the peer at `address`.
+    Info { address: String, info: Box<ServerInfo> },
+}
+
+/// What a server does once its removal is complete.
+pub(super) enum Removal {
+    JoinsAnew,
+    /// An operator has removed it while it ran, probably to stop it. Joining would leave a dead member
+    /// behind.
+    AwaitsStop,
 }
 
 /// The caller that waits for a change.
@@ -60,6 +68,8 @@ pub(super) struct Membership {
     last_id: RequestId,
     removed: bool,
     retired: bool,
+    /// Whether this process has ever known a leader.
+    has_served: bool,
     polled: Option<Instant>,
     promotion_log: PromotionLog,
 }
@@ -67,7 +77,21 @@ pub(super) struct Membership {
 impl Membership {
     pub fn new(info: ServerInfo, replies: mpsc::Sender<PeerReply>) -> Self {
         let (changes, last_id, promotion_log) = Default::default();
-        Self { info, replies, changes, last_id, removed: false, retired: false, polled: None, promotion_log }
+        Self {
+            info,
+            replies,
+            changes,
+            last_id,
+            removed: false,
+            retired: false,
+            has_served: false,
+            polled: None,
+            promotion_log,
+        }
+    }
+
+    pub const fn boot(&self) -> u64 {
+        self.info.boot
     }
 
     /// Whether this server was removed. It serves no clients then, but may still vote.
@@ -92,9 +116,10 @@ impl Membership {
                 )
             }
             // The listener and the driver handle these.
-            PeerRequest::Announcement { .. } | PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => {
-                None
-            }
+            PeerRequest::Announcement { .. }
+            | PeerRequest::Policy { .. }
+            | PeerRequest::Unauthenticated
+            | PeerRequest::Resolve { .. } => None,
             PeerRequest::Clock => respond(response, PeerResponse::json(&clocks().wall.raw())),
             PeerRequest::Seed { .. } => {
                 respond(response, PeerResponse::Rejected("this server belongs to an ensemble".to_owned()))
@@ -108,6 +133,11 @@ impl Membership {
             {
                 let why = "the new voter doesn't respond or hasn't caught up; see `loggos coordinator status` there";
                 respond(response, PeerResponse::Rejected(why.to_owned()))
+            }
+            PeerRequest::Change(Change::Join { member }) if has_responding_namesake(replica, &member) => {
+                let why =
+                    format!("{} leads the joiner to itself, but that member still responds", member.peer);
+                respond(response, PeerResponse::Rejected(why))
             }
             PeerRequest::Change(change) => {
                 self.start_change(change, Requester { response, is_client: false })
@@ -170,54 +200,69 @@ impl Membership {
 
     /// Looks for this server in the latest membership. True if it was removed.
     pub fn check_removal(&mut self, replica: &Replica) -> bool {
-        if removes(replica.config(), replica.identity.server) {
+        if replica.config().has_removed(replica.identity.server) {
             self.mark_removed();
         }
         self.removed
     }
 
     /// Logs overdue promotions, and polls the peers while this server is isolated.
-    pub fn tick(&mut self, replica: &Replica) {
+    pub fn tick(&mut self, replica: &Replica, calls: &Calls) {
         self.promotion_log.tick(&replica.engine, clocks().at);
+        self.has_served |= replica.leaderless.is_none();
         let polled_lately = self.polled.is_some_and(|last| last.elapsed() < POLL_INTERVAL);
         if !replica.is_isolated() || polled_lately || self.retired {
             return;
         }
         self.polled = Some(Instant::now());
         let identity = replica.identity;
-        for member in replica.config().members.iter().filter(|member| member.id != identity.server) {
-            let (trust, peer, replies) = (replica.trust.clone(), member.peer.clone(), self.replies.clone());
+        let others = replica.config().members.iter().filter(|member| member.id != identity.server);
+        // The options name servers that have moved or joined while this one was down.
+        let named =
+            others.map(|member| &member.peer).chain(&replica.options.servers).chain(&replica.options.join);
+        for address in named.cloned().chain(calls.addresses()).collect::<BTreeSet<String>>() {
+            let trust = replica.trust.clone();
+            let replies = self.replies.clone();
             tokio::spawn(async move {
                 if let Ok((PeerResponse::ServerInfo(info), _)) =
-                    send_request(&trust, &peer, Some(identity), &PeerRequest::Info).await
+                    send_request(&trust, &address, Some(identity), &PeerRequest::Info).await
                 {
-                    drop(replies.send(PeerReply::Info(info)).await);
+                    drop(replies.send(PeerReply::Info { address, info }).await);
                 }
             });
         }
     }
 
-    /// Retires this server if a peer's view proves that its removal is complete. True if it is retired.
-    pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> bool {
-        let own = replica.identity;
+    /// Retires this server if the view of a peer of its ensemble proves that its removal is complete.
+    pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> Option<Removal> {
+        let own = replica.identity.server;
         // A peer without a leader may still need this server's vote to complete the removal.
-        let complete =
-            peer.ensemble == own.ensemble && !peer.leader.is_none() && removes(&peer.config, own.server);
-        if complete && replica.leaderless.is_some() {
-            self.retired = true;
-            self.mark_removed();
+        if peer.leader.is_none() || !peer.config.has_removed(own) || replica.leaderless.is_none() {
+            return None;
         }
-        self.retired
+
+        self.retired = true;
+        self.mark_removed();
+        if !self.has_served || peer.config.has_replaced(own) {
+            return Some(Removal::JoinsAnew);
+        }
+        Some(Removal::AwaitsStop)
     }
 
     fn mark_removed(&mut self) {
         if !std::mem::replace(&mut self.removed, true) {
-            tracing::error!(
+            tracing::warn!(
                 server = %self.info.server,
-                "this server was removed from its ensemble and serves no more clients. Stop it once the removal is \
-                 complete; to join again, start it on an empty directory"
+                "this server was removed from its ensemble and serves no more ZooKeeper clients. It joins anew without \
+                 a vote, at the latest at its next start"
             );
         }
+    }
+
+    /// Begins a change for whose outcome nobody waits.
+    pub fn start_own_change(&mut self, change: Change) -> Event {
+        self.last_id.0 += 1;
+        Event::Reconfigure { id: self.last_id, change }
     }
 
     fn start_reconfig(
@@ -269,6 +314,13 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     Ok(Change::Roles(roles))
 }
 
+/// Whether a joiner would inherit from a live member, as after a stale DNS entry or a cloned `/etc/hosts`.
+fn has_responding_namesake(replica: &Replica, joiner: &Member) -> bool {
+    let responding = replica.engine.members_within(clocks().at, u64::MAX);
+    let mut namesakes = replica.config().members.iter().filter(|member| member.peer == joiner.peer);
+    namesakes.any(|member| member.token != joiner.token && responding.contains(&member.id))
+}
+
 /// Whether a live voter would be replaced by a server that is not live.
 fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
     // The engine rejects an invalid change, with the reason.
@@ -280,15 +332,10 @@ fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
     config.voters().difference(&voters).any(|id| live.contains(id)) && voters.iter().any(is_unready)
 }
 
-/// Whether `server` was a member before `config`, and is none in it.
-fn removes(config: &Config, server: ServerId) -> bool {
-    config.member(server).is_none() && config.next_id > server
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::membership::{Member, Role};
+    use crate::paxos::membership::Role;
 
     #[test]
     fn a_membership_from_before_a_server_came_does_not_remove_it() {
@@ -300,12 +347,13 @@ mod tests {
             client: String::new(),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         };
         let before = Config::founding(vec![member(1), member(2), member(3)]);
         let with = Config::founding(vec![member(1), member(2), member(3), member(4)]);
         let after = Config { members: before.members.clone(), next_id: with.next_id };
         let four = ServerId::new(4);
-        assert!(!removes(&before, four) && !removes(&with, four));
-        assert!(removes(&after, four) && !removes(&after, ServerId::new(1)));
+        assert!(!before.has_removed(four) && !with.has_removed(four));
+        assert!(after.has_removed(four) && !after.has_removed(ServerId::new(1)));
     }
 }

@@ -7,6 +7,7 @@
 //! ZooKeeper 3.9.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use loggos_protocol::address;
@@ -217,7 +218,7 @@ impl Line {
     fn is_at(&self, member: &Member) -> bool {
         let same = |host: &str, at: u16, announced: &str| {
             matches!(host_and_rest(announced)[..], [announced, own]
-                if announced.eq_ignore_ascii_case(host) && own.parse() == Ok(at))
+                if may_be_same_host(announced, host) && own.parse() == Ok(at))
         };
         let client = match &self.client {
             None => true,
@@ -228,6 +229,15 @@ impl Line {
             Some((_, at)) => address::split(&member.client).is_some_and(|(_, own)| own == *at),
         };
         client && self.bulk_port == member.bulk_port && same(&self.host, self.peer_port, &member.peer)
+    }
+}
+
+/// The text of a name and an IP address can't tell. A line's id and ports identify its server anyway.
+fn may_be_same_host(one: &str, other: &str) -> bool {
+    match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
+        (Ok(one), Ok(other)) => one == other,
+        (Err(_), Err(_)) => one.eq_ignore_ascii_case(other),
+        _ => true,
     }
 }
 
@@ -259,6 +269,7 @@ mod tests {
             client: format!("10.0.0.{id}:2181"),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         }
     }
 
@@ -342,7 +353,7 @@ mod tests {
                 bulk_port: bulk,
                 client: format!("{host}:{client}"),
                 zone: String::new(),
-                token: 0,
+                token: 0, standing: Default::default(),
             };
             prop_assert!(line.is_at(&member));
             prop_assert_eq!(line.votes, votes);
@@ -359,6 +370,7 @@ mod tests {
             client: format!("host{id}:2181"),
             zone: String::new(),
             token: 0,
+            standing: Default::default(),
         };
         let alone = Config::founding(vec![member(1, Role::Voter)]);
         assert!(config_text(&alone, Zxid::new(1)).is_empty());

@@ -18,7 +18,7 @@ use loggos_protocol::ids::Timestamp;
 
 use super::ballot::{Ballot, ServerId, Slot};
 use super::event::Record;
-use super::membership::{Config, ConfigHistory, MEMBERS_LIMIT, Member, Role};
+use super::membership::{Config, ConfigHistory, MEMBERS_LIMIT, Member, Role, Standing, ZONE_LIMIT};
 use super::value::{Batch, Value};
 
 pub use message::{decode_envelope, encode_envelope};
@@ -26,7 +26,10 @@ pub use message::{decode_envelope, encode_envelope};
 /// The version of all these formats.
 const VERSION: u8 = 2;
 /// The longest valid `host:port`.
-const ADDRESS_LIMIT: usize = 300;
+pub(crate) const ADDRESS_LIMIT: usize = 300;
+/// Released versions refuse a further field in a member, but pass its zone on unchanged. So the standing
+/// follows the zone, after a control character, which no zone has.
+const STANDING_SEPARATOR: char = '\t';
 /// The most memberships that a history holds: one per window, and few windows are open.
 const HISTORY_LIMIT: usize = 1024;
 
@@ -214,20 +217,37 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     put_bytes(out, member.peer.as_bytes());
     out.put_u16(member.bulk_port);
     put_bytes(out, member.client.as_bytes());
-    put_bytes(out, member.zone.as_bytes());
+    let zone = match member.standing {
+        Standing::Ordinary => member.zone.clone(),
+        Standing::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
+        Standing::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),
+    };
+    put_bytes(out, zone.as_bytes());
     out.put_u64(member.token);
 }
 
 pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
-    Ok(Member {
-        id: reader.server()?,
-        role: take_role(reader)?,
-        peer: reader.text()?,
-        bulk_port: reader.try_get_u16()?,
-        client: reader.text()?,
-        zone: reader.text()?,
-        token: reader.try_get_u64()?,
-    })
+    let id = reader.server()?;
+    let role = take_role(reader)?;
+    let peer = reader.text()?;
+    let bulk_port = reader.try_get_u16()?;
+    let client = reader.text()?;
+    let (zone, standing) = split_standing(&reader.text()?);
+    let token = reader.try_get_u64()?;
+    if zone.len() > ZONE_LIMIT {
+        return Err(CodecError::Range("a zone's length"));
+    }
+    Ok(Member { id, role, peer, bulk_port, client, zone, token, standing })
+}
+
+fn split_standing(text: &str) -> (String, Standing) {
+    let (zone, standing) = text.split_once(STANDING_SEPARATOR).unwrap_or((text, ""));
+    let standing = match standing.strip_prefix("replaces ").map(str::parse) {
+        Some(Ok(id)) => Standing::Replaces(ServerId::new(id)),
+        _ if standing == "dismissed" => Standing::Dismissed,
+        _ => Standing::Ordinary,
+    };
+    (zone.to_owned(), standing)
 }
 
 pub fn encode_record(record: &Record) -> Bytes {
@@ -318,6 +338,11 @@ pub(super) mod strategies {
                 client,
                 zone,
                 token,
+                standing: [
+                    Standing::Ordinary,
+                    Standing::Replaces(ServerId::new(bulk_port)),
+                    Standing::Dismissed,
+                ][(token % 3) as usize],
             },
         )
     }

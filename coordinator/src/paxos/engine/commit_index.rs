@@ -99,9 +99,12 @@ impl Engine {
         }
         let chosen_upto = self.learner.chosen_upto();
         leading.announcements.sent_to_all(chosen_upto);
+        // A removed server must stop hearing a leader, or it would never learn that its removal is complete.
+        let everyone = self.configs.everyone(chosen_upto);
+        leading.announcements.members.retain(|server, _| everyone.contains(server));
         let last_proposed = leading.proposer.last_proposed();
         self.end_uncertainty(ballot, last_proposed);
-        for member in self.configs.everyone(chosen_upto) {
+        for member in everyone {
             if member != self.identity.server {
                 self.send_heartbeat(step, member);
             }

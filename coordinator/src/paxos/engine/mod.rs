@@ -313,6 +313,13 @@ impl Engine {
         }
     }
 
+    /// The highest slot that any server can know as chosen; `None` unless this one leads under a lease.
+    pub fn highest_possible_slot(&self, now: Moment) -> Option<Slot> {
+        let Phase::Leader(leading) = &self.state else { return None };
+        let has_lease = leading.started && self.lease_until()? > now;
+        has_lease.then(|| leading.proposer.last_proposed().max(self.learner.chosen_upto()))
+    }
+
     /// Until when a leader may rely on its lease; `None` if this server doesn't lead.
     pub fn lease_until(&self) -> Option<Moment> {
         match &self.state {

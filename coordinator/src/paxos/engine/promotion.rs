@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::leader::Leadership;
 use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::membership::{Change, ChangeError};
+use crate::paxos::membership::{Change, ChangeError, Standing};
 use crate::paxos::moment::Moment;
 use crate::paxos::succession::{Health, automatic_change};
 
@@ -21,6 +21,8 @@ pub enum NotPromoted {
     Rejected(ChangeError),
     #[error("it is a spare: no voter is to be replaced by it, and voters are added in pairs up to --grow-to")]
     Spare,
+    #[error("an operator has removed it; `loggos coordinator add` or `replace` gives it a vote")]
+    Dismissed,
 }
 
 impl Engine {
@@ -51,7 +53,12 @@ impl Engine {
             _ => Some(NotPromoted::Spare),
         };
         let spares = self.configs.latest().1.members.iter().filter(|member| !member.role.votes());
-        spares.filter_map(|member| Some((member.id, reason(member.id)?))).collect()
+        spares
+            .filter_map(|member| match member.standing {
+                Standing::Dismissed => Some((member.id, NotPromoted::Dismissed)),
+                _ => Some((member.id, reason(member.id)?)),
+            })
+            .collect()
     }
 
     /// For how long each member has not responded.

@@ -62,7 +62,10 @@ impl Engine {
 
         let Phase::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
         let config = match next {
-            Some(config) => {
+            Some(mut config) => {
+                if id.is_none() {
+                    config.record_replacement(self.configs.latest().1);
+                }
                 let config = Arc::new(config);
                 leading.proposer.enqueue_config(config.clone());
                 config

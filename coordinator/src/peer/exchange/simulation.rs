@@ -11,7 +11,7 @@ use super::rules::{Action, Announcement, Grant, decide};
 const STEPS: usize = 600;
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_EXCHANGE_SEED", "LOGGOS_EXCHANGE_SEEDS", 200)
+    Seeds::first(200)
 }
 
 #[derive(Default)]
@@ -131,23 +131,23 @@ impl Ensemble {
 
 #[test]
 fn an_updated_ensemble_changes_to_tls_without_disconnecting_a_server_and_takes_back_an_empty_one() {
-    for seed in seeds().all() {
+    seeds().run(seeds().all(), |seed| {
         let mut ensemble = Ensemble::new(seed, false);
         ensemble.run(Ensemble::is_connected);
         assert!(ensemble.has_converged(), "seed {seed}");
         ensemble.replace_disk(seed as usize % 3);
         ensemble.run(|_| true);
         assert!(ensemble.has_converged(), "seed {seed}");
-    }
+    });
 }
 
 #[test]
 fn a_secured_ensemble_forms_with_one_secret_and_never_shares_it_afterwards() {
-    for seed in seeds().all() {
+    seeds().run(seeds().all(), |seed| {
         let mut ensemble = Ensemble::new(seed, true);
         ensemble.run(|_| true);
         assert!(ensemble.has_converged(), "seed {seed}");
         ensemble.replace_disk(seed as usize % 3);
         ensemble.run(|ensemble| !ensemble.servers[ensemble.seed as usize % 3].own.has_secret());
-    }
+    });
 }

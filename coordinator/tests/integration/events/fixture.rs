@@ -170,7 +170,7 @@ pub const fn slot(raw: u64) -> Slot {
 
 pub fn member(raw: u16, role: Role) -> Member {
     let (peer, client, zone) = Default::default();
-    Member { id: id(raw), role, peer, bulk_port: 0, client, zone, token: 0 }
+    Member { id: id(raw), role, peer, bulk_port: 0, client, zone, token: 0, standing: Default::default() }
 }
 
 pub fn config(voters: u16) -> Config {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
 use loggos_harness::free_address;
 use tempfile::TempDir;
 
@@ -59,13 +59,12 @@ impl Ensemble {
 
     /// Starts it again.
     pub async fn start(&mut self, at: usize) {
-        self.try_start(at).await.expect("it starts again");
+        self.handles[at] = Some(Coordinator::start(self.options[at].clone()).await.expect("it starts again"));
     }
 
-    /// The same for a start that may fail.
-    pub async fn try_start(&mut self, at: usize) -> Result<(), CoordinatorError> {
-        self.handles[at] = Some(Coordinator::start(self.options[at].clone()).await?);
-        Ok(())
+    /// The id of a running server.
+    pub async fn server_id(&self, at: usize) -> u16 {
+        self.handles[at].as_ref().expect("it runs").operator().status().await.expect("it runs").server
     }
 
     /// The number of the server that leads.

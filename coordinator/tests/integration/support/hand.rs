@@ -122,6 +122,7 @@ pub fn member(n: u16, role: Role) -> Member {
         client: format!("host{n}:2181"),
         zone: String::new(),
         token: 0,
+        standing: Default::default(),
     }
 }
 

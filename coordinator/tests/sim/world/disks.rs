@@ -106,6 +106,8 @@ impl World {
             return self.run_server(id, Event::SnapshotBroken { slot });
         }
         let event = match server.disk.receive(slot, chunk.offset, chunk.total, &chunk.bytes) {
+            // A download is so short that crashes at random times hardly ever meet one.
+            Err(_) if self.failing && slot.raw().is_multiple_of(16) => return self.crash(id),
             Err(offset) => Event::SnapshotChunkStored { slot, offset },
             Ok(mut whole) => {
                 if self.failing && self.rng.random_bool(0.05) {

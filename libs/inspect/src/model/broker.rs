@@ -1,20 +1,17 @@
-//! The models of brokers, and the forecast of a full disk.
+//! The models of brokers and their disks.
 
 use std::collections::BTreeMap;
 
 use loggos_client::metadata::Metadata;
+use loggos_planner::BrokerState;
 use loggos_protocol::facts::{BrokerFacts, Rates};
 use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
+use super::forecast::{Forecast, Growth};
 use super::humanize::elapsed_ms;
-
-/// A shorter history predicts nothing.
-const FORECAST_HISTORY_MIN_MS: i64 = 1_800_000;
-/// A forecast reaches a year ahead.
-const FORECAST_MAX_MS: f64 = 365.0 * 86_400_000.0;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BrokerSummary {
@@ -24,16 +21,29 @@ pub struct BrokerSummary {
     pub rack: Option<String>,
     pub controller: bool,
     pub responds: bool,
+    /// `None` in a cluster without a balancer.
+    pub state: Option<BrokerState>,
     pub leads: usize,
     pub keeps: usize,
     pub out_of_sync: usize,
     /// The size of its replicas.
     pub bytes: Option<i64>,
     pub disk: Option<Disk>,
+    /// The topics that grow most until the disk is full; empty unless it will be.
+    pub filling_topics: Vec<Growth>,
     pub log_dir_offline: bool,
     pub disk_health: DiskHealth,
     pub rates: Option<Rates>,
     pub process: Option<BrokerFacts>,
+}
+
+impl BrokerSummary {
+    pub fn set_forecast(&mut self, forecast: Forecast, now: Timestamp) {
+        let Some(disk) = &mut self.disk else { return };
+        let left_ms = (forecast.seconds_left * 1000.0).round() as i64;
+        disk.full_at = Some(Timestamp::new(now.raw().saturating_add(left_ms)));
+        self.filling_topics = forecast.causes;
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -58,20 +68,13 @@ pub struct Replica {
 pub struct Disk {
     pub total: i64,
     pub free: i64,
-    /// When it is full if it goes on filling as it has.
+    /// When it is full at the present traffic and retention.
     pub full_at: Option<Timestamp>,
 }
 
 impl Disk {
     pub fn percent(&self) -> i64 {
         (100.0 - 100.0 * self.free as f64 / self.total as f64) as i64
-    }
-
-    /// Sets `full_at` from the history of used bytes.
-    pub fn forecast(&mut self, used: &[(Timestamp, f64)], now: Timestamp) {
-        let left_ms = slope(used, FORECAST_HISTORY_MIN_MS).map(|growth| 1000.0 * self.free as f64 / growth);
-        let left_ms = left_ms.filter(|left| (0.0..FORECAST_MAX_MS).contains(left));
-        self.full_at = left_ms.map(|left| Timestamp::new(now.raw().saturating_add(left.round() as i64)));
     }
 }
 
@@ -142,24 +145,4 @@ pub fn summaries(metadata: &Metadata) -> Vec<BrokerSummary> {
     let mut brokers: Vec<_> = brokers.into_values().collect();
     brokers.sort_by_key(|broker| broker.address.is_none());
     brokers
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_disk_that_has_been_filling_gets_a_date() {
-        const HOUR: i64 = 3_600_000;
-        let hours_left = |step: i64, used: [f64; 3]| {
-            let mut disk = Disk { total: 1000, free: 500, full_at: None };
-            let times = [0, step, 2 * step].map(Timestamp::new);
-            disk.forecast(&Vec::from_iter(times.into_iter().zip(used)), Timestamp::new(0));
-            disk.full_at.map(|at| at.raw() / HOUR)
-        };
-        assert_eq!(hours_left(HOUR, [480.0, 490.0, 500.0]), Some(50));
-        assert_eq!(hours_left(HOUR, [500.0; 3]), None);
-        assert_eq!(hours_left(HOUR, [520.0, 510.0, 500.0]), None);
-        assert_eq!(hours_left(1000, [480.0, 490.0, 500.0]), None);
-    }
 }

@@ -1,11 +1,47 @@
-//! A config of a topic or a broker.
+//! A config of a topic, a broker or a group, and how much it matters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use loggos_protocol::kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use regex::Regex;
 use serde::Serialize;
+
+use super::humanize;
+
+/// The configs that operators look for first, in that order: of topics, of brokers, and of share groups.
+const MAIN: [&str; 26] = [
+    "retention.ms",
+    "retention.bytes",
+    "cleanup.policy",
+    "log.retention.ms",
+    "log.retention.hours",
+    "log.retention.bytes",
+    "log.cleanup.policy",
+    "min.insync.replicas",
+    "default.replication.factor",
+    "num.partitions",
+    "auto.create.topics.enable",
+    "max.message.bytes",
+    "message.max.bytes",
+    "segment.bytes",
+    "segment.ms",
+    "remote.storage.enable",
+    "unclean.leader.election.enable",
+    "loggos.balance.mode",
+    DEAD_LETTER_TOPIC,
+    "share.delivery.count.limit",
+    "share.record.lock.duration.ms",
+    "loggos.share.retry.backoff.ms",
+    "loggos.share.retention.hold.topics",
+    "loggos.share.acquire.mode",
+    "share.auto.offset.reset",
+    "share.isolation.level",
+];
+/// The group config that names the dead-letter topic.
+pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// How Loggos begins the meaning of a config that has no effect.
+const STORED_ONLY: &str = "Stored only";
 
 /// Apache Kafka documents its configs in HTML.
 static HTML_TAG: LazyLock<Regex> =
@@ -17,11 +53,22 @@ pub struct Config {
     pub name: String,
     /// `None` if it is unset or secret.
     pub value: Option<String>,
-    /// Where it was set: `topic`, `broker`, `cluster`, `startup` or `default`.
+    /// Where it was set: `topic`, `group`, `broker`, `cluster`, `startup` or `default`.
     pub source: &'static str,
     pub read_only: bool,
     pub sensitive: bool,
     pub meaning: String,
+}
+
+/// How much a config matters to whoever looks at its topic, broker or group; the most first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Relevance {
+    /// It is set on that topic, broker or group.
+    Own,
+    /// It is often looked for, or inherits a value that is not the default.
+    Main,
+    Other,
+    StoredOnly,
 }
 
 impl Config {
@@ -35,9 +82,11 @@ impl Config {
                 2 => "broker",
                 3 => "cluster",
                 4 => "startup",
+                8 => "group",
                 _ => "default",
             },
-            read_only: result.read_only,
+            // A topic's override can always be changed. Loggos flags some only to keep MirrorMaker off them.
+            read_only: result.read_only && result.config_source != 1,
             sensitive: result.is_sensitive,
             meaning: HTML_TAG
                 .replace_all(result.documentation.as_deref().unwrap_or_default(), "")
@@ -52,13 +101,107 @@ impl Config {
         self.source == "default"
     }
 
+    /// `own_source` is the source of what is set on the config's owner.
+    pub fn relevance(&self, own_source: &str) -> Relevance {
+        if self.source == own_source {
+            Relevance::Own
+        } else if self.meaning.starts_with(STORED_ONLY) {
+            Relevance::StoredOnly
+        } else if MAIN.contains(&self.name.as_str()) || !self.is_default() {
+            Relevance::Main
+        } else {
+            Relevance::Other
+        }
+    }
+
+    /// Many milliseconds or bytes in a larger unit, such as `7 days`. A time is never rounded.
+    pub fn in_units(&self) -> Option<String> {
+        const TIME_UNITS: [(i64, &str); 4] =
+            [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute"), (1000, "second")];
+
+        let value: i64 = self.value.as_ref()?.parse().ok()?;
+        // The largest number stands for no limit.
+        if !(1000..i64::MAX).contains(&value) {
+            return None;
+        }
+        if self.name.ends_with(".bytes") {
+            return Some(humanize::bytes(value as f64));
+        }
+        if !self.name.ends_with(".ms") {
+            return None;
+        }
+
+        let (millis, unit) = TIME_UNITS.into_iter().find(|(millis, _)| value % millis == 0)?;
+        Some(humanize::count(value / millis, unit))
+    }
+
     /// Its value, if that is a number and not negative.
     pub fn number(&self) -> Option<usize> {
         self.value.as_ref()?.parse().ok()
     }
 }
 
+/// Sorts by [`Config::relevance`], then the main configs in their order, then by name.
+pub fn sort_by_relevance(configs: &mut [Config], own_source: &str) {
+    configs.sort_by_cached_key(|config| {
+        let rank = MAIN.iter().position(|name| *name == config.name).unwrap_or(MAIN.len());
+        (config.relevance(own_source), rank, config.name.clone())
+    });
+}
+
 /// The values that differ from the defaults.
 pub fn changed(configs: &[Config]) -> BTreeMap<String, Option<String>> {
     configs.iter().filter(|one| !one.is_default()).map(|one| (one.name.clone(), one.value.clone())).collect()
+}
+
+/// The names of a topic's overrides.
+pub fn overrides(configs: &[Config]) -> BTreeSet<String> {
+    configs.iter().filter(|one| one.source == "topic").map(|one| one.name.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(name: &str, value: &str, source: &'static str, meaning: &str) -> Config {
+        Config {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+            source,
+            read_only: false,
+            sensitive: false,
+            meaning: meaning.to_owned(),
+        }
+    }
+
+    #[test]
+    fn own_configs_come_first_then_the_main_ones_and_those_without_effect_last() {
+        let expected = [
+            config("segment.ms", "1", "topic", ""),
+            config("preallocate", "true", "topic", "Stored only; no effect."),
+            config("retention.ms", "1", "default", ""),
+            config("cleanup.policy", "delete", "default", ""),
+            config("min.insync.replicas", "2", "broker", ""),
+            config("flush.ms", "1", "startup", ""),
+            config("delete.retention.ms", "1", "default", ""),
+            config("compression.type", "zstd", "cluster", "Stored only; no effect."),
+        ];
+        let mut configs = expected.clone();
+        configs.sort_by(|a, b| a.name.cmp(&b.name));
+
+        sort_by_relevance(&mut configs, "topic");
+        assert_eq!(configs.map(|one| one.name), expected.map(|one| one.name));
+    }
+
+    #[test]
+    fn only_large_times_and_sizes_get_a_unit() {
+        let in_units = |name, value| config(name, value, "topic", "").in_units();
+        assert_eq!(in_units("retention.ms", "604800000").unwrap(), "7 days");
+        assert_eq!(in_units("retention.ms", "90000").unwrap(), "90 seconds");
+        assert_eq!(in_units("retention.bytes", "50000000").unwrap(), "50.0 MB");
+        for value in ["-1", "0", "1500", "9223372036854775807", "soon"] {
+            assert_eq!(in_units("retention.ms", value), None, "{value}");
+        }
+        assert_eq!(in_units("flush.messages", "1000"), None);
+    }
 }

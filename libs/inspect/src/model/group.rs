@@ -42,6 +42,9 @@ pub struct Group {
     pub partitions: Vec<PartitionLag>,
     pub rebalances: Option<u64>,
     pub departures: Vec<Departure>,
+    /// Where a share group's rejected and exhausted records go.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter_topic: Option<TopicName>,
     /// The letters in a share group's dead-letter topic since its last redrive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<i64>,
@@ -198,6 +201,7 @@ impl Group {
             partitions,
             rebalances: None,
             departures: Vec::new(),
+            dead_letter_topic: None,
             dead_letters: None,
             facts: None,
         }

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_client::admin::Reassignment;
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_protocol::facts::Rates;
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use serde::Serialize;
 
-use super::broker::BrokerSummary;
-use super::finding::Severity::{Critical, Warning};
+use super::broker::{BrokerSummary, Disk};
+use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{GroupSummary, Outage};
 use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
@@ -21,6 +22,8 @@ const DISK_WARNING_PERCENT: i64 = 90;
 const DISK_CRITICAL_PERCENT: i64 = 98;
 /// A disk that will be full sooner is a warning.
 const DISK_WARNING_MS: i64 = 3 * 86_400_000;
+/// A disk that will be full sooner is a remark.
+const DISK_REMARK_MS: i64 = 30 * 86_400_000;
 /// Topics for which one finding offers an unclean election.
 const ELECTIONS_MAX: usize = 3;
 
@@ -149,17 +152,28 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Fi
         .with(topics.into_iter().take(ELECTIONS_MAX).map(|topic| Fix::ElectUnclean { topic }))
 }
 
-/// The findings about replicas that are out of sync.
-pub fn replication_findings(metadata: &Metadata, min_isr: &BTreeMap<TopicName, usize>) -> Vec<Finding> {
+/// The findings about replicas that are out of sync. One that a reassignment is adding has never been in
+/// sync, and nothing relies on it yet.
+pub fn replication_findings(
+    metadata: &Metadata,
+    min_isr: &BTreeMap<TopicName, usize>,
+    moving: &BTreeMap<TopicPartition, Reassignment>,
+) -> Vec<Finding> {
     let (mut below_min_isr, mut degraded, mut out_of_sync) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (id, partition) in partitions(metadata).filter(|(_, partition)| is_under_replicated(partition)) {
-        out_of_sync
-            .extend(partition.replicas.iter().filter(|broker| !partition.isr.contains(broker)).copied());
+        let adding = moving.get(&id).map_or(&[][..], |reassignment| &reassignment.adding);
+        let is_lagging = |broker: &&BrokerId| !partition.isr.contains(broker) && !adding.contains(broker);
+        let lagging: Vec<BrokerId> = partition.replicas.iter().filter(is_lagging).copied().collect();
+        if lagging.is_empty() {
+            continue;
+        }
+
+        out_of_sync.extend(lagging);
         let is_below_min_isr = min_isr.get(&id.topic).is_some_and(|min| partition.isr.len() < *min);
         if is_below_min_isr { &mut below_min_isr } else { &mut degraded }.push(id);
     }
     let remedy = format!(
-        "Check broker {}, or let it catch up after a restart or a move.",
+        "Check broker {}, or let it catch up after a restart.",
         some_of(&Vec::from_iter(out_of_sync))
     );
     let kinds = [
@@ -195,7 +209,10 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
     let id = broker.broker;
     let finding = if broker.address.is_none() {
         let message = format!("Broker {id} is down; it holds {}.", count(broker.keeps, "replica"));
-        let remedy = format!("Start it again, or replace its replicas: loggos broker drain {id} --replicas");
+        let remedy = match broker.state {
+            Some(_) => format!("Start it again. If it is gone for good: loggos broker retire {id}"),
+            None => format!("Start it again, or replace its replicas: loggos broker drain {id} --replicas"),
+        };
         Finding::new(Warning, "broker_down", message, &remedy)
     } else if !broker.responds {
         let message = format!("Broker {id} is registered, but doesn't respond.");
@@ -208,24 +225,68 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
     } else if broker.disk_health.state.is_sick() {
         unhealthy_disk(broker)
     } else {
-        let disk = broker.disk?;
-        let soon = disk.full_at.filter(|at| elapsed_ms(now, *at) < DISK_WARNING_MS);
-        let severity = match disk.percent() {
-            DISK_CRITICAL_PERCENT.. => Critical,
-            DISK_WARNING_PERCENT.. => Warning,
-            _ => soon.map(|_| Warning)?,
-        };
-        let forecast =
-            soon.map(|at| format!(", and will be full in {}", elapsed(now, at))).unwrap_or_default();
-        let free = humanize::bytes(disk.free as f64);
-        let message =
-            format!("The disk of broker {id} is {} % full with {free} free{forecast}.", disk.percent());
-        Finding::new(
-            severity,
-            "disk_full",
-            message,
-            "Lower the retention of the largest topics, or add space.",
-        )
+        filling_disk(broker, broker.disk?, now)?
     };
     Some(finding.with([Fix::ShowBroker { broker: id }]))
+}
+
+/// The finding about a disk that is nearly full, or will be full.
+fn filling_disk(broker: &BrokerSummary, disk: Disk, now: Timestamp) -> Option<Finding> {
+    let left_ms = disk.full_at.map(|at| elapsed_ms(now, at));
+    let (severity, reason) = match (disk.percent(), left_ms) {
+        (DISK_CRITICAL_PERCENT.., _) => (Critical, "disk_full"),
+        (DISK_WARNING_PERCENT.., _) | (_, Some(..DISK_WARNING_MS)) => (Warning, "disk_full"),
+        (_, Some(..DISK_REMARK_MS)) => (Info, "disk_filling"),
+        _ => return None,
+    };
+
+    let free = humanize::bytes(disk.free as f64);
+    let mut message =
+        format!("The disk of broker {} is {} % full with {free} free.", broker.broker, disk.percent());
+    let mut remedy = "Lower the retention of the largest topics, or add space.";
+    if let Some(left_ms) = left_ms {
+        let left = humanize::duration(left_ms);
+        message += &format!(" At the present traffic and retention it will be full in {left}.");
+    }
+
+    let causes = broker.filling_topics.iter();
+    let causes: Vec<String> =
+        causes.map(|cause| format!("{} by {}", cause.topic, humanize::bytes(cause.bytes as f64))).collect();
+    if !causes.is_empty() {
+        message += &format!(" These topics grow most until then: {}.", some_of(&causes));
+        remedy =
+            "Lower their retention, add space, or add a broker. Nothing is deleted ahead of its retention.";
+    }
+    Some(Finding::new(severity, reason, message, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::forecast::{Forecast, Growth};
+
+    #[test]
+    fn a_filling_disk_is_announced_with_its_time_and_its_topics() {
+        let finding = |days: f64| {
+            let disk = Some(Disk { total: 10_000_000_000, free: 5_000_000_000, full_at: None });
+            let mut broker = BrokerSummary {
+                address: Some(String::new()),
+                responds: true,
+                disk,
+                ..BrokerSummary::default()
+            };
+            let causes = vec![Growth { topic: TopicName::new("clicks"), bytes: 5_000_000_000 }];
+            broker.set_forecast(Forecast { seconds_left: days * 86_400.0, causes }, Timestamp::new(0));
+            broker_finding(&broker, Timestamp::new(0))
+        };
+
+        let soon = finding(2.0).unwrap();
+        assert_eq!(soon.severity, Warning);
+        assert!(
+            soon.message.contains("full in 2 days") && soon.message.contains("clicks by 5.0 GB"),
+            "{soon:?}"
+        );
+        assert_eq!(finding(10.0).unwrap().severity, Info);
+        assert!(finding(100.0).is_none());
+    }
 }

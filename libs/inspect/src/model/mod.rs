@@ -6,16 +6,21 @@
 //! | `finding` | a problem with its remedy |
 //! | `progress`, `stuck` | whether a group makes progress; why it does not |
 //! | `share` | the same for share groups |
+//! | `suspects` | the records on which a group may hang |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
+//! | `forecast` | when a disk will be full |
+//! | `balance` | the balancer's status in words, and its problems |
 //! | `quorum` | the ensemble's voters, and their problems |
 //! | `difference` | the lines by which two versions of a schema differ |
 //! | `humanize` | numbers, sizes and times as text |
 
+pub mod balance;
 pub mod broker;
 pub mod config;
 pub mod difference;
 pub mod finding;
+pub mod forecast;
 pub mod group;
 pub mod health;
 pub mod humanize;
@@ -25,6 +30,7 @@ pub mod progress;
 pub mod quorum;
 pub mod share;
 pub mod stuck;
+mod suspects;
 pub mod tier;
 pub mod topic;
 

@@ -1,9 +1,11 @@
 //! The progress of replica moves.
 
+use loggos_planner::messages::Status;
 use loggos_protocol::facts::Points;
 use loggos_protocol::ids::Timestamp;
 use serde::Serialize;
 
+use super::balance::signed;
 use super::broker::slope;
 use super::humanize::elapsed_ms;
 
@@ -25,7 +27,26 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Adds a sample to `history`, and sets the rate and the end from it.
+    /// The sums of the balancer's status; `None` if nothing moves.
+    pub fn of_status(status: &Status, now: Timestamp) -> Option<Self> {
+        if status.moving_count == 0 {
+            return None;
+        }
+
+        let copied_bytes = status.moving.iter().map(|one| one.copied_bytes).fold(0, u64::saturating_add);
+        let copying = status.moving.iter().filter(|one| one.copied_bytes < one.reassignment.bytes);
+        let times_left: Option<Vec<u64>> = copying.map(|one| one.time_left_ms).collect();
+        let left_ms = times_left.and_then(|times| times.into_iter().max()).filter(|left| *left > 0);
+        Some(Self {
+            partitions: status.moving_count,
+            bytes: Some(signed(copied_bytes.saturating_add(status.missing_bytes))),
+            missing_bytes: Some(signed(status.missing_bytes)),
+            bytes_per_second: left_ms.map(|left| 1000.0 * status.missing_bytes as f64 / left as f64),
+            done_at: left_ms.map(|left| Timestamp::new(now.raw().saturating_add(signed(left)))),
+        })
+    }
+
+    /// For a cluster without a balancer: adds a sample to `history`, and sets the rate and the end from it.
     pub fn forecast(&mut self, history: &mut Points, now: Timestamp) {
         history.retain(|(at, _)| (0..WINDOW_MS).contains(&elapsed_ms(*at, now)));
         let Some(missing) = self.missing_bytes.map(|bytes| bytes as f64) else { return };

@@ -13,10 +13,15 @@ use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
 use super::humanize::{count, duration, elapsed, elapsed_ms, number, some_of};
 use super::progress::{self, CHURN_DEPARTURES, Standstill, Verdict, churn, stall_ms};
+use super::suspects::{self, Suspects};
 use super::{health, share};
 
 /// The reason of a standstill that may be harmless.
 pub const UNSURE: &str = "maybe_stuck";
+/// The reasons that are about a member, however many of its partitions show them.
+const OF_MEMBER: [&str; 2] = ["not_committing", "not_fetching"];
+/// Ends the remedies of standstills that may be intended.
+const RAISE_STALL: &str = "raise the group config loggos.group.stall.ms.";
 /// Partitions that get a finding of their own for the same reason.
 const FINDINGS_PER_REASON: usize = 3;
 /// A partition with this share of the lag is named.
@@ -33,13 +38,14 @@ struct Stalled<'a> {
 /// Sets a group's findings, and the reason of each partition.
 pub fn diagnose(group: &mut Group, now: Timestamp) {
     let standstills = progress::standstills(group, now);
+    let suspects = Suspects::new(group, &standstills);
     let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
     let mut reasons = Vec::new();
     // Each transaction has one finding, however many partitions it holds back.
     let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<_>> = BTreeMap::new();
     for (row, standstill) in group.partitions.iter().zip(standstills) {
         let is_queued = standstill.is_some_and(|one| one.verdict == Verdict::Queued);
-        let mut found = Vec::from_iter(explain(group, row, standstill, now));
+        let mut found = Vec::from_iter(explain(group, row, standstill, &suspects, now));
         found.extend(share::findings(group, row, now));
         reasons.push(found.first().map(|finding| finding.reason).or(is_queued.then_some("queued")));
         if is_queued {
@@ -55,7 +61,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
                 .push((row, finding));
         }
     }
-    let mut findings = Vec::from_iter(no_members(group, &stalled, now));
+    let mut findings = Vec::from_iter(no_members(group, &stalled, &suspects, now));
     if group.is_share() {
         findings.extend(share::dead_letters(group));
     } else {
@@ -63,6 +69,12 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         findings.extend(rules.iter().filter_map(|rule| rule(group, &stalled, now)));
     }
     for ((reason, transaction), mut alike) in by_cause {
+        if OF_MEMBER.contains(&reason) && !group.is_share() {
+            // Each finding lists all of its member's candidates.
+            let mut members = BTreeSet::new();
+            alike.sort_by_key(|(row, _)| Reverse(row.lag_seconds));
+            alike.retain(|(row, _)| members.insert(row.member.clone()));
+        }
         alike.sort_by_key(|(row, finding)| (finding.severity, Reverse(row.lag)));
         if alike.len() > 1
             && (group.is_share()
@@ -91,14 +103,11 @@ pub fn reasons(group: &Group) -> BTreeSet<&'static str> {
     serious.map(|finding| finding.reason).filter(|reason| *reason != "falling_behind").collect()
 }
 
-fn skip(row: &PartitionLag) -> Option<Fix> {
-    Some(Fix::SkipRecord { partition: row.id.clone(), offset: row.next_offset()? })
-}
-
 fn explain(
     group: &Group,
     row: &PartitionLag,
     standstill: Option<Standstill>,
+    suspects: &Suspects<'_>,
     now: Timestamp,
 ) -> Option<Finding> {
     if let Some(outage) = &row.outage {
@@ -109,14 +118,19 @@ fn explain(
         if row.member.is_none() && !row.is_shared {
             return unassigned(group, row);
         }
+
+        let candidates = suspects.around(row);
+        let is_uncommitted = !suspects.commits_topic_of(row);
+        let not_fetching = not_fetching(group, row, candidates);
         open_transaction(row, now).or_else(|| match verdict {
             // An old record of a share group may only wait for its retry.
-            _ if group.is_share() => not_fetching(group, row),
+            _ if group.is_share() => not_fetching,
             Verdict::Queued => None,
-            Verdict::Unsure if not_fetching(group, row).is_some() => unsure(row, waited_ms),
-            Verdict::Unsure => never_commits(group, row).or_else(|| unsure(row, waited_ms)),
-            Verdict::Stuck => (not_fetching(group, row).or_else(|| never_commits(group, row)))
-                .or_else(|| not_committing(row, waited_ms)),
+            // The member works on elsewhere, as it does beside a changelog that it has paused.
+            _ if is_uncommitted && suspects.has_committed_within(row, waited_ms, now) => never_commits(row),
+            _ if is_uncommitted && not_fetching.is_none() => never_commits(row),
+            Verdict::Unsure => unsure(row, waited_ms),
+            Verdict::Stuck => not_fetching.or_else(|| not_committing(row, waited_ms, candidates)),
         })
     })
 }
@@ -193,7 +207,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     Some(Finding::new(Warning, "open_transaction", message, "Check its producer, or abort it.").with(fix))
 }
 
-fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
+fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag]) -> Option<Finding> {
     let idle = row
         .fetchers
         .iter()
@@ -208,16 +222,26 @@ fn not_fetching(group: &Group, row: &PartitionLag) -> Option<Finding> {
         let remedy = "See their logs, and restart them.";
         return (idle >= stall_ms(group)).then(|| Finding::new(Warning, "not_fetching", message, remedy));
     }
-    let message = format!(
+    let mut message = format!(
         "{} holds {} and is still a member, but has fetched nothing for {}: its poll loop is blocked or paused.",
         row.client.as_ref()?,
         row.id,
         duration(idle)
     );
-    let remedy = "Unless it is only slower than ever before, restart it, or remove it so that another member takes \
-                  over. If that blocks too, suspect the record.";
+    if let Some(list) = suspects::list(candidates) {
+        message += &format!(" {list}");
+    }
+
+    let remedy = format!(
+        "Unless it is only slower than ever before, restart it, or remove it so that another member takes over. If \
+         that blocks too, suspect the record. If it pauses by design, as for a delayed retry, {RAISE_STALL}"
+    );
     let remove = Fix::RemoveMember { member: row.member.clone()? };
-    Some(Finding::new(Warning, "not_fetching", message, remedy).with([remove]).with(skip(row)))
+    Some(
+        Finding::new(Warning, "not_fetching", message, &remedy)
+            .with([remove])
+            .with(suspects::skips(candidates)),
+    )
 }
 
 /// What a partition's member is seen to do.
@@ -229,13 +253,10 @@ fn activity(row: &PartitionLag) -> Option<String> {
     })
 }
 
-fn never_commits(group: &Group, row: &PartitionLag) -> Option<Finding> {
-    if row.committed.is_some() || group.summary.lag.is_some() {
-        return None;
-    }
-    let message = format!("{}, and has never committed.", activity(row)?);
-    let remedy =
-        "It may be slow or blocked, keep its offsets elsewhere as Flink and Spark do, or forget to commit.";
+fn never_commits(row: &PartitionLag) -> Option<Finding> {
+    let message = format!("{}, and has never committed in that topic.", activity(row)?);
+    let remedy = "It may be slow or blocked, use the topic as a changelog, keep its offsets elsewhere as Flink and \
+                  Spark do, or forget to commit.";
     Some(Finding::new(Info, "never_commits", message, remedy))
 }
 
@@ -250,25 +271,36 @@ fn unsure(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
     Some(Finding::new(Info, UNSURE, message, remedy))
 }
 
-fn not_committing(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
+fn not_committing(row: &PartitionLag, waited_ms: i64, candidates: &[&PartitionLag]) -> Option<Finding> {
     let Some(committed) = row.committed else { return unsure(row, waited_ms) };
+    let blame = match suspects::list(candidates) {
+        Some(list) => list,
+        None => format!("Record {} is the suspect.", row.next_offset()?),
+    };
     let message = format!(
-        "{}, but the committed offset has stayed at {committed} for {}. Record {} is the suspect.",
+        "{}, but the committed offset has stayed at {committed} for {}. {blame}",
         activity(row)?,
-        duration(waited_ms),
-        row.next_offset()?
+        duration(waited_ms)
     );
-    let remedy = "See the consumer's log: it may only be slower than ever before, and one that commits in batches \
-                  may fail on a later record. To skip the record, stop the group's members first.";
-    Some(Finding::new(Warning, "not_committing", message, remedy).with(skip(row)))
+    let remedy = format!(
+        "See the consumer's log: it may only be slower than ever before, and one that commits in batches may fail \
+         on a later record. To skip a record, stop the group's members first. If it waits by design, as for a \
+         delayed retry, {RAISE_STALL}"
+    );
+    Some(Finding::new(Warning, "not_committing", message, &remedy).with(suspects::skips(candidates)))
 }
 
-fn no_members(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
-    let oldest = stalled
-        .halted
-        .iter()
-        .max_by_key(|row| row.lag_seconds)
-        .filter(|_| group.members.is_empty() && share::redriven_group(group).is_none())?;
+fn no_members(
+    group: &Group,
+    stalled: &Stalled<'_>,
+    suspects: &Suspects<'_>,
+    now: Timestamp,
+) -> Option<Finding> {
+    if !group.members.is_empty() || share::redriven_group(group).is_some() {
+        return None;
+    }
+
+    let skips = suspects::skips(suspects.around(stalled.halted.first()?));
     let waiting = group.partitions.iter().filter_map(|row| row.lag).fold(0, i64::saturating_add);
     let last = match (group.departures.last(), group.facts.as_ref().and_then(|facts| facts.empty_since)) {
         (Some(last), _) => format!(" The last was {}, {} ago.", last.client, elapsed(last.at, now)),
@@ -276,8 +308,11 @@ fn no_members(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Fi
         (None, None) => String::new(),
     };
     let message = format!("The group has no members, and {} waiting.{last}", count(waiting, "record"));
-    let remedy = "Start the consumer, or delete the group if it is no longer used.";
-    Some(Finding::new(Warning, "no_members", message, remedy).with(skip(oldest)).with([Fix::DeleteGroup]))
+    let remedy = format!(
+        "Start the consumer, or delete the group if it is no longer used. If a mirror keeps its offsets on a \
+         standby cluster, {RAISE_STALL}"
+    );
+    Some(Finding::new(Warning, "no_members", message, &remedy).with(skips).with([Fix::DeleteGroup]))
 }
 
 fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {

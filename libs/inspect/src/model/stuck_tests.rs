@@ -283,3 +283,38 @@ fn a_first_commit_and_one_of_several_partitions_show_a_habit_too() {
     });
     check(partial_batch, &[], "too early to tell");
 }
+
+#[test]
+fn a_member_with_several_stalled_partitions_gets_one_list_of_candidates() {
+    for (idle_ms, reason) in [(0, "not_committing"), (360_000, "not_fetching")] {
+        let hung = group(|group, row, _| {
+            row.fetchers[0].idle_ms = idle_ms;
+            for (number, age) in [(1, 380), (2, 390)] {
+                let mut later = sibling(row, number);
+                later.set_range(Some(Offset::ZERO), Some(Offset::new(9000)));
+                later.next = NextRecord::Found { offset: TEN, timestamp: ago(age) };
+                group.partitions.push(later);
+            }
+        });
+        let findings = &hung.summary.findings;
+        assert!(matches!(&findings[..], [one] if !one.message.contains("suspect")), "{findings:#?}");
+        assert!(findings[0].remedy.contains("loggos.group.stall.ms"));
+        check(hung, &[reason], "oldest first: 10 of orders-0, 10 of orders-2, 10 of orders-1.");
+    }
+}
+
+#[test]
+fn a_changelog_is_neither_stuck_nor_suspected() {
+    for idle_ms in [0, 360_000] {
+        let counting = group(|group, row, _| {
+            let id = TopicPartition::new("changelog", PartitionId::new(0));
+            let mut changelog = PartitionLag { id, committed: None, commit: None, ..row.clone() };
+            changelog.fetchers[0].idle_ms = idle_ms;
+            group.partitions.push(changelog);
+
+            row.commit = Some(Commit::new(TEN, ago(1)));
+            row.next = NextRecord::None;
+        });
+        assert_eq!(Vec::from_iter(counting.summary.findings.iter().map(|one| one.reason)), ["never_commits"]);
+    }
+}

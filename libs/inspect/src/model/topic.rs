@@ -49,6 +49,8 @@ pub struct Topic {
     pub partitions: Vec<Partition>,
     /// Those that differ from the defaults.
     pub configs: BTreeMap<String, Option<String>>,
+    /// The names of those that the topic's user has set.
+    pub overrides: BTreeSet<String>,
     pub bytes: Option<i64>,
     /// An estimate, as in [`TopicSummary`].
     pub records: Option<i64>,
@@ -149,11 +151,17 @@ fn is_skewed(sizes: &[i64]) -> bool {
     largest >= SKEW_BYTES_MIN && average_of_others.is_some_and(|average| largest / SKEW_FACTOR > average)
 }
 
+/// Whether a topic's `cleanup.policy` includes compaction.
+pub fn is_compacted(configs: &[Config]) -> bool {
+    let policy = configs.iter().find(|config| config.name == "cleanup.policy");
+    policy.and_then(|policy| policy.value.as_ref()).is_some_and(|policy| policy.contains("compact"))
+}
+
 /// How long a topic keeps records, in words.
 pub fn retention(configs: &[Config]) -> String {
     let [policy, millis, bytes] = RETENTION_KEYS.map(|key| configs.iter().find(|config| config.name == key));
     let policy = policy.and_then(|policy| policy.value.as_deref()).unwrap_or("delete");
-    let mut limits = Vec::from_iter(policy.contains("compact").then(|| "compacted".to_owned()));
+    let mut limits = Vec::from_iter(is_compacted(configs).then(|| "compacted".to_owned()));
     if policy.contains("delete") {
         limits.extend(millis.and_then(Config::number).map(|millis| humanize::duration(millis as i64)));
         limits.extend(

@@ -27,6 +27,14 @@ pub struct Error {
     location: Option<(usize, String)>,
 }
 
+impl Error {
+    /// Drops the key, which for a syntax error is the start of the line, and so may be a pasted secret.
+    #[must_use]
+    pub fn without_key(self) -> Self {
+        Self { location: self.location.map(|(line, _)| (line, String::new())), ..self }
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.location {

@@ -11,7 +11,6 @@ use std::time::Duration;
 use axum::extract::connect_info::Connected;
 use axum::serve::{self, IncomingStream};
 use loggos_trust::stream::Stream;
-use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
@@ -39,7 +38,7 @@ pub struct Listener {
 
 impl Listener {
     pub fn new(socket: TcpListener, guard: Arc<dyn Guard>) -> Self {
-        let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |limit| limit as usize);
+        let limit = loggos_platform::process::descriptor_limit().map_or(usize::MAX, |limit| limit as usize);
         let most = (limit / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         Self { socket, guard, most, opening: JoinSet::new(), newest: VecDeque::new(), open: VecDeque::new() }
     }

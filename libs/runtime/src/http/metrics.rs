@@ -1,8 +1,10 @@
 //! The body of `/metrics`: the Prometheus recorder, and the metrics of the process and its disk.
 
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use loggos_metrics::{Descriptor, Kind, Unit};
+use loggos_platform::process;
 use loggos_storage::space::disk_space;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
@@ -83,21 +85,17 @@ fn suffix_counters(exposition: &str) -> String {
 /// Memory and descriptors, as the kernel counts them.
 fn record_process() {
     BUILD_INFO.with([("version", env!("CARGO_PKG_VERSION"))]).set(1.0);
-    let page_bytes = rustix::param::page_size() as u64;
-    let resident_pages = std::fs::read_to_string("/proc/self/statm")
-        .ok()
-        .and_then(|text| text.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()));
-    if let Some(pages) = resident_pages {
-        RESIDENT_MEMORY_BYTES.set((pages * page_bytes) as f64);
+    if let Some(bytes) = process::resident_bytes() {
+        RESIDENT_MEMORY_BYTES.set(bytes as f64);
     }
-    if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
-        OPEN_FDS.set(descriptors.count() as f64);
+    if let Some(open) = process::open_descriptors() {
+        OPEN_FDS.set(open as f64);
     }
-    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+    if let Some(most) = process::descriptor_limit() {
         MAX_FDS.set(most as f64);
     }
-    if let Some((_, began)) = times() {
-        START_TIME_SECONDS.set(began);
+    if let Some(began) = process::start_time().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+        START_TIME_SECONDS.set(began.as_secs_f64());
     }
 }
 
@@ -113,21 +111,8 @@ fn record_disk(dir: &Path) {
 /// A counter with fractions, which the recorder has none of.
 fn processor_time() -> String {
     let Descriptor { name, help, .. } = CPU_SECONDS_TOTAL.descriptor;
-    times().map_or_else(String::new, |(used, _)| {
-        format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {used:.2}\n\n")
-    })
-}
-
-/// How long processors worked for this process, and when it began, in seconds.
-fn times() -> Option<(f64, f64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name before it may hold anything.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
-    let boot = std::fs::read_to_string("/proc/stat").ok()?;
-    let boot: f64 = boot.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    let second = rustix::param::clock_ticks_per_second() as f64;
-    Some(((ticks(11)? + ticks(12)?) / second, boot + ticks(19)? / second))
+    let Ok(used) = process::cpu_time() else { return String::new() };
+    format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {:.2}\n\n", used.as_secs_f64())
 }
 
 #[cfg(test)]

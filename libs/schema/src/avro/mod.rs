@@ -56,6 +56,13 @@ impl Schema {
         print::print(&self.types, true).expect("it is as deep as the text, which was printed")
     }
 
+    pub fn resolved(&self, normalize: bool) -> Option<String> {
+        if self.types.referenced.is_empty() {
+            return None;
+        }
+        print::print_resolved(&self.types, normalize).ok()
+    }
+
     pub fn incompatibilities(&self, writer: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
         compatibility::check(&self.types, &writer.types)
     }

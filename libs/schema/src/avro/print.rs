@@ -17,6 +17,12 @@ pub fn print(types: &Types, normalize: bool) -> Result<String, ParseError> {
     Ok(printer.any(&types.root, "", 0)?.to_string())
 }
 
+/// The text that also defines the types of the schema's references.
+pub fn print_resolved(types: &Types, normalize: bool) -> Result<String, ParseError> {
+    let mut printer = Printer { types, normalize, defined: BTreeSet::new() };
+    Ok(printer.any(&types.root, "", 0)?.to_string())
+}
+
 struct Printer<'a> {
     types: &'a Types,
     normalize: bool,

@@ -101,7 +101,7 @@ impl Schema {
             hash(paths.iter().chain([&self.normalized]).map(String::as_str))
         });
         let canonical = if self.lacks_options { hash(tokens::tokens(&self.text)) } else { normal };
-        Identity { canonical, normal, compiled }
+        Identity { canonical, normal, compiled, resolved: None }
     }
 
     pub fn descriptor(&self) -> String {

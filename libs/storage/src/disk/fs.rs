@@ -1,37 +1,24 @@
-//! [`Disk`] on the operating system's files. Linux-specific calls go through rustix's safe wrappers.
+//! [`Disk`] on the operating system's files.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags};
-use rustix::io::ReadWriteFlags;
+use loggos_platform::file as platform;
+use rustix::fs::{AtFlags, CWD, FlockOperation};
+use rustix::io::Errno;
 
 use super::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
-use crate::{contention, writeback};
+use crate::contention;
 
-/// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
+/// `pwritev` takes at most this many parts at once (`IOV_MAX`).
 const PARTS_LIMIT: usize = 1024;
-
-/// The flags of [`OpenMode::direct`]. They come from `libc` because rustix's `DSYNC` is `O_SYNC`, with which
-/// a write also waits for the file system to commit the file's modification time.
-pub const DURABLE_DIRECT_FLAGS: i32 = libc::O_DIRECT | libc::O_DSYNC;
-
-/// From this size on, a reservation is compared with the free space before it is tried.
-const LARGE_RESERVATION_BYTES: u64 = 1 << 20;
-
-const BTRFS: i64 = 0x9123_683e;
-const EXT4: i64 = 0xef53;
-const XFS: i64 = 0x5846_5342;
-/// The first Linux whose `syncfs` reports failed writes of both data and metadata.
-const SYNCFS_REPORTS_SINCE: (u32, u32) = (5, 17);
 
 static DIRECT_WRITE_FALLBACKS: AtomicU64 = AtomicU64::new(0);
 
@@ -59,7 +46,7 @@ impl Disk for FsDisk {
             .create(mode.create)
             .truncate(mode.truncate && !mode.unshared);
         if mode.direct {
-            options.custom_flags(DURABLE_DIRECT_FLAGS);
+            options.custom_flags(platform::durable_direct_flags()?);
         }
         let file = options.open(path)?;
         if mode.unshared {
@@ -129,15 +116,7 @@ impl Disk for FsDisk {
     }
 
     fn prefer_in_place(&self, path: &Path) {
-        let prefer = || -> io::Result<()> {
-            let dir = File::open(path)?;
-            if rustix::fs::fstatfs(&dir)?.f_type as i64 != BTRFS {
-                return Ok(());
-            }
-            let flags = rustix::fs::ioctl_getflags(&dir)?;
-            Ok(rustix::fs::ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
-        };
-        if let Err(error) = prefer() {
+        if let Err(error) = platform::prefer_in_place(path) {
             tracing::warn!(
                 %error, path = %path.display(),
                 "failed to disable copy-on-write; overwrites here may fail on a full disk"
@@ -146,16 +125,17 @@ impl Disk for FsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        ignore_unsupported(File::open(path)?.sync_all(), path)
+        ignore_unsupported(platform::flush_all(&File::open(path)?), path)
     }
 
     fn file_system(&self, dir: &Path) -> Option<Box<dyn FileSystem>> {
         let dir = File::open(dir).ok()?;
-        // Network, overlay and FUSE file systems may ignore the call, or its errors.
-        let is_local = [EXT4, XFS, BTRFS].contains(&(rustix::fs::fstatfs(&dir).ok()?.f_type as i64));
-        let version = kernel_version(rustix::system::uname().release().to_str().ok()?)?;
+        if !platform::can_flush_file_system(&dir) {
+            return None;
+        }
+
         let device = dir.metadata().ok()?.dev();
-        (is_local && version >= SYNCFS_REPORTS_SINCE).then(|| Box::new(Mounted { dir, device }) as _)
+        Some(Box::new(Mounted { dir, device }))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -173,11 +153,6 @@ impl Disk for FsDisk {
     }
 }
 
-fn kernel_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().ok());
-    numbers.next()?.zip(numbers.next()?)
-}
-
 /// The kernel reports to a descriptor the errors since it was opened, so the directory stays open.
 #[derive(Debug)]
 struct Mounted {
@@ -191,9 +166,7 @@ impl FileSystem for Mounted {
     }
 
     fn sync(&self) -> io::Result<()> {
-        rustix::fs::syncfs(&self.dir)?;
-        // ext4 without a journal writes metadata after it has flushed the disk's cache.
-        self.dir.sync_all()
+        platform::flush_file_system(&self.dir)
     }
 }
 
@@ -201,10 +174,10 @@ impl FileSystem for Mounted {
 /// ones): their names are as durable as they get.
 fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
     static LOGGED: AtomicBool = AtomicBool::new(false);
+    // The two that mean "not supported" differ on macOS.
+    const UNSUPPORTED: [Errno; 4] = [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
     match synced {
-        Err(error)
-            if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS)) =>
-        {
+        Err(error) if Errno::from_io_error(&error).is_some_and(|code| UNSUPPORTED.contains(&code)) => {
             if !LOGGED.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     %error, path = %path.display(),
@@ -221,34 +194,14 @@ fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
 struct FsFile(File);
 
 impl FsFile {
-    /// Whether a reservation is certain to fail. On ext4 and XFS it would take every free block before it
-    /// does, including those that were just released from a reserve for another write.
-    fn lacks_space_for(&self, position: u64, len: u64) -> bool {
-        let Ok(file_system) = rustix::fs::fstatfs(&self.0) else { return false };
-        if ![EXT4, XFS].contains(&(file_system.f_type as _)) {
-            return false;
-        }
-
-        let block_bytes = file_system.f_bsize as u64;
-        if len <= file_system.f_bavail * block_bytes {
-            return false;
-        }
-
-        let is_root = rustix::process::geteuid().is_root();
-        let free_blocks = if is_root { file_system.f_bfree } else { file_system.f_bavail };
-        let Ok(metadata) = self.0.metadata() else { return false };
-        let unallocated = (position + len).saturating_sub(metadata.blocks() * 512).min(len);
-        unallocated > free_blocks * block_bytes
-    }
-
     fn read_in_steps(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        let (is_direct, mut read) = (rustix::fs::fcntl_getfl(&self.0)?.contains(OFlags::DIRECT), 0);
+        let is_direct = platform::is_direct(&self.0)?;
+        let mut read = 0;
         for step in buffer.chunks_mut(contention::STEP_BYTES) {
             let at = position + read as u64;
             if !is_direct {
                 // A read of pages that are requested already starts no read-ahead.
-                let _ =
-                    rustix::fs::fadvise(&self.0, at, NonZeroU64::new(step.len() as u64), Advice::WillNeed);
+                platform::will_need(&self.0, at, step.len() as u64);
             }
             let count = self.0.read_at(step, at)?;
             read += count;
@@ -301,16 +254,14 @@ impl DiskFile for FsFile {
     }
 
     fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        // `O_DIRECT` belongs to a descriptor, and readers share ours. The file's path may name another file
-        // by now.
-        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
-        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
+        // `O_DIRECT` belongs to a descriptor, and readers share ours.
+        let direct = platform::reopen_direct(&self.0);
         match direct.map(|file| file.write_all_at(bytes, position)) {
             Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
             Ok(Ok(())) => Ok(()),
             // No direct I/O here, or not at this alignment, or no descriptor to spare.
             Ok(Err(error)) | Err(error) => {
-                if DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0 {
+                if DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0 && platform::HAS_DIRECT_IO {
                     tracing::warn!(%error, "direct I/O is unavailable; large appends go through the page cache");
                 }
                 self.0.write_all_at(bytes, position)
@@ -327,42 +278,27 @@ impl DiskFile for FsFile {
     }
 
     fn reserve(&self, position: u64, len: u64) -> io::Result<()> {
-        if len >= LARGE_RESERVATION_BYTES && self.lacks_space_for(position, len) {
-            return Err(rustix::io::Errno::NOSPC.into());
-        }
-
-        let allocate = || rustix::fs::fallocate(&self.0, FallocateFlags::KEEP_SIZE, position, len);
-        match rustix::io::retry_on_intr(allocate) {
-            // A file system that can't reserve shows a full disk at the write instead.
-            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        platform::reserve(&self.0, position, len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        platform::flush_data(&self.0)
     }
 
     fn start_writeback(&self, position: u64, len: u64) {
-        writeback::start(self.0.as_fd(), position, len);
+        platform::start_writeback(&self.0, position, len);
     }
 
     fn write_out(&self, len: u64) -> io::Result<()> {
-        writeback::finish(self.0.as_fd(), len)
+        platform::finish_writeback(&self.0, len)
     }
 
     fn is_cached(&self, position: u64, len: u64) -> Option<bool> {
         // Only the two ends are probed: a missing page in the middle costs one wait, not correctness.
         let last = position + len.saturating_sub(1);
         for at in [position, last] {
-            let mut byte = [0u8; 1];
-            let mut parts = [io::IoSliceMut::new(&mut byte)];
-            match rustix::io::preadv2(&self.0, &mut parts, at, ReadWriteFlags::NOWAIT) {
-                Ok(1) => {}
-                // Linux 5.9 and 5.10 also return 0 for pages that aren't cached.
-                Ok(_) => return None,
-                Err(rustix::io::Errno::AGAIN) => return Some(false),
-                Err(_) => return None,
+            if !platform::is_cached(&self.0, at)? {
+                return Some(false);
             }
         }
         Some(true)
@@ -408,16 +344,9 @@ mod tests {
 
     #[test]
     fn a_directory_without_fsync_is_no_failed_disk() {
-        let outcome =
-            |code| ignore_unsupported(Err(io::Error::from_raw_os_error(code)), Path::new("/shared"));
-        outcome(libc::EINVAL).expect("vboxsf has none");
-        outcome(libc::EIO).expect_err("a disk that failed");
-    }
-
-    #[test]
-    fn kernel_releases_compare_by_number() {
-        let versions = ["5.4.0-216-generic", "5.17-rc1", "6.12.1+", "6", ""].map(kernel_version);
-        assert_eq!(versions, [Some((5, 4)), Some((5, 17)), Some((6, 12)), None, None]);
+        let outcome = |code: Errno| ignore_unsupported(Err(code.into()), Path::new("/shared"));
+        outcome(Errno::INVAL).expect("vboxsf has none");
+        outcome(Errno::IO).expect_err("a disk that failed");
     }
 
     #[test]
@@ -442,20 +371,16 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_file_syncs_its_data_and_not_its_times() {
+    fn a_direct_file_has_the_platforms_durable_flags_or_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
-        let flags = match FsDisk.open(&dir.path().join("file"), mode) {
-            // This file system has no direct I/O, so there is no descriptor to read the flags from.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => DURABLE_DIRECT_FLAGS,
-            opened => {
-                let file = opened.expect("opens");
+        match FsDisk.open(&dir.path().join("file"), mode) {
+            Err(error) => assert_eq!(error.kind(), io::ErrorKind::InvalidInput),
+            Ok(file) => {
+                let durable = platform::durable_direct_flags().expect("direct I/O");
                 let flags = rustix::fs::fcntl_getfl(file.descriptor().expect("a real file"));
-                flags.expect("its flags").bits().cast_signed()
+                assert_eq!(flags.expect("its flags").bits().cast_signed() & durable, durable);
             }
-        };
-
-        // `O_SYNC` is `O_DSYNC` and one more bit.
-        assert_eq!(flags & (libc::O_SYNC | libc::O_DIRECT), libc::O_DSYNC | libc::O_DIRECT);
+        }
     }
 }

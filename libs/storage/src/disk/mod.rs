@@ -10,7 +10,9 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use fs::{DURABLE_DIRECT_FLAGS, FsDisk, direct_write_fallbacks};
+pub use fs::{FsDisk, direct_write_fallbacks};
+pub use loggos_platform::file::is_unreadable;
+use rustix::io::Errno;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenMode {
@@ -47,15 +49,7 @@ pub fn is_full(error: &io::Error) -> bool {
 /// Whether an error says that the process or the system has no file descriptor left. The disk was not
 /// touched.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
-}
-
-/// Whether a read error means that bytes on the disk are lost: a bad sector, or a checksum mismatch in the
-/// file system or the disk. The bytes around them are still readable.
-pub fn is_unreadable(error: &io::Error) -> bool {
-    const LOST: [i32; 6] =
-        [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN, libc::EREMOTEIO];
-    error.raw_os_error().is_some_and(|code| LOST.contains(&code))
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Fills `buffer` from `position`, with zeros for the pages that the disk can't read. Returns the ranges of
@@ -89,7 +83,7 @@ pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::
 
 /// Names in a file system. No change is durable until [`Disk::sync_dir`] of its directory has returned.
 pub trait Disk: Debug + Send + Sync {
-    /// Opens a file. `InvalidInput` if the file system doesn't support direct I/O.
+    /// Opens a file. `InvalidInput` if the file system or the platform doesn't support direct I/O.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Creates a directory and its parents, unless they exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -201,11 +195,12 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Reserves space for `len` bytes at `position` without changing the length, so that a full disk shows
     /// now.
     fn reserve(&self, position: u64, len: u64) -> io::Result<()>;
-    /// Makes the file's bytes and length durable (fdatasync). After an error the file must not be trusted
-    /// again.
+    /// Makes the file's bytes and length durable (`fdatasync`, or `F_FULLFSYNC`). After an error the file
+    /// must not be trusted again.
     fn sync_data(&self) -> io::Result<()>;
     /// Starts the writeback of this range, and promises nothing: a later [`DiskFile::sync_data`] finds less
-    /// to do, and reports any error.
+    /// to do, and reports any error. Early and steady writeback spares a checkpoint the burst that would
+    /// delay the journal (measured: docs/decisions/0006).
     fn start_writeback(&self, _position: u64, _len: u64) {}
     /// Writes back the dirty pages of the first `len` bytes, and waits. Only a later [`DiskFile::sync_data`]
     /// makes them durable, which then blocks the disk only briefly. After an error the file must not be
@@ -216,11 +211,9 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Whether a read of this range would be served from memory; `None` if that is unknown.
     fn is_cached(&self, position: u64, len: u64) -> Option<bool>;
     /// Brings a range into the page cache as a sequential read does, but without a copy. Waits for the disk.
-    fn load(&self, mut position: u64, len: u64) -> io::Result<()> {
+    fn load(&self, position: u64, len: u64) -> io::Result<()> {
         let Some(descriptor) = self.descriptor() else { return Ok(()) };
-        let sink = std::fs::OpenOptions::new().write(true).open("/dev/null")?;
-        rustix::fs::sendfile(sink, descriptor, Some(&mut position), len as usize)?;
-        Ok(())
+        loggos_platform::file::load(descriptor, position, len)
     }
     /// The descriptor, for `sendfile`; `None` on a simulated disk.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;

@@ -5,11 +5,11 @@ use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::MutexGuard;
+use loggos_sync::{thread, unlocked};
 use rand::RngExt;
 
 use super::SimDisk;
-use super::inode::{Inode, SECTOR, sectors, write_into};
+use super::inode::{Inode, SECTOR, resize, sectors, write_into};
 use crate::disk::{DIRECT_ALIGNMENT, DiskFile, OpenMode};
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl DiskFile for SimFile {
                 // The bytes before the bad sector are returned.
                 read = (bad * SECTOR).saturating_sub(position);
                 if read == 0 {
-                    return Err(io::Error::from_raw_os_error(libc::EIO));
+                    return Err(rustix::io::Errno::IO.into());
                 }
             }
             buffer[..read].copy_from_slice(&rest[..read]);
@@ -99,7 +99,7 @@ impl DiskFile for SimFile {
         let mut state = self.disk.state.lock();
         if let Some(longest) = state.faults.write_delay {
             let delay = longest.mul_f64(state.rng.random());
-            MutexGuard::unlocked(&mut state, || std::thread::sleep(delay));
+            unlocked(&mut state, || thread::sleep(delay));
         }
         let state = &mut *state;
         let crashes = state.step()?;
@@ -158,7 +158,7 @@ impl DiskFile for SimFile {
         if let Some(inode) = state.inodes.get_mut(&self.number) {
             let before = inode.cache.len();
             inode.reserved = 0;
-            inode.cache.resize(len as usize, 0);
+            resize(&mut inode.cache, len as usize);
             // A truncated range reads as zeros if the file grows again.
             inode.dirty.extend(sectors(before.min(len as usize), before.abs_diff(len as usize)));
         }

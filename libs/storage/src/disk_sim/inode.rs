@@ -47,7 +47,7 @@ impl Inode {
 
     /// Writes the dirty sectors. Those that an earlier sync has lost stay lost.
     pub(super) fn sync(&mut self) {
-        self.platter.resize(self.cache.len(), 0);
+        resize(&mut self.platter, self.cache.len());
         for sector in std::mem::take(&mut self.dirty) {
             let end = ((sector + 1) * SECTOR).min(self.cache.len());
             if let Some(bytes) = self.cache.get(sector * SECTOR..end) {
@@ -58,7 +58,7 @@ impl Inode {
 
     /// A failed sync: the dirty sectors will never be written. With `evicts`, they leave the cache too.
     pub(super) fn lose(&mut self, evicts: bool) {
-        self.platter.resize(self.cache.len(), 0);
+        resize(&mut self.platter, self.cache.len());
         self.dirty.clear();
         if evicts {
             self.cache.copy_from_slice(&self.platter);
@@ -86,9 +86,15 @@ impl Inode {
     }
 }
 
+/// Truncates, or extends with zeros. Unoptimised, `Vec::resize` makes several calls for each byte.
+pub(super) fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.append(&mut vec![0; len - bytes.len()]);
+}
+
 pub(super) fn write_into(bytes: &mut Vec<u8>, position: usize, part: &[u8]) {
     if bytes.len() < position + part.len() {
-        bytes.resize(position + part.len(), 0);
+        resize(bytes, position + part.len());
     }
     bytes[position..position + part.len()].copy_from_slice(part);
 }

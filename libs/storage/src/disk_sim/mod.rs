@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -260,7 +260,7 @@ impl Volume {
             return Err(io::Error::other("the machine has crashed"));
         }
         if self.faults.is_failed {
-            return Err(io::Error::from_raw_os_error(libc::EIO));
+            return Err(rustix::io::Errno::IO.into());
         }
         self.steps += 1;
         if self.faults.crash_at == Some(self.steps) {

@@ -2,8 +2,9 @@
 //! and whoever releases may need those locks. So a change never waits for room: it is written, or refused
 //! without a trace (docs/decisions/0070).
 
-use std::sync::mpsc;
 use std::time::Duration;
+
+use loggos_sync::mpsc;
 
 use super::queue::{Claim, Order};
 use super::{Append, Done, Entry, Journal, JournalError, Lsn};

@@ -7,9 +7,9 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::time::Duration;
 
+use loggos_sync::{mpsc, thread};
 use memmap2::MmapMut;
 
 use super::content::{Content, PLAIN_EXCESS, number_of, path, read};
@@ -286,7 +286,7 @@ impl Files {
         };
         if self.options.inline {
             work();
-        } else if std::thread::Builder::new().name(name.to_owned()).spawn(work).is_err() {
+        } else if thread::Builder::new().name(name.to_owned()).spawn(work).is_err() {
             return None;
         }
         Some(receiver)
@@ -533,7 +533,7 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
         writer.write_all_at(&[IoSlice::new(&zeros[..part as usize])], written)?;
         written += part;
         if how.throttled {
-            std::thread::sleep(PAUSE);
+            thread::sleep(PAUSE);
         }
     }
     file.set_len(how.len)?;
@@ -544,6 +544,8 @@ fn can_go_direct(disk: &dyn Disk, dir: &Path) -> bool {
     let path = dir.join(ID_FILE);
     match disk.open(&path, OpenMode { direct: true, ..OpenMode::default() }) {
         Ok(_) => true,
+        // No operator could act on a warning.
+        Err(_) if !loggos_platform::file::HAS_DIRECT_IO => false,
         Err(error) => {
             tracing::warn!(
                 %error, dir = %dir.display(),

@@ -40,10 +40,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use loggos_sync::Mutex;
+use loggos_sync::thread::{self, JoinHandle};
 use thiserror::Error;
 
 use crate::disk::{self, Disk};
@@ -309,7 +309,7 @@ impl Journal {
         if options.inline {
             journal.inline = Some(Mutex::new(Inline::new(writer)));
         } else {
-            let thread = std::thread::Builder::new()
+            let thread = thread::Builder::new()
                 .name(threads::NAME.to_owned())
                 .spawn(move || threads::run(&shared, writer))
                 .map_err(|source| JournalError::io("start the writer of", &dir, source))?;

@@ -4,9 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
 use super::pacing::Pacing;
 use super::{Append, JournalError, Lsn, Observer};
@@ -256,7 +255,7 @@ impl Shared {
             self.over_capacity.store(over_capacity, Ordering::Relaxed);
             let waiters =
                 if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
-            MutexGuard::unlocked(queue, || {
+            unlocked(queue, || {
                 appends.split_mut(|append| !append.is_cumulative).for_each(<[Append]>::reverse);
                 appends.into_iter().for_each(|append| (append.done)(result.clone()));
                 waiters.into_iter().for_each(|wake| wake());

@@ -1,9 +1,9 @@
 //! The journal's threads, one for each write in flight. A disk that is fast gets only one.
 
-use std::thread::Scope;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use loggos_sync::thread::{self, Scope};
+use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
@@ -35,7 +35,7 @@ pub(super) fn run(shared: &Shared, writer: Writer) {
         count: Mutex::new(1),
         warned_at: Mutex::new(None),
     };
-    std::thread::scope(|scope| threads.work(scope));
+    thread::scope(|scope| threads.work(scope));
 }
 
 impl Threads<'_> {
@@ -44,7 +44,7 @@ impl Threads<'_> {
         while let Some(group) = self.next_group(&mut queue) {
             let (began, released, depth) = (Instant::now(), queue.released, queue.pacing.depth());
             queue.last_begun = Some(began);
-            let result = MutexGuard::unlocked(&mut queue, || {
+            let result = unlocked(&mut queue, || {
                 self.grow_to(depth, scope);
                 self.write(&group, released)
             });
@@ -96,7 +96,7 @@ impl Threads<'_> {
         let mut count = self.count.lock();
         while *count < depth {
             *count += 1;
-            let builder = std::thread::Builder::new().name(NAME.to_owned()).stack_size(STACK_BYTES);
+            let builder = thread::Builder::new().name(NAME.to_owned()).stack_size(STACK_BYTES);
             if let Err(error) = builder.spawn_scoped(scope, move || self.work(scope)) {
                 tracing::warn!(%error, "can't start a journal thread; fewer writes are in flight");
             }
@@ -146,7 +146,7 @@ impl Threads<'_> {
         let waited = self.shared.space.wait_for(queue, RETRY_INTERVAL);
         queue.space_waiters -= 1;
         if waited.timed_out() {
-            MutexGuard::unlocked(queue, || self.warn());
+            unlocked(queue, || self.warn());
         }
     }
 

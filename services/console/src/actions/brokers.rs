@@ -4,7 +4,7 @@
 use loggos_client::admin::Election;
 use loggos_inspect::model::health;
 use loggos_inspect::model::humanize::{count, joined};
-use loggos_inspect::reassignment::{self, DrainPlan, Moves, ReassignPlan, start};
+use loggos_inspect::reassignment::{self, DrainPlan, Moves, ReassignPlan};
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 
 use super::plan::Plan;
@@ -14,22 +14,19 @@ use crate::request::{Error, Request, Result};
 const COPYING: &str = "Replicas are copied in the background, without a throttle.";
 
 fn steps(moves: &Moves) -> Vec<String> {
-    moves
-        .iter()
-        .map(|(id, replicas)| format!("{id} → brokers {}", joined(replicas.as_deref().unwrap_or_default())))
-        .collect()
+    moves.iter().map(|(id, replicas)| format!("{id} → brokers {}", joined(replicas))).collect()
 }
 
 pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
     let (admin, brokers) = (request.admin()?, request.numbers("brokers")?);
-    let moves =
-        ReassignPlan::new(&admin, &topic, &brokers, request.number("replication_factor")?).await?.moves;
-    if moves.is_empty() {
+    let plan =
+        ReassignPlan::new(&admin, &topic, &brokers, request.number("replication_factor")?, None).await?;
+    if plan.moves.is_empty() {
         return Err(Error::conflict(format_args!("the replicas of {topic} are assigned like that already")));
     }
     let (title, steps) =
-        (format!("Start moving {} of {topic}", count(moves.len(), "partition")), steps(&moves));
-    Ok(Plan::new(title, Link::topic(&topic), async move { Ok(start(&admin, &moves).await?) })
+        (format!("Start moving {} of {topic}", count(plan.moves.len(), "partition")), steps(&plan.moves));
+    Ok(Plan::new(title, Link::topic(&topic), async move { Ok(plan.start(&admin).await?) })
         .steps(steps)
         .warning(COPYING))
 }
@@ -42,16 +39,25 @@ pub async fn drain(request: &Request, id: BrokerId) -> Result<Plan> {
             "broker {id} has nothing that another broker can take over"
         )));
     }
-    let (steps, back) = (steps(&plan.moves), Link::to("brokers"));
-    Ok(if with_replicas {
-        let title = format!("Start moving {} off broker {id}", count(plan.moves.len(), "replica"));
-        Plan::new(title, back, async move { Ok(start(&admin, &plan.moves).await?) })
-            .steps(steps)
-            .warning(COPYING)
+
+    let steps = steps(&plan.moves);
+    let title = if with_replicas {
+        format!("Start moving {} off broker {id}", count(plan.moves.len(), "replica"))
     } else {
-        let title = format!("Move the leadership of {} off broker {id}", count(plan.led.len(), "partition"));
-        Plan::new(title, back, async move { Ok(plan.run(&admin).await?) }).steps(steps)
-    })
+        format!("Move the leadership of {} off broker {id}", count(plan.led.len(), "partition"))
+    };
+    let run = async move {
+        plan.mark_drained(&admin).await?;
+        if with_replicas {
+            plan.start(&admin).await?;
+        } else {
+            plan.run(&admin).await?;
+        }
+        Ok(())
+    };
+
+    let preview = Plan::new(title, Link::to("brokers"), run).steps(steps);
+    Ok(if with_replicas { preview.warning(COPYING) } else { preview })
 }
 
 pub async fn elect_preferred(request: &Request) -> Result<Plan> {

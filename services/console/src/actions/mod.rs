@@ -16,12 +16,22 @@ use loggos_protocol::ids::BrokerId;
 
 pub use self::ensemble::is_editable_node;
 use self::plan::Plan;
-use crate::record_query;
 use crate::request::{Error, Request, Result, number, require};
+use crate::{record_query, send_form};
 
 /// Plans the action of a path, and shows or runs it.
 pub async fn perform(request: &Request, path: &[&str]) -> Result<Response> {
     require(request.may_write(), "this console is read-only; see --console")?;
+    match (plan_and_respond(request, path).await, path) {
+        // The user corrects the record, and doesn't type it again.
+        (Err(error), &["topics", name, "records"]) if !request.is_api && request.shows_records() => {
+            Ok(send_form::refused(request, &name.into(), &error).await)
+        }
+        (outcome, _) => outcome,
+    }
+}
+
+async fn plan_and_respond(request: &Request, path: &[&str]) -> Result<Response> {
     let (params, planning) = find(request, path)?;
     let mut known = [params, &["dry_run", "confirm", "plan"]].concat();
     match path {

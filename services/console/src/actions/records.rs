@@ -1,4 +1,4 @@
-//! Sending a new record, and sending found records again byte for byte.
+//! Sending a new record, with or without schemas, and sending found records again byte for byte.
 
 use std::hash::Hash;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use loggos_client::admin::NewTopic;
 use loggos_client::{ClientError, Message, OffsetSpec, Producer, ProducerConfig, Uncommitted};
 use loggos_inspect::model::humanize::{self, count};
 use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_schema::{KEY_HEADER, VALUE_HEADER};
 use loggos_search::encoding;
 use loggos_search::search::{self, Found, Order, Search, Step};
 
@@ -15,9 +16,21 @@ use super::plan::Plan;
 use crate::link::{Link, Params};
 use crate::record_query::{self, After, Resolved};
 use crate::request::{Error, Request, Result};
+use crate::schema_encoding;
 
-pub const SEND_PARAMS: &[&str] =
-    &["to", "partition", "key", "key_encoding", "value", "value_encoding", "headers"];
+pub const SEND_PARAMS: &[&str] = &[
+    "to",
+    "partition",
+    "key",
+    "key_encoding",
+    "key_subject",
+    "key_message",
+    "value",
+    "value_encoding",
+    "value_subject",
+    "value_message",
+    "headers",
+];
 /// The records that are sent again at once. They are held in memory.
 const RESEND_BYTES_MAX: usize = 16 << 20;
 /// How long a record may take to be acknowledged.
@@ -29,29 +42,71 @@ pub fn payload(request: &Request, name: &str, default_encoding: &str) -> Result<
     encoding::decode(request.text(name), encoding).map_err(|why| Error::invalid(name, why))
 }
 
+/// A key or a value to send.
+struct Part {
+    bytes: Option<Bytes>,
+    /// The schema that has encoded it.
+    schema: Option<String>,
+}
+
+impl Part {
+    /// Reads the parameter `name`, and those that begin with it. Null is null with any schema.
+    async fn read(request: &Request, name: &'static str, default_encoding: &str) -> Result<Self> {
+        let bytes = payload(request, name, default_encoding)?;
+        let subject = request.given(&format!("{name}_subject"));
+        // A form still sends the message of the subject that was chosen before.
+        if subject.is_none() && request.is_api && request.given(&format!("{name}_message")).is_some() {
+            return Err(Error::invalid(name, format_args!("{name}_message needs {name}_subject")));
+        }
+
+        let (Some(subject), Some(_)) = (subject, &bytes) else { return Ok(Self { bytes, schema: None }) };
+        if request.text(&format!("{name}_encoding")) == "base64" {
+            return Err(Error::invalid(
+                name,
+                "a schema takes JSON as text; to send base64, choose no schema",
+            ));
+        }
+        let encoded = schema_encoding::encode(request, name, subject).await?;
+        Ok(Self { bytes: Some(encoded.bytes), schema: Some(encoded.description) })
+    }
+
+    fn size(&self) -> String {
+        self.bytes.as_ref().map_or("null".to_owned(), |bytes| humanize::bytes(bytes.len() as f64))
+    }
+}
+
 pub async fn send(request: &Request, topic: TopicName) -> Result<Plan> {
-    let message = Message {
-        key: payload(request, "key", request.given("key").map_or("null", |_| "text"))?,
-        value: payload(request, "value", "text")?,
-        headers: encoding::parse_header_lines(request.text("headers"))
-            .map_err(|why| Error::invalid("headers", why))?,
-        timestamp: None,
-    };
+    let producer = producer(request)?;
+    let key = Part::read(request, "key", request.given("key").map_or("null", |_| "text")).await?;
+    let value = Part::read(request, "value", "text").await?;
+    let mut headers = encoding::parse_header_lines(request.text("headers"))
+        .map_err(|why| Error::invalid("headers", why))?;
+
     let target = if request.given("to").is_some() { request.topic("to")? } else { topic };
     record_query::partitions(request, &request.inspect().await?, &target)?;
-    // Sizes only: steps are logged.
-    let size = |bytes: &Option<Bytes>| {
-        bytes.as_ref().map_or("null".to_owned(), |bytes| humanize::bytes(bytes.len() as f64))
-    };
-    let steps = vec![format!(
-        "Key: {}, value: {}, {}",
-        size(&message.key),
-        size(&message.value),
-        count(message.headers.len(), "header")
-    )];
-    let (title, back) = (format!("Send a record to {target}"), Link::topic(&target).join("records"));
     let partition = request.number("partition")?.map(PartitionId::new);
-    Ok(Plan::new(title, back, deliver(producer(request)?, target, vec![(partition, message)])).steps(steps))
+
+    let mut schema_steps = Vec::new();
+    for (name, part, id_header) in [("key", &key, KEY_HEADER), ("value", &value, VALUE_HEADER)] {
+        let Some(schema) = &part.schema else { continue };
+        schema_steps.push(format!("The {name} is encoded by {schema}"));
+
+        // Readers would prefer an old id in that header to the new one before the data.
+        if headers.iter().any(|header| header.key == id_header) {
+            headers.retain(|header| header.key != id_header);
+            schema_steps.push(format!("Leaves out the header {id_header}: the id precedes the {name}"));
+        }
+    }
+
+    // Sizes only: steps are logged.
+    let sizes = format!("Key: {}, value: {}, {}", key.size(), value.size(), count(headers.len(), "header"));
+    let title = format!("Send a record to {target}");
+    let back = Link::topic(&target).join("records");
+    let message = Message { key: key.bytes, value: value.bytes, headers, timestamp: None };
+
+    // A subject may get a new version between the preview and its confirmation.
+    let plan = Plan::new(title, back, deliver(producer, target, vec![(partition, message)]));
+    Ok(plan.covering(schema_steps.concat()).steps([vec![sizes], schema_steps].concat()))
 }
 
 pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {

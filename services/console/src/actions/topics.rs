@@ -8,18 +8,17 @@ use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::model::impact;
 use loggos_inspect::{Inspector, OffsetRange};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
-use loggos_runtime::instant;
 use loggos_runtime::options::pair;
+use loggos_runtime::{config_units, instant};
 
 use super::plan::{self, Plan};
 use crate::link::Link;
 use crate::record_query;
 use crate::request::{Error, Request, Result, require};
 
-/// A config's value, in which a duration such as `7d` may stand for milliseconds.
-fn config_value(name: &str, typed: &str) -> String {
-    let duration = instant::duration(typed).ok().filter(|_| name.ends_with(".ms"));
-    duration.map_or_else(|| typed.trim().to_owned(), |duration| duration.as_millis().to_string())
+/// A config's value, in which `7d` may stand for milliseconds and `50MB` for bytes.
+fn config_value(name: &str, typed: &str) -> Result<String> {
+    config_units::to_number(name, typed.trim()).map_err(|why| Error::invalid(name, why))
 }
 
 pub async fn create(request: &Request) -> Result<Plan> {
@@ -28,7 +27,7 @@ pub async fn create(request: &Request) -> Result<Plan> {
     for line in request.text("configs").lines().filter(|line| !line.trim().is_empty()) {
         let (key, value) =
             pair(line).map_err(|why| Error::invalid("configs", format_args!("'{line}': {why}")))?;
-        configs.insert(key.trim().to_owned(), config_value(key.trim(), &value));
+        configs.insert(key.trim().to_owned(), config_value(key.trim(), &value)?);
     }
     let (partitions, replication_factor) =
         (request.number("partitions")?, request.number::<i16>("replication_factor")?);
@@ -68,7 +67,7 @@ pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> 
 /// Sets or resets one config of a topic or a broker.
 pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
     let (admin, name, inspector) = (request.admin()?, request.required("name")?, request.inspect().await?);
-    let value = (!request.flag("reset")?).then(|| config_value(name, request.text("value")));
+    let value = if request.flag("reset")? { None } else { Some(config_value(name, request.text("value"))?) };
     let current = inspector.all_configs(owner.clone()).await.into_iter().find(|one| one.name == name);
     let current = current
         .ok_or_else(|| Error::not_found(format_args!("there is no config {name} that you may see")))?;

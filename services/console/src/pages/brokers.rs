@@ -2,13 +2,15 @@
 
 use axum::response::Response;
 use loggos_inspect::model::broker::{BrokerSummary, Disk, Replica};
-use loggos_inspect::model::moves::Moves;
+use loggos_inspect::model::forecast::Growth;
 use loggos_inspect::model::{health, humanize};
 use loggos_inspect::{Finding, Severity};
+use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use maud::{Markup, html};
 use serde_json::json;
 
+use super::balance;
 use crate::link::Link;
 use crate::request::{Request, Result};
 use crate::widgets::Column::{Number, Text};
@@ -18,11 +20,15 @@ use crate::{chart, layout};
 pub async fn list(request: &Request) -> Result<Response> {
     let inspector = request.inspect().await?;
     let (brokers, mut moves) = tokio::join!(inspector.brokers(), inspector.moves());
-    if let Some(moves) = &mut moves {
+    let status = inspector.balance().await;
+    if let Some(moves) = &mut moves
+        && status.is_none()
+    {
         moves.forecast(&mut request.console.move_history.lock(), inspector.now);
     }
     if request.is_api {
-        return Ok(layout::api(request, json!({ "brokers": brokers, "moves": moves }), &inspector.missing()));
+        let model = json!({ "brokers": brokers, "moves": moves, "balance": status });
+        return Ok(layout::api(request, model, &inspector.missing()));
     }
     let columns = [
         Text("Broker"),
@@ -39,25 +45,10 @@ pub async fn list(request: &Request) -> Result<Response> {
     let body = html! {
         h1 { "Brokers " small { (brokers.len()) } }
         .actions { (button(request, &Link::to("elect"), "Elect preferred leaders")) }
-        @if let Some(moves) = &moves { (move_progress(moves, inspector.now)) }
         (widgets::table(request, &columns, html! { @for broker in &brokers { (row(broker, inspector.now)) } }))
+        (balance::section(request, status, moves.as_ref(), inspector.now))
     };
     Ok(layout::live(request, "Brokers", &inspector.missing(), body))
-}
-
-fn move_progress(moves: &Moves, now: Timestamp) -> Markup {
-    let copied = moves.bytes.zip(moves.missing_bytes).map(|(all, missing)| all - missing);
-    html! {
-        dl.stats {
-            div {
-                dt { "Moving " (humanize::count(moves.partitions, "partition")) }
-                dd { progress aria-label="Copied" max=[moves.bytes.map(|bytes| bytes.max(1))] value=[copied] {} }
-            }
-            (stat("Left to copy", size(moves.missing_bytes)))
-            (stat("Rate", rate(moves.bytes_per_second)))
-            (stat("Done in", known(moves.done_at.map(|at| humanize::elapsed(now, at)))))
-        }
-    }
 }
 
 fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
@@ -66,8 +57,11 @@ fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
             td.name {
                 a href=(Link::broker(broker.broker)) { (broker.broker) } " "
                 @if broker.controller { span.badge { "controller" } " " }
+                @if let Some(state) = broker.state.filter(|state| *state != BrokerState::Active) {
+                    (badge(Severity::Info, &state.to_string()))
+                }
                 @if let Some(finding) = health::broker_finding(broker, now) {
-                    (badge(finding.severity, finding.reason))
+                    (widgets::reason_badge(&finding))
                 }
             }
             td { (disk(broker.disk, now)) }
@@ -91,7 +85,7 @@ pub fn disk(disk: Option<Disk>, now: Timestamp) -> Markup {
         (disk.percent()) " % "
         progress max="100" value=(disk.percent()) title={ (size(Some(disk.free))) " free of " (size(Some(disk.total))) } {}
         @if let Some(at) = disk.full_at {
-            br; small { "full in " (humanize::elapsed(now, at)) ", on " (widgets::time_as(at, "%b %-d")) }
+            small.forecast { "full in " (humanize::elapsed(now, at)) ", on " (widgets::time_as(at, "%b %-d")) }
         }
     }
 }
@@ -128,12 +122,17 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
             (button(request, &drain.with("replicas", true), "Move all replicas away"))
         }
         dl.stats {
-            (stat("Address", known(summary.address.as_ref())))
+            div { dt { "Address" } dd.address { (known(summary.address.as_ref())) } }
+            (stat("State", known(summary.state)))
             (stat("Started", widgets::ago(process.map(|process| process.started), inspector.now)))
             (stat("Connections", known(process.map(|process| process.connections))))
             (stat("Leads", format!("{} of {}", summary.leads, summary.keeps)))
             (stat("Size of logs", size(summary.bytes)))
             div { dt { "Disk" } dd { (disk(summary.disk, inspector.now)) } }
+        }
+        @if !summary.filling_topics.is_empty() {
+            h2 { "Topics that fill the disk" }
+            (filling_topics(request, &summary.filling_topics))
         }
         @if process.is_some() { (chart::section(request, "Traffic and disk", charts)) }
         h2 { "Replicas" }
@@ -141,6 +140,18 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
         (paging.links)
     };
     Ok(layout::live(request, &format!("Broker {id}"), &inspector.missing(), body))
+}
+
+fn filling_topics(request: &Request, topics: &[Growth]) -> Markup {
+    let rows = html! {
+        @for growth in topics {
+            tr {
+                td.name { a href=(Link::topic(&growth.topic)) { (growth.topic) } }
+                td.n { (size(Some(growth.bytes))) }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Topic"), Number("Growth until then")], rows)
 }
 
 fn replicas(request: &Request, replicas: &[Replica]) -> Markup {

@@ -228,6 +228,8 @@ pub async fn tree(request: &Request) -> Result<Response> {
 
 fn content(request: &Request, path: &str, node: &Znode) -> Markup {
     let edit = Link::to("cell/tree").with("path", path).with("version", node.version);
+    let data = widgets::form_encoded(Some(&node.data));
+    let fields = widgets::payload_fields("Data", &data.text.unwrap_or_default(), data.encoding);
     html! {
         dl.stats {
             (stat("Version", node.version))
@@ -238,7 +240,7 @@ fn content(request: &Request, path: &str, node: &Znode) -> Markup {
         (record::payload("Data", Some(&node.data)))
         @if actions::is_editable_node(path) {
             .actions {
-                (widgets::folded_form(request, &edit, "Edit the data", record::payload_fields("Data", Some(&node.data))))
+                (widgets::folded_form(request, &edit, "Edit the data", fields))
             }
         }
     }

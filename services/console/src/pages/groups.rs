@@ -7,7 +7,7 @@ use axum::response::Response;
 use futures::future::join_all;
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::group::{Group, GroupSummary, Member, PartitionLag};
-use loggos_inspect::model::share;
+use loggos_inspect::model::{config, share};
 use loggos_inspect::{Finding, Scope};
 use loggos_protocol::facts::{ClientName, Departure, Series};
 use loggos_protocol::ids::{GroupId, Timestamp};
@@ -16,6 +16,7 @@ use maud::{Markup, html};
 use serde_json::json;
 
 use super::record_list::origin;
+use super::{config_table, queue};
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::widgets::Column::{Number, Sortable, Text};
@@ -89,8 +90,16 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
     let mut group = inspector.group(&id).await?;
     let series = [Series::LagRecords(id.clone()), Series::LagSeconds(id.clone())];
     let [lag, lag_seconds] = inspector.history(series, request.hours()?).await;
+    let mut settings = Vec::new();
+    if group.is_share() {
+        settings = inspector.queue_configs(&mut group).await;
+        config::sort_by_relevance(&mut settings, config_table::GROUP);
+    }
     if request.is_api {
         let mut model = json!(group);
+        if group.is_share() {
+            model["configs"] = json!(settings);
+        }
         model["history"] = json!({ "lag": lag, "lag_seconds": lag_seconds });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
@@ -108,6 +117,7 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
             (widgets::finding(request, finding, suspect.unwrap_or_default()))
         }
         (figures(&group))
+        @if group.is_share() { (queue::figures(&group, &settings)) }
         (actions(request, &id))
         @if inspector.has_facts() { (chart::section(request, "Lag", charts)) }
         h2 { "Partitions" }
@@ -123,16 +133,19 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
         @if !group.departures.is_empty() {
             h2 { "Members that left" } (departures(request, &group.departures, inspector.now))
         }
+        @if group.is_share() { (queue::settings(request, &settings)) }
     };
     Ok(layout::live(request, id.as_str(), &inspector.missing(), body))
 }
 
-/// The record that a finding suspects, if the user may read it.
+/// The record that a finding suspects, if there is just one and the user may read it.
 async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
-    let (partition, offset) = finding.fixes.iter().find_map(|fix| match fix {
+    let mut candidates = finding.fixes.iter().filter_map(|fix| match fix {
         Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
         _ => None,
-    })?;
+    });
+    let (Some((partition, offset)), None) = (candidates.next(), candidates.next()) else { return None };
+
     let read = super::record_fetch::read_marked(request, partition, offset);
     let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
     let decoded =

@@ -1,11 +1,14 @@
 //! The pages. Each handler collects a model, and returns it as JSON or renders it.
 
+mod balance;
 mod brokers;
 mod clients;
+mod config_table;
 mod configs;
 mod ensemble;
 mod groups;
 mod now;
+mod queue;
 mod record;
 mod record_fetch;
 mod record_list;

@@ -1,6 +1,7 @@
 //! Now: whether anything is wrong, and what to do about it.
 
 use axum::response::Response;
+use loggos_inspect::Severity;
 use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, number};
 use loggos_protocol::facts::Series;
@@ -29,7 +30,8 @@ pub async fn show(request: &Request) -> Result<Response> {
         model["history"] = json!({ "bytes_in": bytes_in, "bytes_out": bytes_out });
         return Ok(layout::api(request, model, &missing));
     }
-    let problems = overview.findings.len();
+    let findings = overview.findings.len();
+    let problems = overview.findings.iter().filter(|finding| finding.severity != Severity::Info).count();
     let is_partial = overview.brokers.iter().any(|broker| broker.address.is_some() && !broker.responds);
     let traffic = if is_partial { "Traffic of the brokers that respond" } else { "Traffic" };
     let body = html! {
@@ -43,8 +45,8 @@ pub async fn show(request: &Request) -> Result<Response> {
         @for finding in overview.findings.iter().take(FINDINGS_MAX) {
             (widgets::finding(request, finding, html! {}))
         }
-        @if problems > FINDINGS_MAX {
-            p { "And " (problems - FINDINGS_MAX) " more: see " a href=(Link::to("groups")) { "Groups" } "." }
+        @if findings > FINDINGS_MAX {
+            p { "And " (findings - FINDINGS_MAX) " more: see " a href=(Link::to("groups")) { "Groups" } "." }
         }
         @for finding in overview.unsure.iter().take(UNSURE_MAX) { (widgets::finding(request, finding, html! {})) }
         (figures(&overview, inspector.now))

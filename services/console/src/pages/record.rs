@@ -6,23 +6,25 @@ use axum::response::{IntoResponse, Response};
 use loggos_inspect::Scope;
 use loggos_inspect::model::humanize;
 use loggos_protocol::batch::Record;
-use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
-use loggos_search::decoding::Decoding;
-use loggos_search::encoding::{self, Encoded};
-use loggos_search::{escapes, json_text};
+use loggos_protocol::ids::{Offset, TopicPartition};
+use loggos_search::decoding::{Decoded, Decoding};
+use loggos_search::{encoding, json_text};
 use maud::{Markup, html};
 use serde_json::json;
 
 use super::record_fetch::{read, read_marked};
 use super::{record_list, topics};
-use crate::layout;
+use crate::json_view::{self, Limit};
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::widgets::Column::Text;
 use crate::widgets::{self, field, folded_form, known, stat};
+use crate::{layout, send_form};
 
 /// The text of a key or a value that a page shows.
 const TEXT_MAX: usize = 256 << 10;
+/// A larger key or value is not checked for being JSON.
+const JSON_MAX: usize = 4 << 20;
 /// The bytes of a hex dump.
 const DUMP_MAX: usize = 4 << 10;
 /// The headers in which Spring, Connect and SmallRye name the topic that a dead letter came from.
@@ -62,6 +64,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+    let actions = actions(request, &id, &record, &decoded, uncommitted.is_some()).await;
     let body = html! {
         (layout::incomplete(&inspector.missing()))
         (topics::heading(request, &id.topic))
@@ -71,7 +74,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
             }
         }
         (record_list::notice(uncommitted))
-        (actions(request, &id, &record, uncommitted.is_some()))
+        (actions)
         (decoded_payload("Key", record.key.as_deref(), &decoded.key))
         (decoded_payload("Value", record.value.as_deref(), &decoded.value))
         h2 { "Headers" }
@@ -112,10 +115,17 @@ fn headers(request: &Request, record: &Record) -> Markup {
     widgets::table(request, &[Text("Name"), Text("Value")], rows)
 }
 
-fn actions(request: &Request, id: &TopicPartition, record: &Record, is_uncommitted: bool) -> Markup {
+async fn actions(
+    request: &Request,
+    id: &TopicPartition,
+    record: &Record,
+    decoded: &Decoded,
+    is_uncommitted: bool,
+) -> Markup {
     let origin = record.headers.iter().find(|header| ORIGIN_HEADERS.contains(&&*header.key_text()));
     let target =
         origin.and_then(|header| encoding::readable(header.value.as_deref()?)).unwrap_or(id.topic.as_str());
+    let edit = send_form::copy(request, &id.topic, target, record, decoded).await;
     let at = |view| {
         Link::topic(&id.topic).join(view).with("partition", id.partition).with("offset", record.offset)
     };
@@ -126,7 +136,7 @@ fn actions(request: &Request, id: &TopicPartition, record: &Record, is_uncommitt
             a.button href=(at("records").with("from", "oldest")) { "Read on from here" }
             a.button href=(Link::record(id, record.offset).join("value")) { "Download the value" }
             (folded_form(request, &at("resend").with("limit", 1), "Send again", resend))
-            (send_form(request, &id.topic, target, Some(record)))
+            (edit)
         }
     }
 }
@@ -134,32 +144,6 @@ fn actions(request: &Request, id: &TopicPartition, record: &Record, is_uncommitt
 /// The field that asks for aborted and open records.
 pub fn uncommitted_choice() -> Markup {
     html! { label.check { input type="checkbox" name="committed" value="false"; "Include aborted and open records" } }
-}
-
-/// The form for a new record, filled in from `template`.
-pub fn send_form(request: &Request, topic: &TopicName, target: &str, template: Option<&Record>) -> Markup {
-    let headers = template.map(|record| encoding::header_lines(&record.headers)).unwrap_or_default();
-    let fields = html! {
-        (field("To topic", "to", target, ""))
-        (field("Partition", "partition", "", "by the key"))
-        @match template {
-            Some(record) => (payload_fields("Key", record.key.as_deref())),
-            None => (field("Key", "key", "", "null")),
-        }
-        (payload_fields("Value", template.map_or(Some(&[][..]), |record| record.value.as_deref())))
-        (widgets::text_area("Headers, one on each line", "headers", &headers, "name: value"))
-    };
-    let title = if template.is_some() { "Edit and send" } else { "Send a record" };
-    folded_form(request, &Link::topic(topic).join("records"), title, fields)
-}
-
-/// The fields for some bytes and their encoding. Forms change carriage returns, so text with one is base64.
-pub fn payload_fields(label: &str, bytes: Option<&[u8]>) -> Markup {
-    let (name, encoded) = (label.to_lowercase(), Encoded::new(bytes, &['\r']));
-    html! {
-        (widgets::text_area(label, &name, &encoded.text.unwrap_or_default(), ""))
-        (widgets::select(&format!("{label} encoding"), &format!("{name}_encoding"), encoded.encoding, &["text", "base64", "null"]))
-    }
 }
 
 /// Bytes as JSON, an integer, text or hex, whichever fits first; the other views are folded.
@@ -172,28 +156,28 @@ pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() || !matches!(decoding, Decoding::Plain)) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
     };
-    let truncated = |text: &str, max| {
-        if bytes.len() > max { format!("{text}\n… (truncated)") } else { text.to_owned() }
+    let as_text = |text: &str, is_truncated: bool| {
+        html! { pre { "\n" (text) @if is_truncated { "\n… (truncated)" } } }
     };
-    let json = json_text::valid(bytes).filter(|text| text.len() <= TEXT_MAX && text.contains(['{', '[']));
-    let decoded = decoding.json().and_then(json_text::valid).map(|json| match json.len() <= TEXT_MAX {
-        true => json_text::indent(&escapes::legible(json)),
-        false => format!("{}\n… (truncated)", &json[..json.floor_char_boundary(TEXT_MAX)]),
-    });
+    let as_json = |json: &str| json_view::render(json, Limit::PAGE).markup;
+
+    let json = if bytes.len() <= JSON_MAX { json_text::valid(bytes) } else { None };
+    let dump = encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]);
     let views = [
-        decoded.map(|json| ("Decoded", json)),
-        json.map(|text| ("JSON", json_text::indent(&escapes::legible(text)))),
-        encoding::integer(bytes).map(|integer| ("Integer", integer.to_string())),
-        encoding::readable(bytes)
-            .map(|text| ("Text", truncated(&text[..text.floor_char_boundary(TEXT_MAX)], TEXT_MAX))),
-        Some(("Hex", truncated(&encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]), DUMP_MAX))),
+        decoding.json().and_then(json_text::valid).map(|json| ("Decoded", as_json(json))),
+        json.filter(|json| json.contains(['{', '['])).map(|json| ("JSON", as_json(json))),
+        encoding::integer(bytes).map(|integer| ("Integer", as_text(&integer.to_string(), false))),
+        encoding::readable(bytes).map(|text| {
+            ("Text", as_text(&text[..text.floor_char_boundary(TEXT_MAX)], text.len() > TEXT_MAX))
+        }),
+        Some(("Hex", as_text(&dump, bytes.len() > DUMP_MAX))),
     ];
     html! {
         h2 { (title) " " small { (humanize::bytes(bytes.len() as f64)) } }
         .card {
             (record_list::origin(decoding))
-            @for (index, (name, text)) in views.iter().flatten().enumerate() {
-                details open[index == 0] { summary { (name) } pre { "\n" (text) } }
+            @for (index, (name, view)) in views.iter().flatten().enumerate() {
+                details open[index == 0] { summary { (name) } (view) }
             }
         }
     }

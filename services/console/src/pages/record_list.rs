@@ -10,6 +10,7 @@ use loggos_search::search::{Found, Progress};
 use loggos_search::{encoding, escapes, json_text};
 use maud::{Markup, html};
 
+use crate::json_view::{self, Limit, View};
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::widgets::{self, preview};
@@ -21,6 +22,8 @@ const COLUMNS_MAX: usize = 12;
 /// What an unfolded record shows of its value and its headers. Its own page has more.
 const UNFOLDED_BYTES: usize = 4 << 10;
 const UNFOLDED_HEADERS: usize = 20;
+/// A larger value is shown as text, so that a list doesn't scan it.
+const UNFOLDED_JSON_MAX: usize = 256 << 10;
 /// What follows the last row.
 pub const CLOSING: &str = "</tbody></table></div>";
 
@@ -161,17 +164,29 @@ pub fn origin(decoding: &Decoding) -> Markup {
     }
 }
 
+/// The beginning of a value as JSON, text or a hex dump.
+fn value_view(bytes: &[u8]) -> View {
+    if bytes.len() <= UNFOLDED_JSON_MAX
+        && let Some(json) = json_text::valid(bytes)
+    {
+        return json_view::render(json, Limit::ROW);
+    }
+
+    let dump;
+    let text = match encoding::readable(bytes) {
+        Some(text) => text,
+        None => {
+            dump = encoding::hex_dump(&bytes[..bytes.len().min(UNFOLDED_BYTES / 4)]);
+            &dump
+        }
+    };
+    let shown = &text[..text.floor_char_boundary(UNFOLDED_BYTES)];
+    View { markup: html! { pre { "\n" (shown) } }, is_truncated: shown.len() < text.len() }
+}
+
 fn unfolded(Found { record, uncommitted, .. }: &Found, decoded: &Decoded) -> Markup {
     let value = decoded.value.json().or(record.value.as_deref());
-    let json = value.filter(|bytes| bytes.len() <= 64 * UNFOLDED_BYTES).and_then(json_text::valid);
-    let text = match (json, value.filter(|bytes| !bytes.is_empty())) {
-        (Some(json), _) => Some(json_text::indent(&escapes::legible(json))),
-        (None, Some(bytes)) => Some(match encoding::readable(bytes) {
-            Some(text) => text[..text.floor_char_boundary(2 * UNFOLDED_BYTES)].to_owned(),
-            None => encoding::hex_dump(&bytes[..bytes.len().min(UNFOLDED_BYTES / 4)]),
-        }),
-        (None, None) => None,
-    };
+    let view = value.filter(|bytes| !bytes.is_empty()).map(value_view);
     html! {
         (notice(*uncommitted))
         dl {
@@ -186,10 +201,10 @@ fn unfolded(Found { record, uncommitted, .. }: &Found, decoded: &Decoded) -> Mar
             }
             dt { "Value" } dd {
                 (origin(&decoded.value))
-                @match text {
-                    Some(text) => {
-                        pre { "\n" (&text[..text.floor_char_boundary(UNFOLDED_BYTES)]) }
-                        @if text.len() > UNFOLDED_BYTES {
+                @match view {
+                    Some(view) => {
+                        (view.markup)
+                        @if view.is_truncated {
                             i { "… " (humanize::bytes(value.map_or(0, <[u8]>::len) as f64)) "; the time links to its page" }
                         }
                     },

@@ -9,11 +9,11 @@ use maud::{Markup, html};
 use super::record_list::List;
 use super::record_stream::{self, Format, Output};
 use super::{record, topics};
-use crate::layout;
 use crate::link::Link;
 use crate::record_query::{self, After, Resolved};
 use crate::request::{Error, Request, Result};
 use crate::widgets::{self, field};
+use crate::{layout, send_form};
 
 /// The matches of a page, unless `limit` says otherwise.
 const PAGE_RECORDS: usize = 50;
@@ -48,7 +48,8 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
     let (mut output, body) = Output::new(request, format, list, query.decoder.clone(), slot);
     if format == Format::Page {
-        output.push(&(layout::opening(request, topic.as_str()) + &controls(request, &topic).0));
+        let controls = controls(request, &topic, send_form::blank(request, &topic).await);
+        output.push(&(layout::opening(request, topic.as_str()) + &controls.0));
     }
     if is_tail {
         tokio::spawn(record_stream::tail(consumer, query, output));
@@ -69,7 +70,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     Ok(([("content-type", media_type), ("x-accel-buffering", "no")], file, body).into_response())
 }
 
-fn controls(request: &Request, topic: &TopicName) -> Markup {
+fn controls(request: &Request, topic: &TopicName, send_form: Markup) -> Markup {
     let input = |label, name, hint| field(label, name, request.text(name), hint);
     let all = request.link.without("after").without("limit");
     let others = all.without("format").without("committed");
@@ -120,7 +121,7 @@ fn controls(request: &Request, topic: &TopicName) -> Markup {
                     }
                 }
             }
-            (record::send_form(request, topic, topic.as_str(), None))
+            (send_form)
             (widgets::folded_form(request, &resend, "Send all matches again", html! { (field("To topic", "to", "", "")) (choice) }))
         }
     }

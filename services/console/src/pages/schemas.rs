@@ -9,6 +9,7 @@ use loggos_search::json_text;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
+use crate::json_view::{self, Limit};
 use crate::layout;
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
@@ -67,10 +68,14 @@ async fn versions(request: &Request, id: Option<i32>) -> Result<Vec<Version>> {
     Err(Error::not_found(format_args!("no subject that you may describe has schema {id}")))
 }
 
+/// The text of an Avro or JSON schema.
+fn as_json(schema: &Stored) -> Option<&str> {
+    json_text::valid(schema.text.as_bytes()).filter(|_| schema.format != Format::Protobuf)
+}
+
 /// Stored JSON is one line.
 fn legible(schema: &Stored) -> String {
-    let json = json_text::valid(schema.text.as_bytes()).filter(|_| schema.format != Format::Protobuf);
-    json.map_or_else(|| schema.text.clone(), json_text::indent)
+    as_json(schema).map_or_else(|| schema.text.clone(), json_text::indent)
 }
 
 /// With the references, since a version may differ only in those.
@@ -122,7 +127,6 @@ pub async fn show(request: &Request) -> Result<Response> {
             }
         }
     };
-    let text = legible(&shown.schema);
     let body = html! {
         h1 { small { "Subject " } (shown.subject) " " (deleted(shown)) }
         dl.stats {
@@ -135,7 +139,10 @@ pub async fn show(request: &Request) -> Result<Response> {
             @else { (lines(&changes)) }
         }
         h2 { "Schema " small { "GUID " (shown.schema.guid) } }
-        (lines(&Vec::from_iter(text.lines().map(Line::Same))))
+        @match as_json(&shown.schema) {
+            Some(json) => div.card { (json_view::render(json, Limit::PAGE).markup) },
+            None => (lines(&Vec::from_iter(shown.schema.text.lines().map(Line::Same)))),
+        }
         (references(request, &shown.schema))
         h2 { "Versions" }
         (widgets::table(request, &[Text("Version"), Text("Type"), Number("Id"), Text("")], rows))

@@ -4,8 +4,10 @@
 //! | file | job |
 //! |---|---|
 //! | `sampler` | measures the lag of a broker's groups at intervals, for its metrics and its history |
+//! | `disk_forecast` | predicts at intervals when the broker's disk will be full |
 //! | `families` | the `loggos_*` families of topics, groups and clients (pure) |
 
+mod disk_forecast;
 mod families;
 mod sampler;
 

@@ -14,6 +14,7 @@ use loggos_runtime::exposition::Exposition;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use super::disk_forecast::DiskForecast;
 use super::families;
 
 /// How long a sample waits for a slow broker.
@@ -28,26 +29,37 @@ pub struct Sampler {
     seen: SeenCommits,
     /// The groups' metrics as of the last sample.
     group_metrics: Mutex<String>,
+    disk_forecast: DiskForecast,
 }
 
 impl Sampler {
     pub fn new(broker: BrokerId, facts: Arc<Collector>) -> Self {
-        Self { broker, facts, seen: SeenCommits::default(), group_metrics: Mutex::default() }
+        Self {
+            broker,
+            facts,
+            seen: SeenCommits::default(),
+            group_metrics: Mutex::default(),
+            disk_forecast: DiskForecast::default(),
+        }
     }
 
-    /// The metrics of the broker's topics, clients and groups.
+    /// The metrics of the broker's topics, clients, groups and disk.
     pub fn metrics(&self) -> String {
         let mut out = Exposition::default();
         families::add_traffic(&mut out, &self.facts.totals());
         families::add_share_totals(&mut out, &self.facts.shares);
         families::add_clients(&mut out, &self.facts.clients());
         families::add_pushed(&mut out, &self.facts.pushed.by_client_id());
-        out.finish() + &self.group_metrics.lock()
+        out.finish() + &self.disk_forecast.metrics() + &self.group_metrics.lock()
     }
 
-    /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's
-    /// rights.
+    /// Runs until it is dropped. `connect` makes a client with a broker's rights.
     pub async fn run(&self, connect: impl Fn() -> Cluster) {
+        tokio::join!(self.sample(&connect), self.disk_forecast.run(self.broker, &self.facts, &connect));
+    }
+
+    /// Samples at each multiple of the interval, as all brokers do.
+    async fn sample(&self, connect: impl Fn() -> Cluster) {
         let (mut cluster, mut drained) = (None, Vec::<Group>::new());
         for round in (0..DRAINED_STRIDE).cycle() {
             let (now, interval) = (clock::now().raw(), self.facts.interval().as_millis() as i64);

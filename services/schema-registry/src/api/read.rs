@@ -50,8 +50,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             let state = store.current().await?;
             let found = state.select_for(&call.subject(name), selector(version)?, with_deleted, rights)?;
             match rest {
-                [] => json!(render(store, call, found).await?),
-                ["schema"] => render(store, call, found).await?.schema.into(),
+                [] => json!(render(store, call, rights, found).await?),
+                ["schema"] => render(store, call, rights, found).await?.schema.into(),
                 ["referencedby"] => {
                     let referrers = state.referrers(found).filter(is_listed);
                     json!(BTreeSet::from_iter(referrers.map(|one| one.schema.id)))
@@ -71,7 +71,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             };
             let found =
                 state.versions(&subject).filter(is_listed).rfind(has_all).ok_or(Error::SchemaNotFound)?;
-            json!(render(store, call, found).await?)
+            json!(render(store, call, rights, found).await?)
         }
         [kind @ ("config" | "mode"), ref name @ ..] if name.len() <= 1 => {
             let (scope, state) = (call.subject(name.first().unwrap_or(&"")), store.current().await?);
@@ -109,7 +109,7 @@ async fn by_id(
     let context = &found.schema.context;
     Ok(match rest {
         [] => {
-            let mut json = json!(NewSchema { deleted: None, ..render(store, call, &found).await? });
+            let mut json = json!(NewSchema { deleted: None, ..render(store, call, rights, &found).await? });
             if usage.is_some() {
                 json["doubts"] = json!(doubt.as_slice());
             }
@@ -118,7 +118,7 @@ async fn by_id(
             }
             json
         }
-        ["schema"] => render(store, call, &found).await?.schema.into(),
+        ["schema"] => render(store, call, rights, &found).await?.schema.into(),
         ["subjects"] => {
             let state = store.current().await?;
             let versions = state.with_id(context, id).filter(is_listed(call, rights));
@@ -144,13 +144,30 @@ pub fn context_name(version: &Version) -> &str {
 }
 
 /// A version in the format that the request asks for.
-pub async fn render(store: &Store, call: &Call, version: &Version) -> Result<NewSchema, Error> {
+pub async fn render(
+    store: &Store,
+    call: &Call,
+    rights: &dyn Rights,
+    version: &Version,
+) -> Result<NewSchema, Error> {
     let mut json = version.to_json();
     if call.query.text("format") == "serialized" && version.schema.format == Format::Protobuf {
         let stored = Arc::clone(&version.schema);
         let descriptor =
             store.compute(store.state(), move |view| Ok((view.parsed)(&stored)?.descriptor())).await?;
         json.schema = descriptor.unwrap_or(json.schema);
+    } else if call.query.text("format") == "resolved" && version.schema.format == Format::Avro {
+        // The text discloses all that the schema refers to.
+        let state = store.state();
+        let mut targets = Vec::from_iter(version.schema.targets());
+        targets.extend(state.dependencies(&version.schema)?.into_iter().flat_map(|(_, one)| one.targets()));
+        for (subject, number) in targets {
+            state.select_for(&subject, Selector::Number(number), true, rights)?;
+        }
+
+        let stored = Arc::clone(&version.schema);
+        let resolved = store.compute(state, move |view| Ok((view.parsed)(&stored)?.resolved(false))).await?;
+        json.schema = resolved.unwrap_or(json.schema);
     }
     Ok(json)
 }

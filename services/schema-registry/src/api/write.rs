@@ -26,7 +26,7 @@ pub async fn respond(
         ("POST", ["subjects", name]) => {
             let (request, with_deleted) = (request(store, call, name, shared).await?, call.flag("deleted"));
             let found = store.compute(store.state(), move |view| request.look_up(view, with_deleted)).await?;
-            json!(render(store, call, &found).await?)
+            json!(render(store, call, rights, &found).await?)
         }
         ("POST", ["subjects", name, "versions"]) => {
             let request = request(store, call, name, shared).await?;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use loggos_config::{BrokerConfig, Configs, TopicConfig, keys};
-use loggos_control::controller::placement::{self, Leads};
 use loggos_control::group::offsets_topic;
 use loggos_control::group::record::HeadRecord;
 use loggos_control::security::audit;
+use loggos_planner::Broker;
 use loggos_protocol::acl::{
     ANY_USER, AclEntry, Operation, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
@@ -164,7 +164,11 @@ impl Plan {
         nodes: &Nodes,
         brokers: &Brokers,
     ) -> Result<(), RestoreError> {
-        let (mut leads, mut empty, mut fitted) = (Leads::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let with_rack = |rack: &Option<String>| Broker { rack: rack.clone(), ..Broker::default() };
+        let targets = brokers.iter().map(|(id, rack)| (*id, with_rack(rack))).collect();
+        let mut loads = BTreeMap::new();
+        let mut empty = Vec::new();
+        let mut fitted = BTreeMap::<_, Vec<_>>::new();
         // The offsets topic is a copy of the registry, which its next reader makes again.
         for (old_name, mut old) in topics.into_iter().filter(|(_, topic)| topic.id != offsets_topic::ID) {
             let configs = decode::<ConfigRecord>(nodes, &path::topic_config(&old_name))?;
@@ -186,7 +190,8 @@ impl Plan {
             if factor < wanted {
                 fitted.entry(fit(&mut configs, wanted, factor)).or_default().push(name.clone());
             }
-            let replicas = placement::assign(brokers, &mut leads, &[], old.partitions.len() as i32, factor);
+            let replicas =
+                loggos_planner::place(&targets, &mut loads, &[], old.partitions.len() as i32, factor);
             let new =
                 NewTopic { name, id: old.id, replicas: replicas.ok_or(RestoreError::NoBroker)?, configs };
             let epochs = old.partitions.values().flat_map(|one| [one.leader_epoch, one.tail.last_epoch]);

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::admin::ConfigOwner;
 use loggos_inspect::model::config;
+use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, some_of};
-use loggos_inspect::{Inspector, Severity};
+use loggos_inspect::{Finding, Inspector, Severity};
 use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
@@ -24,6 +25,8 @@ use super::check::Check;
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
 /// From this part of its limit of offsets, a broker is about to evict groups.
 const GROUP_OFFSETS_PERCENT: usize = 80;
+/// The replication factor to which marked topics grow.
+const REPLICAS: usize = 3;
 /// Topics whose configs are described in one request.
 const TOPICS_AT_ONCE: usize = 200;
 
@@ -105,9 +108,10 @@ impl Survey {
     pub fn checks(&self) -> Vec<Check> {
         let findings = self.overview.findings.iter().chain(&self.overview.unsure).map(|finding| {
             let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
+            let remedy = remedy_with_command(finding);
             Check::ok(finding.reason, group + &finding.message)
-                .warn_if(finding.severity == Severity::Warning, &finding.remedy)
-                .fail_if(finding.severity == Severity::Critical, &finding.remedy)
+                .warn_if(finding.severity == Severity::Warning, &remedy)
+                .fail_if(finding.severity == Severity::Critical, &remedy)
         });
         let is_unexplained = self.overview.groups.is_none() && self.overview.findings.is_empty();
         let unknown = "some groups could not be checked".to_owned();
@@ -217,6 +221,15 @@ impl Survey {
         checks
     }
 
+    /// Whether a topic waits for brokers that the cluster has had, or has voters for. A lone server's topics
+    /// are marked to grow too, and lack nothing.
+    fn lacks_brokers_for(&self, topic: &Topic) -> bool {
+        let brokers = &self.overview.brokers;
+        let live = brokers.iter().filter(|broker| broker.address.is_some()).count();
+        let expects_more = topic.replicas > 1 || live < brokers.len() || self.voters >= Some(REPLICAS);
+        topic.config("loggos.replicas.grow") == Some("true") && live < REPLICAS && expects_more
+    }
+
     fn topic_checks(&self) -> impl Iterator<Item = Check> {
         let warn = |name, is_at_risk: &dyn Fn(&Topic) -> bool, risk: &str, remedy| {
             let topics: Vec<_> =
@@ -233,7 +246,7 @@ impl Survey {
             ),
             warn(
                 "missing_replicas",
-                &|topic| topic.config("loggos.replicas.grow") == Some("true"),
+                &|topic| self.lacks_brokers_for(topic),
                 "topics created while brokers were absent lack replicas",
                 "start the other brokers; in a smaller cluster, set default.replication.factor",
             ),
@@ -303,4 +316,16 @@ async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {
         }
     }
     topics
+}
+
+/// A finding's remedy, with the command for the unclean election that the console offers as a button.
+fn remedy_with_command(finding: &Finding) -> String {
+    let topics = Vec::from_iter(finding.fixes.iter().filter_map(|fix| match fix {
+        Fix::ElectUnclean { topic } => Some(topic.as_str()),
+        _ => None,
+    }));
+    if topics.is_empty() {
+        return finding.remedy.clone();
+    }
+    format!("{} `loggos topic elect-leaders --unclean {}` shows it.", finding.remedy, topics.join(" "))
 }

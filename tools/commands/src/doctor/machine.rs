@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
+use loggos_platform::file::{Volatile, volatile_kind};
+use loggos_platform::process::{self, Limits};
 use loggos_storage::space::disk_space;
 
 use super::check::Check;
@@ -22,12 +24,6 @@ const WRITE_BYTES: usize = 4096;
 const WRITES_DEADLINE: Duration = Duration::from_secs(5);
 /// A median above this shows in every acknowledgement.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(10);
-/// File systems that do not keep what is flushed to them, by their magic numbers.
-const VOLATILE: [(u32, &str); 3] = [
-    (0x0102_1994, "tmpfs, which a reboot empties"),
-    (0x8584_58f6, "ramfs, which a reboot empties"),
-    (0x794c_7630, "a container's own file system, which is deleted with the container"),
-];
 
 /// What was measured.
 #[derive(Debug)]
@@ -35,7 +31,7 @@ pub struct Machine {
     directory: PathBuf,
     descriptors: Option<u64>,
     memory_limit: Option<u64>,
-    file_system: u32,
+    volatile: Option<Volatile>,
     total_bytes: u64,
     free_bytes: u64,
     /// The median time of a flushed write.
@@ -47,12 +43,12 @@ impl Machine {
     /// own.
     pub fn measure(directory: &Path) -> io::Result<Self> {
         let disk = disk_space(directory)?;
-        let process = server_process(directory).unwrap_or_else(|| "/proc/self".into());
+        let limits = server_limits(directory).unwrap_or_else(process::limits);
         Ok(Self {
             directory: directory.to_owned(),
-            descriptors: descriptor_limit(&process),
-            memory_limit: loggos_budget::memory_limit(&process),
-            file_system: rustix::fs::statfs(directory)?.f_type as u32,
+            descriptors: limits.descriptors,
+            memory_limit: limits.memory_bytes,
+            volatile: volatile_kind(directory)?,
             total_bytes: disk.total,
             free_bytes: disk.available,
             write_time: time_writes(directory),
@@ -83,7 +79,12 @@ impl Machine {
                 "run this as the server's user, or name another --data-dir",
             ),
         });
-        checks.extend(VOLATILE.iter().find(|(magic, _)| *magic == self.file_system).map(|(_, name)| {
+        checks.extend(self.volatile.map(|kind| {
+            let name = match kind {
+                Volatile::Tmpfs => "tmpfs, which a reboot empties",
+                Volatile::Ramfs => "ramfs, which a reboot empties",
+                Volatile::Overlay => "a container's own file system, which is deleted with the container",
+            };
             Check::warning(
                 "file_system",
                 format!("{directory} is on {name}"),
@@ -104,23 +105,11 @@ impl Machine {
     }
 }
 
-/// The `/proc` entry of the server that last started on `directory`, if it still runs.
-fn server_process(directory: &Path) -> Option<PathBuf> {
+/// The limits of the server that last started on `directory`, if it still runs and the platform shows them.
+fn server_limits(directory: &Path) -> Option<Limits> {
     let addresses: serde_json::Value =
         serde_json::from_slice(&fs::read(directory.join("addresses.json")).ok()?).ok()?;
-    let process = PathBuf::from(format!("/proc/{}", addresses["pid"].as_u64()?));
-    fs::read_to_string(process.join("comm")).ok()?.starts_with("loggos").then_some(process)
-}
-
-fn descriptor_limit(process: &Path) -> Option<u64> {
-    let limits = fs::read_to_string(process.join("limits")).ok()?;
-    limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?
-        .split_whitespace()
-        .nth(1)?
-        .parse()
-        .ok()
+    process::limits_of(addresses["pid"].as_u64()?.try_into().ok()?, "loggos")
 }
 
 /// Overwrites and flushes blocks one by one, as the journal does.
@@ -151,7 +140,7 @@ mod tests {
             directory: "data".into(),
             descriptors: Some(1 << 20),
             memory_limit: Some(1 << 30),
-            file_system: 0xef53,
+            volatile: None,
             total_bytes: 100 << 30,
             free_bytes: 50 << 30,
             write_time: Ok(Duration::from_micros(200)),
@@ -163,7 +152,7 @@ mod tests {
         for (machine, name, status) in [
             (Machine { descriptors: Some(1024), ..healthy() }, "descriptors", Status::Warning),
             (Machine { memory_limit: Some(64 << 20), ..healthy() }, "memory", Status::Warning),
-            (Machine { file_system: VOLATILE[0].0, ..healthy() }, "file_system", Status::Warning),
+            (Machine { volatile: Some(Volatile::Tmpfs), ..healthy() }, "file_system", Status::Warning),
             (Machine { free_bytes: 5 << 30, ..healthy() }, "disk_space", Status::Warning),
             (Machine { free_bytes: 0, ..healthy() }, "disk_space", Status::Error),
             (

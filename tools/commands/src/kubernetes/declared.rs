@@ -1,27 +1,26 @@
-//! Applies the topics, users and ACLs of the chart's values. It can be repeated, and deletes no topic and no
-//! user.
+//! The topics, users and ACLs of the chart's values, as a declaration for `apply`. Unlike `loggos apply`, it
+//! resets no config and refuses no change, or a release could not be rolled back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use loggos_client::ClientError;
-use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
-use loggos_client::metadata::TopicMetadata;
-use loggos_inspect::wire_text;
-use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, ResourcePattern, ResourceType};
-use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::messages::AlterUserScramCredentialsRequest;
-use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
-use loggos_runtime::described_configs::DescribedConfigs;
+use loggos_client::admin::Admin;
+use loggos_config::topic_key;
+use loggos_protocol::acl::{Acl, Operation, Permission, ResourcePattern, ResourceType};
 use loggos_runtime::exit::Failure;
-use loggos_runtime::options::{acl_filter, topic_name};
+use loggos_runtime::options::topic_name;
 use loggos_runtime::terminal;
-use loggos_trust::sasl::scram::{Hash, ITERATIONS};
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::apply::declaration::{self, Declaration};
+use crate::apply::execute::{self, Races};
+use crate::apply::observe;
+use crate::apply::plan::{Change, Conflict, Plan};
+use crate::configs::with_units;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -53,10 +52,6 @@ struct Rule {
     name: String,
 }
 
-fn report(line: impl Display) -> Result<(), Failure> {
-    Ok(writeln!(terminal::stdout(), "{line}")?)
-}
-
 fn invalid(path: &Path, error: impl Display) -> Failure {
     Failure::Usage(format!("{}: {error}", path.display()))
 }
@@ -68,50 +63,36 @@ impl Declared {
     }
 
     pub async fn apply_topics(&self, admin: &Admin) -> Result<(), Failure> {
-        let existing = admin.list_topics().await?;
+        let mut declaration = Declaration { keeps_other_settings: true, ..Declaration::default() };
         for (name, topic) in &self.topics {
-            let name = topic_name(name).map_err(Failure::Usage)?;
-            topic.apply(admin, &name, existing.get(&name)).await?;
+            declaration.topics.insert(topic_name(name).map_err(Failure::Usage)?, topic.declaration()?);
         }
-        Ok(())
+        apply(admin, &declaration).await
     }
 
     pub async fn apply_access(&self, admin: &Admin) -> Result<(), Failure> {
         if !self.secure {
             return Ok(());
         }
-        let cluster = admin.describe_cluster().await?;
-        let configs = admin.describe_configs(&ConfigOwner::Broker(cluster.controller)).await?;
-        if configs.value("authorizer.class.name").is_none_or(str::is_empty) {
+        if !observe::enforces_acls(admin).await? {
             let remedy = "the cluster is still open: run `loggos security required` in its first pod";
             return Err(Failure::Usage(remedy.to_owned()));
         }
-        let (missing, surplus) = self.acl_changes(admin.describe_acls(&AclFilter::default()).await?);
-        if !missing.is_empty() {
-            admin.create_acls(&missing).await?;
-            missing.iter().try_for_each(|acl| report(format_args!("created ACL: {acl}")))?;
-        }
-        if !surplus.is_empty() {
-            let deleted = admin.delete_acls(&Vec::from_iter(surplus.into_iter().map(acl_filter))).await?;
-            deleted.iter().try_for_each(|acl| report(format_args!("deleted ACL: {acl}")))?;
-        }
+
+        // The ACLs go first, so that a missing password holds up no revocation.
+        let mut declaration = Declaration {
+            users: self.users.keys().map(|user| (user.clone(), None)).collect(),
+            acls: self.acls.iter().flat_map(Rule::acls).collect(),
+            keeps_other_settings: true,
+            ..Declaration::default()
+        };
+        apply(admin, &declaration).await?;
+
         for (user, path) in &self.users {
             let password = crate::user::read_password(path).map_err(|error| invalid(path, error))?;
-            set_password(admin, &cluster.cluster_id, user, password.expose()).await?;
+            declaration.users.insert(user.clone(), Some(password));
         }
-        Ok(())
-    }
-
-    /// The ACLs to create and to delete. A declared user is allowed only what is declared.
-    fn acl_changes(&self, existing: Vec<Acl>) -> (Vec<Acl>, Vec<Acl>) {
-        let declared = BTreeSet::from_iter(self.acls.iter().flat_map(Rule::acls));
-        let existing = BTreeSet::from_iter(existing);
-        let surplus = existing.difference(&declared).filter(|acl| {
-            let user = acl.entry.principal.strip_prefix("User:");
-            acl.entry.permission == Permission::Allow
-                && user.is_some_and(|user| self.users.contains_key(user))
-        });
-        (declared.difference(&existing).cloned().collect(), surplus.cloned().collect())
+        apply(admin, &declaration).await
     }
 }
 
@@ -121,117 +102,82 @@ impl Rule {
             ResourceType::Cluster => ResourcePattern::cluster(),
             resource => ResourcePattern::parse(resource, &self.name),
         };
-        let principal = format!("User:{}", self.user.strip_prefix("User:").unwrap_or(&self.user));
-        let acl = |operation: &Operation| {
-            let mut acl = Acl::allow(&principal, *operation, pattern.clone());
-            acl.entry.permission = self.permission.unwrap_or(Permission::Allow);
-            acl
-        };
+        let permission = self.permission.unwrap_or(Permission::Allow);
+        let acl = |operation: &Operation| declaration::acl(&self.user, permission, *operation, &pattern);
         self.operations.iter().map(acl).collect()
     }
 }
 
-/// The salt is unique but not random: an unchanged password gives the same credentials, and so closes no
-/// connection.
-async fn set_password(
-    admin: &Admin,
-    cluster_id: &str,
-    user: &str,
-    password: &str,
-) -> Result<(), ClientError> {
-    let iterations = *ITERATIONS.start();
-    let upsertion = |hash: Hash| {
-        // In the form of a decoy's salt.
-        let unique = hash.salted_password(user, cluster_id.as_bytes(), 1);
-        let salt = BASE64_URL_SAFE_NO_PAD.encode(&unique[..24]).into_bytes();
-        ScramCredentialUpsertion::default()
-            .with_name(wire_text(user))
-            .with_mechanism(hash.code())
-            .with_iterations(iterations.cast_signed())
-            .with_salted_password(hash.salted_password(password, &salt, iterations).into())
-            .with_salt(salt.into())
-    };
-    let request =
-        AlterUserScramCredentialsRequest::default().with_upsertions(Hash::ALL.map(upsertion).into());
-    admin.alter_user(user, request).await
-}
-
 impl Topic {
-    async fn apply(
-        &self,
-        admin: &Admin,
-        name: &TopicName,
-        existing: Option<&TopicMetadata>,
-    ) -> Result<(), Failure> {
-        let mut configs = BTreeMap::new();
-        for (key, value) in &self.config {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            let parsed = crate::topic::config(&format!("{key}={text}"));
-            configs
-                .extend([parsed.map_err(|error| Failure::Usage(format!("topic {name}: {key}: {error}")))?]);
-        }
-        let Self { partitions, replication_factor, .. } = *self;
-        let Some(TopicMetadata { partitions: existing, .. }) = existing else {
-            admin
-                .create_topic(&NewTopic { name: name.clone(), partitions, replication_factor, configs })
-                .await?;
-            return report(format_args!("created topic {name}"));
-        };
-
-        let owner = ConfigOwner::Topic(name.clone());
-        let current = admin.describe_configs(&owner).await?;
-        configs.retain(|key, value| {
-            !current
-                .iter()
-                .any(|one| one.is_own && one.name == *key && one.value.as_deref() == Some(value.as_str()))
+    fn declaration(&self) -> Result<declaration::Topic, Failure> {
+        let typed = self.config.iter().map(|(key, value)| {
+            (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
         });
-        if !configs.is_empty() {
-            let changes = configs.iter().map(|(key, value)| ConfigChange::Set(key.clone(), value.clone()));
-            admin.alter_configs(&owner, &Vec::from_iter(changes)).await?;
-            configs
-                .iter()
-                .try_for_each(|(key, value)| report(format_args!("topic {name}: set {key}={value}")))?;
-        }
-        // These differences are no failures, or a release could not be rolled back.
-        match partitions {
-            Some(count) if count as usize > existing.len() => {
-                admin.create_partitions(name, count).await?;
-                report(format_args!("topic {name}: grown to {count} partitions"))?;
-            }
-            Some(count) if count as usize != existing.len() => {
-                report(format_args!("warning: topic {name} keeps its {} partitions", existing.len()))?;
-            }
-            _ => {}
-        }
-        if replication_factor
-            .is_some_and(|factor| existing.values().any(|one| one.replicas.len() != factor as usize))
-        {
-            report(format_args!(
-                "warning: topic {name} keeps its replication factor; see `loggos topic reassign`"
-            ))?;
-        }
-        Ok(())
+
+        // A config that has no canonical form is left for the broker to judge.
+        let configs = with_units(typed.collect())?.into_iter().map(|(key, value)| {
+            let canonical = topic_key(&key).and_then(|known| known.validate(&value).ok());
+            (key, canonical.unwrap_or(value))
+        });
+
+        let Self { partitions, replication_factor, .. } = *self;
+        Ok(declaration::Topic { partitions, replication_factor, configs: configs.collect() })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_declared_users_lose_acls_and_never_one_that_denies() {
-        let rule = json!({ "user": "a", "operations": ["read"], "resource": "topic", "name": "t*" });
-        let declared: Declared =
-            serde_json::from_value(json!({ "users": { "a": "" }, "acls": [rule] })).expect("valid");
-        let acl =
-            |user, operation| Acl::allow(user, operation, ResourcePattern::parse(ResourceType::Topic, "t*"));
-        let (read, write) = (acl("User:a", Operation::Read), acl("User:a", Operation::Write));
-        let mut deny = write.clone();
-        deny.entry.permission = Permission::Deny;
-        let existing = vec![write.clone(), deny, acl("User:b", Operation::Write)];
-        assert_eq!(declared.acl_changes(existing), (vec![read.clone()], vec![write]));
-        assert_eq!(declared.acl_changes(vec![read]), (Vec::new(), Vec::new()));
+async fn apply(admin: &Admin, declaration: &Declaration) -> Result<(), Failure> {
+    let mut races = Races::default();
+    loop {
+        match attempt(admin, declaration).await {
+            Err(error) if races.should_retry(&error).await => {}
+            outcome => return Ok(outcome?),
+        }
     }
+}
+
+async fn attempt(admin: &Admin, declaration: &Declaration) -> Result<(), ClientError> {
+    let plan = Plan::new(declaration, &observe::state(admin, declaration).await?);
+    for change in &plan.changes {
+        execute::make(admin, change).await?;
+        report_change(change);
+    }
+
+    for conflict in &plan.conflicts {
+        match conflict {
+            Conflict::FewerPartitions { topic, actual, .. } => {
+                report(format_args!("warning: topic {topic} keeps its {actual} partitions"));
+            }
+            Conflict::ReplicationFactor { topic, .. } => report(format_args!(
+                "warning: topic {topic} keeps its replication factor; see `loggos topic reassign`"
+            )),
+        }
+    }
+    Ok(())
+}
+
+fn report_change(change: &Change) {
+    match change {
+        Change::CreateAcls(acls) => acls.iter().for_each(|acl| report(format_args!("created ACL: {acl}"))),
+        Change::DeleteAcls(acls) => acls.iter().for_each(|acl| report(format_args!("deleted ACL: {acl}"))),
+        Change::CreateTopic(topic) => report(format_args!("created topic {}", topic.name)),
+        Change::AlterTopic { name, edits } => {
+            for edit in edits {
+                report(format_args!(
+                    "topic {name}: set {}={}",
+                    edit.key,
+                    edit.after.as_deref().unwrap_or_default()
+                ));
+            }
+        }
+        Change::AddPartitions { name, after, .. } => {
+            report(format_args!("topic {name}: grown to {after} partitions"));
+        }
+        // The chart declares no groups or quotas, and its log says nothing of passwords.
+        Change::AlterGroup { .. } | Change::AlterQuotas { .. } | Change::SetPassword { .. } => {}
+    }
+}
+
+/// A closed stdout doesn't stop the changes.
+fn report(line: impl Display) {
+    let _ = writeln!(terminal::stdout(), "{line}");
 }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `pod` | a server's options from its pod's ordinal |
 //! | `scaling` | drains the brokers that a lower `replicas` removes |
-//! | `declared` | topics, users and ACLs from the values |
+//! | `declared` | topics, users and ACLs from the values, for the mechanism of `loggos apply` |
 
 mod declared;
 mod pod;

@@ -1,16 +1,15 @@
 //! Drains the brokers that a lower number of pods removes. A broker's id is its pod's ordinal, so those that
 //! are down are known too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
 use loggos_client::Admin;
-use loggos_client::metadata::TopicMetadata;
-use loggos_inspect::placement::complete_moves;
+use loggos_inspect::Layout;
 use loggos_inspect::reassignment::DrainPlan;
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::ids::BrokerId;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
@@ -45,7 +44,7 @@ pub struct Drain {
     #[arg(long, value_name = "N")]
     voters: u16,
 
-    /// Succeed although the cluster can't be reached, if it neither shrinks nor changes its security
+    /// Succeed although the cluster can't be reached, if no pod is removed and voters and security stay
     #[arg(long)]
     may_be_down: bool,
 
@@ -61,29 +60,45 @@ pub struct Drain {
     #[arg(long, env = "CURRENT_REPLICAS", value_name = "N", default_value_t = 0)]
     current_replicas: u16,
 
-    /// The number of voters so far, which can't change
+    /// The number of voters so far, which can only grow
     #[arg(long, env = "CURRENT_VOTERS", value_name = "N")]
     current_voters: Option<u16>,
 }
 
 impl Drain {
     pub async fn run(&self) -> Result<(), Failure> {
-        if let Some(current) = self.current_voters.filter(|current| *current != self.voters) {
-            return Err(Failure::Usage(format!("the cluster has {current} voters, which can't change")));
-        }
-        if self.target.replicas < self.voters {
-            return Err(Failure::Usage("--replicas can't be below --voters".to_owned()));
-        }
-        let is_harmless = self.current_replicas <= self.target.replicas
-            && self.current_secure.is_none_or(|current| current == self.secure);
+        self.check_voters()?;
+
         match self.target.connect().await {
             Ok((admin, _)) => self.target.drain(&admin).await,
             // This upgrade may be the repair.
-            Err(Failure::Failed(why)) if self.may_be_down && is_harmless => {
+            Err(Failure::Failed(why)) if self.may_be_down && self.is_harmless() => {
                 Ok(writeln!(terminal::stdout(), "going on, since no broker is removed: {why}")?)
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// New voters join the running ensemble by themselves. A pod that merely stopped its coordinator would
+    /// still count as a voter, and so could cost the quorum.
+    fn check_voters(&self) -> Result<(), Failure> {
+        if let Some(current) = self.current_voters
+            && current > self.voters
+        {
+            return Err(Failure::Usage(format!("the cluster has {current} voters, which can only grow")));
+        }
+        if self.target.replicas < self.voters {
+            return Err(Failure::Usage("--replicas can't be below --voters".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Whether the change is safe for a cluster that is down. New voters are not: they would wait for the
+    /// ensemble, and the rolling update would never reach the pods that need the repair.
+    fn is_harmless(&self) -> bool {
+        self.current_replicas <= self.target.replicas
+            && self.current_voters.is_none_or(|current| current == self.voters)
+            && self.current_secure.is_none_or(|current| current == self.secure)
     }
 }
 
@@ -170,46 +185,77 @@ impl Target {
     /// Returns whether a removed broker had a replica.
     async fn drain_once(&self, admin: &Admin) -> Result<bool, Failure> {
         let Live { leaving, staying } = self.live(admin).await?;
-        let mut topics = admin.list_topics().await?;
-        let replicas =
-            topics.values().flat_map(|topic| topic.partitions.values()).flat_map(|one| &one.replicas);
+        let layout = Layout::read(admin).await?;
+        let replicas = layout.partitions().flat_map(|(_, partition)| partition.replicas.iter().copied());
         let holders: BTreeSet<BrokerId> =
-            replicas.copied().filter(|id| self.removes(*id) && !staying.contains(id)).collect();
-        if holders.is_empty() {
+            replicas.filter(|id| self.removes(*id) && !staying.contains(id)).collect();
+        Self::check(&layout, &holders, staying.len())?;
+
+        // An empty broker that leaves is marked too, or the balancer would fill it.
+        let removed: BTreeSet<BrokerId> = holders.iter().copied().chain(leaving).collect();
+        if removed.is_empty() {
             return Ok(false);
         }
-        complete_moves(&mut topics, &admin.reassignments().await?);
-        Self::check(&topics, &holders, staying.len())?;
-        for id in holders {
-            let plan = DrainPlan::avoiding(admin, id, true, &leaving).await?;
-            writeln!(terminal::stdout(), "moving {} replicas off broker {id}", plan.moves.len())?;
-            plan.run(admin).await?;
+        let plan = DrainPlan::emptying(&layout, &Vec::from_iter(removed))?;
+        plan.mark_drained(admin).await?;
+
+        for id in &holders {
+            let held = layout.partitions().filter(|(_, partition)| partition.target().contains(id)).count();
+            writeln!(terminal::stdout(), "moving {held} replicas off broker {id}")?;
         }
-        Ok(true)
+        plan.run(admin).await?;
+        Ok(!holders.is_empty())
     }
 
-    /// Refuses a drain that can't complete, before anything has moved.
-    fn check(
-        topics: &BTreeMap<TopicName, TopicMetadata>,
-        holders: &BTreeSet<BrokerId>,
-        staying: usize,
-    ) -> Result<(), Failure> {
-        for (name, topic) in topics {
-            for (number, partition) in &topic.partitions {
-                let Some(id) = partition.replicas.iter().find(|id| holders.contains(*id)) else { continue };
-                let factor = partition.replicas.len();
-                if factor > staying {
-                    return Err(Failure::Usage(format!(
-                        "{name}-{number} has {factor} replicas, but only {staying} live brokers would remain"
-                    )));
-                }
-                if partition.leader.is_none() {
-                    return Err(Failure::Failed(format!(
-                        "{name}-{number} has no leader, so it can't move: run the pod of broker {id} first"
-                    )));
-                }
+    /// Refuses a drain that can't complete, before anything has changed.
+    fn check(layout: &Layout, holders: &BTreeSet<BrokerId>, staying: usize) -> Result<(), Failure> {
+        for (name, partition) in layout.partitions() {
+            let replicas = partition.target();
+            let Some(id) = replicas.iter().find(|id| holders.contains(*id)) else { continue };
+
+            let factor = replicas.len();
+            if factor > staying {
+                return Err(Failure::Usage(format!(
+                    "{name} has {factor} replicas, but only {staying} live brokers would remain"
+                )));
+            }
+            if partition.leader.is_none() {
+                return Err(Failure::Failed(format!(
+                    "{name} has no leader, so it can't move: run the pod of broker {id} first"
+                )));
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        drain: Drain,
+    }
+
+    fn drain(options: &str) -> Drain {
+        CommandLine::parse_from(["drain"].into_iter().chain(options.split(' '))).drain
+    }
+
+    #[test]
+    fn voters_can_only_grow_and_only_while_the_cluster_runs() {
+        let unchanged = drain("--replicas=3 --voters=3 --current-voters=3");
+        assert!(unchanged.check_voters().is_ok());
+        assert!(unchanged.is_harmless());
+
+        let growing = drain("--replicas=3 --voters=3 --current-voters=1");
+        assert!(growing.check_voters().is_ok());
+        assert!(!growing.is_harmless());
+
+        assert!(drain("--replicas=3 --voters=1 --current-voters=3").check_voters().is_err());
+        assert!(drain("--replicas=2 --voters=3 --current-voters=1").check_voters().is_err());
     }
 }

@@ -2,15 +2,14 @@
 
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use loggos_platform::file::{Volatile, volatile_kind};
 use loggos_storage::disk::FsDisk;
 use loggos_storage::probe::{ScratchFile, incompressible};
 
 use super::report::DiskFigures;
 use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
-
-const TMPFS: i64 = 0x0102_1994;
 
 /// Measures durable appends in `dir`.
 pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
@@ -38,17 +37,9 @@ pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
 }
 
 pub fn is_memory(dir: &Path) -> bool {
-    rustix::fs::statfs(dir).is_ok_and(|about| i128::from(about.f_type) == i128::from(TMPFS))
+    matches!(volatile_kind(dir), Ok(Some(Volatile::Tmpfs)))
 }
 
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-/// The user and system time of a process.
-pub fn cpu_time(pid: u32) -> io::Result<Duration> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
-    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }

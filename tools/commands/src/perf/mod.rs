@@ -20,6 +20,7 @@ use loggos_client::{
 };
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::options::{Bootstrap, ProducerOptions, topic_name};
+use loggos_runtime::size;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -69,7 +70,7 @@ pub struct Produce {
     records: u64,
 
     /// The size of each record
-    #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=64 * 1024 * 1024))]
+    #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = size::between::<u32, 0, { 64 << 20 }>)]
     size: u32,
 
     /// Records per second, for all producers together; unlimited by default

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_client::admin::{Admin, NewTopic};
 use loggos_client::{Cluster, ClusterConfig, ConsumerConfig, OffsetSpec, SimpleConsumer};
+use loggos_platform::process::cpu_time_of;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{PartitionId, TopicPartition};
 use loggos_protocol::kafka::messages::ProduceRequest;
@@ -17,7 +18,6 @@ use loggos_runtime::data_dir;
 use loggos_runtime::options::now;
 use loggos_storage::probe::incompressible;
 
-use super::hardware::cpu_time;
 use super::report::BrokerFigures;
 use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
 use crate::Failure;
@@ -103,9 +103,9 @@ impl Client {
         let large =
             (0..FILES).map(|partition| request(partition, APPEND_BYTES)).collect::<io::Result<Vec<_>>>()?;
         stream(&mut socket, &large, budget.warm_up())?;
-        let (began, before) = (Instant::now(), cpu_time(self.broker_pid)?);
+        let (began, before) = (Instant::now(), cpu_time_of(self.broker_pid)?);
         let bytes = stream(&mut socket, &large, budget)?;
-        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_time(self.broker_pid)? - before);
+        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_time_of(self.broker_pid)? - before);
         let small = request(0, RECORD_BYTES)?;
         let latency =
             time_lone_writes(|| socket.write_all(&small).and_then(|()| read_acknowledgement(&mut socket)))?;

@@ -29,6 +29,7 @@ use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::options::{Bootstrap, ProducerOptions, now, topic_name};
+use loggos_runtime::size;
 use loggos_runtime::telemetry::complain;
 use rustix::fs::FileType;
 use tokio::sync::mpsc;
@@ -83,7 +84,7 @@ pub struct Options {
     raw: bool,
 
     /// The largest record, 1 MiB by default; longer lines are skipped and listed at the end
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1024..=100 * 1024 * 1024))]
+    #[arg(long, value_name = "BYTES", value_parser = size::between::<u32, 1024, { 100 << 20 }>)]
     max_record_bytes: Option<u32>,
 
     /// Print at the end how much was sent

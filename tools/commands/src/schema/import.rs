@@ -13,6 +13,8 @@ use super::api::call;
 use crate::Failure;
 use crate::http::Server;
 
+const LEVEL: &str = "compatibilityLevel";
+
 /// What to import.
 #[derive(Args)]
 #[command(after_help = "It can be repeated. Stop registrations in the source before the last run.")]
@@ -35,6 +37,8 @@ struct Source {
     versions: BTreeMap<(String, i32), NewSchema>,
     /// By the path that sets them.
     configs: BTreeMap<String, Value>,
+    /// The effective compatibility level of each subject.
+    levels: BTreeMap<String, Value>,
     /// By context, with the permanently deleted ones if the source tells.
     greatest_ids: BTreeMap<String, i32>,
 }
@@ -64,7 +68,10 @@ impl Source {
             let path = format!("/config/{name}");
             let config = or_absent::<Value>(remote.get(&path).await)?;
             source.configs.extend(config.map(|config| (path, config)));
+            let level = or_absent::<Value>(remote.get(&effective_config_path(&subject)).await)?;
+            source.levels.extend(level.and_then(|config| Some((subject, config.get(LEVEL)?.clone()))));
         }
+        source.read_context_configs(remote).await?;
         for (context, id) in &mut source.greatest_ids {
             let scope = if context.is_empty() {
                 String::new()
@@ -76,6 +83,29 @@ impl Source {
             *id = found.and_then(|found| found["maxId"].as_i64()?.try_into().ok()).unwrap_or(0).max(*id);
         }
         Ok(source)
+    }
+
+    /// Adds the configs of the subjects' contexts. A registry may respond with an inherited config, which is
+    /// left out so that the context goes on inheriting.
+    async fn read_context_configs(&mut self, remote: &Remote) -> Result<(), RemoteError> {
+        let mut inherited = self.configs["/config"].clone();
+        let contexts = self.greatest_ids.keys().map(String::as_str).filter(|context| !context.is_empty());
+        for context in [subject::GLOBAL_CONTEXT].into_iter().chain(contexts) {
+            let path = format!("/config/{}", path_segment(context));
+            let config: Value = match remote.get(&path).await {
+                // Not every registry has contexts. The comparison of levels shows if one was missed.
+                Err(RemoteError::Rejected { .. }) => continue,
+                response => response?,
+            };
+
+            if CONFIG_KEYS.iter().any(|key| config.get(key) != inherited.get(key)) {
+                self.configs.insert(path, config.clone());
+            }
+            if context == subject::GLOBAL_CONTEXT {
+                inherited = config;
+            }
+        }
+        Ok(())
     }
 
     /// The versions, each after those that it refers to.
@@ -103,6 +133,25 @@ impl Source {
     }
 }
 
+fn effective_config_path(subject: &str) -> String {
+    format!("/config/{}?defaultToGlobal=true", path_segment(subject))
+}
+
+/// Names the subjects whose effective compatibility level differs from that in the source.
+async fn differing_levels(server: &Server, source: &Source) -> Result<Vec<String>, Failure> {
+    let mut problems = Vec::new();
+    for (subject, theirs) in &source.levels {
+        let config: Value = call(server, "GET", &effective_config_path(subject), None).await?;
+        let ours = &config[LEVEL];
+        if ours != theirs {
+            problems.push(format!(
+                "the compatibility level of {subject}: it is {theirs} in the source, and {ours} here"
+            ));
+        }
+    }
+    Ok(problems)
+}
+
 /// `None` for a 404.
 fn or_absent<T>(response: Result<T, RemoteError>) -> Result<Option<T>, RemoteError> {
     match response {
@@ -126,10 +175,12 @@ pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure
     // The ids of versions that fail to be copied must not go to other schemas.
     let mode = json!({ "mode": "IMPORT", "maxIds": source.greatest_ids });
     call::<Value>(server, "PUT", "/mode?force=true", Some(mode)).await?;
-    let problems = copy(server, &source).await;
+    let mut problems = copy(server, &source).await;
     // An interrupted run has left IMPORT behind.
     let after = if before["mode"] == "IMPORT" { json!({ "mode": "READWRITE" }) } else { before };
     call::<Value>(server, "PUT", "/mode", Some(after)).await?;
+
+    problems.extend(differing_levels(server, &source).await?);
     if !problems.is_empty() {
         return Err(Failure::Listed("all was imported but these".to_owned(), problems));
     }

@@ -64,7 +64,7 @@ pub struct Grants {
     pub metrics: bool,
 }
 
-fn topic_pattern(text: &str) -> Result<String, String> {
+pub fn topic_pattern(text: &str) -> Result<String, String> {
     let text = text.trim();
     if text != WILDCARD {
         topic_name(text.strip_suffix(WILDCARD).unwrap_or(text))

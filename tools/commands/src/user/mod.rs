@@ -26,6 +26,7 @@ use loggos_runtime::terminal;
 use loggos_trust::password::Password;
 use serde_json::{Value, json};
 
+pub use self::grants::topic_pattern;
 pub use self::issue::read_password;
 use self::profile::{Format, Login, Profile};
 use super::json::{self, Shown};
@@ -80,7 +81,7 @@ pub struct Create {
     issue: Issue,
 }
 
-fn user_name(text: &str) -> Result<String, &'static str> {
+pub fn user_name(text: &str) -> Result<String, &'static str> {
     match text.strip_prefix("User:").unwrap_or(text) {
         "ANONYMOUS" | "<default>" => Err("this name is reserved"),
         name if name.is_empty()

@@ -6,13 +6,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use loggos_log::import::{self, KafkaPartition};
+use loggos_platform::file::{mount_id, protects_hard_links};
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::now;
 use loggos_runtime::terminal;
 use loggos_storage::disk::FsDisk;
 use loggos_storage::space::disk_space;
-use rustix::fs::{Access, AtFlags, CWD, StatxFlags, access, statx};
+use rustix::fs::{Access, access};
 
 use super::error::Error;
 use super::plan::{Plan, Problem, is_internal};
@@ -111,16 +112,12 @@ fn retrying<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
 }
 
 fn link_hindrance(partition: &Path, target: &Path) -> Option<&'static str> {
-    let mount = |path: &Path| {
-        let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
-        Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))
-    };
-    if mount(partition) != mount(target) {
+    if mount_id(partition) != mount_id(target) {
         return Some("--data-dir is on another mount; name one of log.dirs itself for an in-place import");
     }
     let file = std::fs::read_dir(partition).ok()?.next()?.ok()?.path();
     let may_link = file.metadata().ok()?.uid() == rustix::process::geteuid().as_raw()
         || access(&file, Access::READ_OK | Access::WRITE_OK).is_ok()
-        || std::fs::read("/proc/sys/fs/protected_hardlinks").is_ok_and(|value| value.starts_with(b"0"));
+        || !protects_hard_links();
     (!may_link).then_some("this user may not link Kafka's files; run the import as Kafka's user")
 }

@@ -67,7 +67,8 @@ impl Registry {
             record.removing_replicas = lists(|partition| &partition.removing);
             self.put(path::topic(name), &record);
             self.nodes.insert(path::identity(name, topic.id()), Vec::new());
-            let configs = metadata.topic_configs.get(name.as_str()).cloned().unwrap_or_default();
+            let mut configs = metadata.topic_configs.get(name.as_str()).cloned().unwrap_or_default();
+            loggos_config::layers::mark_overrides(&mut configs, |_| true);
             self.put(path::topic_config(name), &ConfigRecord::new(configs));
             for (id, partition) in &topic.partitions {
                 let state =

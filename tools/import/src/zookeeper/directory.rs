@@ -1,6 +1,5 @@
 //! Finds a server's files in its `dataDir` and `dataLogDir`, and reads them.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -39,20 +38,11 @@ impl Directories {
     }
 
     /// The id of a process that writes a log. ZooKeeper takes no lock, so only processes that this user can
-    /// inspect are found.
-    pub fn writer(&self) -> Option<u32> {
-        let logs = self.logs.canonicalize().ok()?;
-        let writes_log = |descriptor: fs::DirEntry| {
-            let is_log =
-                |file: PathBuf| file.parent() == Some(logs.as_path()) && zxid_in(&file, "log.").is_some();
-            // The link's permissions show how the file was opened.
-            fs::read_link(descriptor.path()).is_ok_and(is_log)
-                && descriptor.metadata().is_ok_and(|link| link.permissions().mode() & 0o200 != 0)
-        };
-        fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
-            let id = process.file_name().to_str()?.parse().ok()?;
-            fs::read_dir(process.path().join("fd")).ok()?.flatten().any(writes_log).then_some(id)
-        })
+    /// inspect are found. An error means that it is unknown.
+    pub fn writer(&self) -> io::Result<Option<u32>> {
+        let logs = self.logs.canonicalize()?;
+        let is_log = |file: &Path| file.parent() == Some(logs.as_path()) && zxid_in(file, "log.").is_some();
+        loggos_platform::process::find_writer(&is_log)
     }
 }
 

@@ -63,11 +63,17 @@ pub fn read(data_dir: &Path, log_dir: Option<&Path>) -> Result<Database, ReadErr
 pub fn run(options: &Options) -> Result<(), Failure> {
     let source =
         Directories::find(&options.source, options.data_log_dir.as_deref()).map_err(Failure::failed)?;
-    if let Some(process) = source.writer() {
-        return Err(Failure::Failed(format!(
-            "ZooKeeper is still running: process {process} writes to {}; stop it first, or its later changes are lost",
-            source.logs.display()
-        )));
+    match source.writer() {
+        Ok(None) => {}
+        Ok(Some(process)) => {
+            return Err(Failure::Failed(format!(
+                "ZooKeeper is still running: process {process} writes to {}; stop it first, or its later changes are lost",
+                source.logs.display()
+            )));
+        }
+        Err(error) => warn(format!(
+            "can't tell whether ZooKeeper is still running: {error}; if it is, stop it and import again, or its later changes are lost"
+        )),
     }
     let originals = [source.snapshots.clone(), source.logs.clone()];
     let staging = Staging::begin(&options.data_dir, &originals).map_err(Failure::failed)?;

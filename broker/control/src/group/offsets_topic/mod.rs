@@ -48,6 +48,7 @@ pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
         id: ID,
         configs: CONFIGS.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         partitions: vec![(PARTITION, partition)].into(),
+        placement: Default::default(),
         version: 0,
     }))
 }

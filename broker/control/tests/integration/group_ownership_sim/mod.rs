@@ -10,7 +10,7 @@
 //! | `member` | the clients |
 //! | `large_member` | a crash at every write of a member that takes several nodes |
 //!
-//! `LOGGOS_OWNERSHIP_SEEDS` sets the number of seeds, and `LOGGOS_OWNERSHIP_SEED` replays one.
+//! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 mod large_member;
 mod member;
@@ -25,7 +25,7 @@ use loggos_seeds::Seeds;
 use world::{Faults, History};
 
 fn runs(faults: Faults, check: impl Fn(&History)) -> Vec<History> {
-    let seeds = Seeds::from_env("LOGGOS_OWNERSHIP_SEED", "LOGGOS_OWNERSHIP_SEEDS", 16);
+    let seeds = Seeds::first(16);
     seeds.run(seeds.all(), |seed| {
         let history = world::run(seed, faults);
         assert!(history.violations.is_empty(), "{:?}", history.violations);

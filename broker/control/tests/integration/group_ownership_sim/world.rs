@@ -69,7 +69,14 @@ fn view(live: usize) -> Arc<View> {
         incarnations: held,
     };
     let (configs, partitions) = Default::default();
-    let topic = TopicView { name: TOPIC.into(), id: TopicId::NONE, configs, partitions, version: 0 };
+    let topic = TopicView {
+        name: TOPIC.into(),
+        id: TopicId::NONE,
+        configs,
+        partitions,
+        placement: Default::default(),
+        version: 0,
+    };
     let (brokers, topics) =
         ([(BrokerId::new(live as i32), broker)].into(), vec![(topic.name.clone(), Arc::new(topic))].into());
     Arc::new(View { version: 1, brokers, topics, ..View::default() })

@@ -1,8 +1,8 @@
 //! Groups of both protocols under churn, in virtual time: members that join, leave, die, rejoin under their
 //! instance ids, lose responses, linger as zombies, and commit revoked partitions; classic members alone, and
 //! among KIP-848's, so that groups are upgraded and downgraded; topics that grow; brokers that are lost, with
-//! or without their last write. `LOGGOS_GROUP_SEEDS` sets the number of seeds, and
-//! `LOGGOS_GROUP_SEED` replays one.
+//! or without their last write. `LOGGOS_SEEDS` sets the number of seeds, and
+//! `LOGGOS_SEED` replays one.
 
 mod client;
 mod share;
@@ -16,7 +16,7 @@ use world::{Protocols, run};
 const SLICE: u64 = 16;
 
 fn seeds() -> Seeds {
-    Seeds::from_env("LOGGOS_GROUP_SEED", "LOGGOS_GROUP_SEEDS", 300)
+    Seeds::first(300)
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! changed instance id, a stale epoch, partitions that don't exist. No state machine may panic, at once or
 //! at a later deadline, each request must get one response, and a correct client must succeed afterwards.
 //!
-//! `LOGGOS_REQUEST_SEEDS` sets the number of seeds, and `LOGGOS_REQUEST_SEED` replays one.
+//! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 mod group_requests;
 mod groups;
@@ -13,7 +13,7 @@ use rand::prelude::*;
 use rand::rngs::SmallRng;
 
 fn for_each_seed(default_count: u64, run: impl Fn(Dice)) {
-    let seeds = Seeds::from_env("LOGGOS_REQUEST_SEED", "LOGGOS_REQUEST_SEEDS", default_count);
+    let seeds = Seeds::first(default_count);
     seeds.run(seeds.all(), |seed| run(Dice(SmallRng::seed_from_u64(seed))));
 }
 

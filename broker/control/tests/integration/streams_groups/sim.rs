@@ -233,7 +233,7 @@ fn run(seed: u64, bug: Option<Bug>) {
 
 #[test]
 fn tasks_are_revoked_before_they_are_granted_and_all_get_assigned() {
-    let seeds = Seeds::from_env("LOGGOS_STREAMS_SEED", "LOGGOS_STREAMS_SEEDS", 30);
+    let seeds = Seeds::first(30);
     seeds.run(seeds.all(), |seed| run(seed, None));
 }
 

@@ -71,6 +71,17 @@ fn a_large_append_is_written_once_and_known_as_a_duplicate_after_a_crash() {
 }
 
 #[test]
+fn a_change_to_expose_appended_exposes_nothing_that_a_kill_loses() {
+    let world = World::new();
+    world.append(0, LARGE).expect("appended");
+    world.log.set_config(TopicConfig { loggos_expose: Expose::Appended, ..TopicConfig::default() });
+    assert!(world.log.exposes_appended(&world.log.config()));
+
+    let dir = open(&world.disk.after_kill()).expect("opens");
+    assert_eq!(contents(&dir.logs()[0]), Vec::from_iter(0..LARGE));
+}
+
+#[test]
 fn a_small_append_does_not_overtake_a_sync() {
     let world = World::new();
     world.append(0, LARGE).expect("appended");

@@ -1,7 +1,7 @@
 //! Logs under crashes at every step, on the simulated disk: what was flushed is there, in order, once;
 //! nothing that was truncated or deleted comes back, and nothing that was never appended. The disk is also
-//! full now and then, at a write or only at a sync, and parts of indexes can't be read. `LOGGOS_LOG_SEED=n`
-//! replays a failing seed; `LOGGOS_SIM_SEEDS=n` runs more of them.
+//! full now and then, at a write or only at a sync, and parts of indexes can't be read. `LOGGOS_SEED=n`
+//! replays a failing seed; `LOGGOS_SEEDS=n` runs more of them.
 //!
 //! Each run between two crashes has its own size from which appends bypass the journal. The two halves of
 //! such a sync are steps like any other, so appends, truncations, deletions and checkpoints fall between
@@ -425,7 +425,7 @@ fn a_crash_at_any_step_loses_nothing_flushed_with_many_seeds() {
 }
 
 fn seeds(default_count: u64) -> Seeds {
-    Seeds::from_env("LOGGOS_LOG_SEED", "LOGGOS_SIM_SEEDS", default_count)
+    Seeds::first(default_count)
 }
 
 fn for_each_seed_and_step(chosen: Range<u64>, history: fn(u64, u64) -> Result<(), Violation>) {

@@ -54,6 +54,28 @@ fn the_journals_size_may_change_at_a_power_cut() {
 }
 
 #[test]
+fn a_log_that_never_flushes_survives_a_kill_after_its_start_has_moved_twice() {
+    let disk = SimDisk::new(0, Faults::default());
+    let dir = open(&disk).expect("opens");
+    let log = create_log(&dir, 0);
+    log.set_config(TopicConfig {
+        flush_messages: u64::MAX,
+        loggos_expose: Expose::Appended,
+        segment_bytes: 14,
+        ..TopicConfig::default()
+    });
+    dir.checkpoint().expect("a checkpoint");
+
+    (0..6).for_each(|_| append_at(&log, NOW));
+    for start in [2, 4] {
+        log.retention().delete_records_before(Offset::new(start)).expect("deleted");
+    }
+
+    let dir = open(&disk.after_kill()).expect("opens");
+    assert_eq!(contents(&find(&dir, 0).expect("there")), [4, 5]);
+}
+
+#[test]
 fn a_lazy_log_survives_a_kill_after_it_was_recreated_or_truncated() {
     for flush_messages in [10_000, u64::MAX] {
         for is_recreated in [true, false] {

@@ -7,7 +7,7 @@
 //! | `leader` | a leader's shell around the state machine, and its members |
 //! | `model` | the same rules with one entry per offset |
 //!
-//! `LOGGOS_SHARE_SEEDS` sets the number of seeds, and `LOGGOS_SHARE_SEED` replays one.
+//! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 mod leader;
 mod model;
@@ -53,11 +53,12 @@ enum Bug {
 
 #[test]
 fn no_invariant_breaks() {
-    let seeds = Seeds::from_env("LOGGOS_SHARE_SEED", "LOGGOS_SHARE_SEEDS", 16);
+    let seeds = Seeds::first(16);
     let mut seen = BTreeSet::new();
     seeds.run(seeds.all(), |seed| {
         let world = World::simulate(seed, None);
         assert!(world.violations.is_empty(), "{:?}", world.violations);
+        world.seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
         seen.extend(world.seen);
     });
     for rare in [

@@ -1,5 +1,6 @@
 //! S3, GCS and Azure, through `object_store`. Its retries are off, so that callers see throttling.
 
+mod bucket;
 mod errors;
 pub mod options;
 mod transport;
@@ -13,10 +14,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutOptions};
+use object_store::{Error, GetOptions, GetRange, PutMode, PutResult};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{Object, Sink, Store, StoreError, redacted};
+
+pub use bucket::{Bucket, UploadError, Version};
 
 /// The object with which conditional writes are probed. It stays, so that a later probe is one request.
 const PROBE: &str = "conditional-write-probe";
@@ -34,7 +37,7 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
 });
 
 pub(super) struct CloudStore {
-    client: Box<dyn ObjectStore>,
+    client: Box<dyn options::Client>,
     prefix: Path,
     /// Without credentials.
     url: String,
@@ -50,7 +53,7 @@ impl fmt::Debug for CloudStore {
 }
 
 /// Runs requests on the calling thread, which therefore also signs them.
-fn block_on(requests: impl Future<Output = Result<(), StoreError>>) -> Result<(), StoreError> {
+fn block_on<T>(requests: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
     let runtime = RUNTIME.as_ref().map_err(|error| StoreError::Unavailable(error.to_string()))?;
     let _context = runtime.enter();
     futures::executor::block_on(tokio::task::unconstrained(requests))
@@ -58,8 +61,12 @@ fn block_on(requests: impl Future<Output = Result<(), StoreError>>) -> Result<()
 
 impl CloudStore {
     pub(super) fn open(url: &str) -> Result<Self, StoreError> {
+        Self::open_with(url, options::MachineCredentials::DefaultEndpoint)
+    }
+
+    fn open_with(url: &str, machine: options::MachineCredentials) -> Result<Self, StoreError> {
         let (client, prefix, timeout) =
-            options::client(url, loggos_trust::store_credentials::from_environment())
+            options::client(url, loggos_trust::store_credentials::from_environment(), machine)
                 .map_err(|error| super::invalid(url, error))?;
         Ok(Self { client, prefix, url: redacted(url), is_probed: AtomicBool::new(false), timeout })
     }
@@ -77,18 +84,19 @@ impl CloudStore {
         tokio::time::timeout(self.timeout, step).await.map_err(|_| self.timed_out(self.timeout))
     }
 
-    fn write(&self, name: &str, content: Bytes, mode: PutMode) -> Result<(), StoreError> {
-        let (mut options, is_sending) = (PutOptions::from(mode), Arc::new(AtomicBool::new(false)));
-        options
-            .extensions
-            .insert(transport::Content { bytes: content.clone(), is_sending: Arc::clone(&is_sending) });
+    /// Runs a `request` that uploads `content`, for as long as it makes progress.
+    fn send<T>(&self, content: Bytes, request: impl Future<Output = T>) -> Result<T, StoreError> {
         let timeout = self.timeout.mul_f64(1.0 + (content.len() as f64 / BUFFERED_BYTES).min(1.0));
-        let (path, began, mut sent_after) = (self.path(name), Instant::now(), Duration::ZERO);
+        let is_sending = Arc::new(AtomicBool::new(false));
+        let content = transport::Content { bytes: content, is_sending: Arc::clone(&is_sending) };
+        let began = Instant::now();
+        let mut sent_after = Duration::ZERO;
+
         block_on(async {
-            let mut put = self.client.put_opts(&path, content.into(), options);
-            let response = loop {
-                if let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, &mut put).await {
-                    break response;
+            let mut request = std::pin::pin!(transport::UPLOAD.scope(content, request));
+            loop {
+                if let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, &mut request).await {
+                    return Ok(response);
                 }
                 let elapsed = began.elapsed();
                 if is_sending.load(Ordering::Relaxed) {
@@ -98,26 +106,34 @@ impl CloudStore {
                 if elapsed >= (2 * sent_after).min(UPLOAD_TIMEOUT_MAX) + timeout {
                     return Err(self.timed_out(timeout));
                 }
-            };
-            match response {
-                Ok(_) => Ok(()),
-                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
-                    Err(StoreError::Exists(name.to_owned()))
-                }
-                Err(error) => Err(errors::classify(&self.url, None, &error)),
             }
         })
     }
 
-    /// Some stores accept the condition and ignore it.
-    fn probe(&self) -> Result<(), StoreError> {
+    /// Fails with `Exists` if the condition of `mode` doesn't hold.
+    fn write(&self, name: &str, content: Bytes, mode: PutMode) -> Result<PutResult, StoreError> {
+        let path = self.path(name);
+        match self.send(content.clone(), self.client.put_opts(&path, content.into(), mode.into()))? {
+            Ok(written) => Ok(written),
+            Err(error) if errors::is_failed_condition(&error) => Err(StoreError::Exists(name.to_owned())),
+            Err(error) => Err(errors::classify(&self.url, None, &error)),
+        }
+    }
+
+    /// Checks, once, that the store refuses to create an object twice. Some accept the condition and ignore
+    /// it.
+    fn probe(&self, name: &str, content: &Bytes) -> Result<(), StoreError> {
+        if self.is_probed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
         for _ in 0..2 {
-            match self.write(PROBE, Bytes::from_static(b"loggos"), PutMode::Create) {
+            match self.write(name, content.clone(), PutMode::Create) {
                 Err(StoreError::Exists(_)) => {
                     self.is_probed.store(true, Ordering::Relaxed);
                     return Ok(());
                 }
-                written => written?,
+                written => drop(written?),
             }
         }
         Err(StoreError::Unconditional(format!("{} ignores If-None-Match", self.url)))
@@ -130,16 +146,14 @@ impl Store for CloudStore {
     }
 
     fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
-        self.write(name, content, PutMode::Overwrite)
+        self.write(name, content, PutMode::Overwrite).map(drop)
     }
 
     fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
-        if !self.is_probed.load(Ordering::Relaxed) {
-            self.probe()?;
-        }
+        self.probe(PROBE, &Bytes::from_static(b"loggos"))?;
         let error = match self.write(name, content.clone(), PutMode::Create) {
             Err(error @ (StoreError::Exists(_) | StoreError::Unavailable(_))) => error,
-            written => return written,
+            written => return written.map(drop),
         };
         // It may be our own write, whose response was lost.
         match (self.get(name, None), error) {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreScheme, RetryConfig};
 use url::Url;
 
 use super::transport::Connector;
@@ -16,6 +17,11 @@ use super::transport::Connector;
 type Options = Vec<(String, String)>;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The requests that all three clouds have.
+pub(super) trait Client: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Client for T {}
 
 struct Cloud {
     /// The options that name a custom endpoint.
@@ -82,12 +88,21 @@ pub(super) enum OptionsError {
     Timeout(#[from] humantime::DurationError),
 }
 
+/// Where the machine's own credentials, such as an instance role, may be used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MachineCredentials {
+    DefaultEndpoint,
+    /// Also with an endpoint from the environment, as `loggos load` has always allowed.
+    EnvironmentsEndpoint,
+}
+
 impl Cloud {
     /// The environment's options, followed by the query's, which override them.
     fn merge<K: FromStr + PartialEq>(
         &self,
         environment: Options,
         query: Options,
+        machine: MachineCredentials,
     ) -> Result<Vec<(K, String)>, OptionsError> {
         let keys = |names: &str| names.split(' ').filter_map(|name| name.parse().ok()).collect::<Vec<K>>();
         let parse = |(name, value): (String, String)| Some((name.parse::<K>().ok()?, value));
@@ -101,6 +116,8 @@ impl Cloud {
                 all.retain(|(key, _)| !group.contains(key));
             }
         }
+        let may_use_machine = machine == MachineCredentials::EnvironmentsEndpoint
+            && !query.iter().any(|(key, _)| endpoints.contains(key));
         all.extend(query);
         let Some((_, endpoint)) = all.iter().find(|(key, _)| endpoints.contains(key)) else { return Ok(all) };
         // Otherwise the machine's own credentials would be fetched, and used with that endpoint.
@@ -108,7 +125,11 @@ impl Cloud {
             |value: &str| ["", "0", "false", "off", "no", "n"].contains(&value.to_lowercase().as_str());
         let is_given = |needed: &K| all.iter().any(|(key, value)| key == needed && !is_off(value));
         if !self.credentials.iter().any(|names| keys(names).iter().all(is_given)) {
-            return Err(OptionsError::NoCredentials(self.credentials));
+            return if may_use_machine {
+                Ok(all)
+            } else {
+                Err(OptionsError::NoCredentials(self.credentials))
+            };
         }
         if endpoint.starts_with("http://") {
             all.extend(parse(("allow_http".to_owned(), true.to_string())));
@@ -121,15 +142,21 @@ impl Cloud {
 pub(super) fn client(
     url: &str,
     environment: Options,
-) -> Result<(Box<dyn ObjectStore>, Path, Duration), OptionsError> {
+    machine: MachineCredentials,
+) -> Result<(Box<dyn Client>, Path, Duration), OptionsError> {
     let mut url = Url::parse(url)?;
     // A plus in a key is no space.
     let query = url.query().unwrap_or_default().replace('+', "%2B");
     let query: Options = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
     url.set_query(None);
     url.set_fragment(None);
+
+    // An invalid prefix would otherwise be reported as an unknown scheme.
+    Path::from_url_path(url.path())?;
+    let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| OptionsError::Scheme)?;
     // Azure's own form is az://CONTAINER@ACCOUNT.blob.core.windows.net.
-    if url.password().is_some() || (!url.username().is_empty() && url.scheme() != "az") {
+    if url.password().is_some() || (!url.username().is_empty() && scheme != ObjectStoreScheme::MicrosoftAzure)
+    {
         return Err(OptionsError::User);
     }
     let (connector, mut timeout) = (Connector::default(), DEFAULT_TIMEOUT);
@@ -138,7 +165,7 @@ pub(super) fn client(
             let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
             let mut builder = $builder::new().with_url(url.as_str()).with_retry(retry);
             builder = builder.with_http_connector(connector.clone());
-            for (key, value) in $cloud.merge(environment, query)? {
+            for (key, value) in $cloud.merge(environment, query, machine)? {
                 builder = builder.with_config(key, &value);
                 if key.as_ref() == "timeout" {
                     timeout = humantime::parse_duration(&value)?;
@@ -147,17 +174,17 @@ pub(super) fn client(
             Box::new(builder.build()?)
         }};
     }
-    let client: Box<dyn ObjectStore> = match url.scheme() {
-        "s3" => build!(AmazonS3Builder, S3),
-        "gs" => build!(GoogleCloudStorageBuilder, GCS),
-        "az" => {
+    let client: Box<dyn Client> = match scheme {
+        ObjectStoreScheme::AmazonS3 => build!(AmazonS3Builder, S3),
+        ObjectStoreScheme::GoogleCloudStorage => build!(GoogleCloudStorageBuilder, GCS),
+        ObjectStoreScheme::MicrosoftAzure => {
             let client = build!(MicrosoftAzureBuilder, AZURE);
             connector.azure.get_or_init(|| client.credentials().clone());
             client
         }
         _ => return Err(OptionsError::Scheme),
     };
-    Ok((client, Path::from_url_path(url.path())?, timeout))
+    Ok((client, prefix, timeout))
 }
 
 #[cfg(test)]
@@ -197,7 +224,11 @@ mod tests {
             ("", "endpoint=e metadata_endpoint=m", true),
             ("aws_access_key_id=k aws_secret_access_key=s", "endpoint=e", true),
         ] {
-            let merged = S3.merge::<AmazonS3ConfigKey>(options(environment), options(query));
+            let merged = S3.merge::<AmazonS3ConfigKey>(
+                options(environment),
+                options(query),
+                MachineCredentials::DefaultEndpoint,
+            );
             assert_eq!(merged.is_ok(), is_valid, "{environment} {query}");
         }
     }
@@ -208,8 +239,17 @@ mod tests {
         let merged = S3.merge::<AmazonS3ConfigKey>(
             environment,
             options("endpoint=e access_key_id=k secret_access_key=s"),
+            MachineCredentials::DefaultEndpoint,
         );
         let values: Vec<_> = merged.expect("valid").into_iter().map(|(_, value)| value).collect();
         assert_eq!(values, ["eu", "e", "k", "s"]);
+    }
+
+    #[test]
+    fn load_may_use_the_machines_credentials_only_with_the_environments_endpoint() {
+        let endpoint = || vec![("endpoint".to_owned(), "https://store.example".to_owned())];
+        let machine = MachineCredentials::EnvironmentsEndpoint;
+        assert!(S3.merge::<AmazonS3ConfigKey>(endpoint(), Vec::new(), machine).is_ok());
+        assert!(S3.merge::<AmazonS3ConfigKey>(Vec::new(), endpoint(), machine).is_err());
     }
 }

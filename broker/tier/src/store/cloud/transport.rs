@@ -20,7 +20,12 @@ const SHA256_HEX_LEN: usize = 64;
 /// The HTTP client takes an upload in chunks of this size, as the socket has room.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// An extension of an upload's request, whose body can't be read back.
+tokio::task_local! {
+    /// What the running future uploads. The request for a part takes no extensions that could carry it.
+    pub(super) static UPLOAD: Content;
+}
+
+/// The body of an upload, which can't be read back from its request.
 #[derive(Clone)]
 pub(super) struct Content {
     pub bytes: Bytes,
@@ -43,6 +48,13 @@ impl Drop for Sending {
 }
 
 impl Content {
+    /// The content that `request` uploads; `None` for others, such as an upload's request for credentials.
+    fn of(request: &HttpRequest) -> Option<Self> {
+        let content = UPLOAD.try_with(Self::clone).ok()?;
+        let is_upload = request.method() == "PUT" && request.body().content_length() == content.bytes.len();
+        is_upload.then_some(content)
+    }
+
     fn into_payload(self) -> PutPayload {
         self.is_sending.store(true, Ordering::Relaxed);
         let bytes = Bytes::from_owner(Sending(self));
@@ -100,7 +112,7 @@ impl Transport {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if let Some(content) = request.extensions_mut().remove::<Content>() {
+        if let Some(content) = Content::of(&request) {
             self.add_checksum(&mut request, &content.bytes)
                 .await
                 .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;

@@ -1,0 +1,89 @@
+//! For how long brokers have been absent, and the set of brokers unchanged. Pure.
+//!
+//! Every broker keeps this, on its monotonic clock and only from what it has seen itself. So a new controller
+//! continues the count of the old one, and neither a wrong clock nor a start makes a broker look lost.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use loggos_planner::BrokerState;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+
+use crate::metadata::View;
+
+#[derive(Clone, Debug)]
+pub struct Absences {
+    /// The session in which all of this was observed.
+    session: Option<i64>,
+    live: BTreeMap<BrokerId, (BrokerEpoch, BrokerState)>,
+    /// When `live` last changed.
+    changed_at: Instant,
+    absent_since: BTreeMap<BrokerId, Instant>,
+    /// Since when more than half of the brokers are live; `None` while they aren't.
+    majority_since: Option<Instant>,
+}
+
+impl Absences {
+    pub const fn new(now: Instant) -> Self {
+        Self {
+            session: None,
+            live: BTreeMap::new(),
+            changed_at: now,
+            absent_since: BTreeMap::new(),
+            majority_since: None,
+        }
+    }
+
+    /// Takes in the newest view.
+    pub fn observe(&mut self, view: &View, now: Instant) {
+        if view.session.is_some() && view.session != self.session {
+            // Between two sessions, this broker may have missed any number of returns.
+            *self = Self { session: view.session, ..Self::new(now) };
+        }
+
+        let live = view.brokers.iter().map(|(id, broker)| (*id, (broker.epoch, view.broker_states.of(*id))));
+        let live: BTreeMap<_, _> = live.collect();
+        if live != self.live {
+            self.live = live;
+            self.changed_at = now;
+        }
+
+        // Maintenance suspends the timeout, which begins anew at its end.
+        let counted =
+            view.absent_brokers().filter(|id| view.broker_states.of(*id) != BrokerState::Maintenance);
+        let since = |id| self.absent_since.get(&id).copied().unwrap_or(now);
+        self.absent_since = counted.map(|id| (id, since(id))).collect();
+
+        let is_missed = |id: &BrokerId| {
+            view.replica_counts.contains_key(id) && view.broker_states.of(*id) != BrokerState::Retiring
+        };
+        if view.brokers.len() > view.absent_brokers().filter(is_missed).count() {
+            self.majority_since.get_or_insert(now);
+        } else {
+            self.majority_since = None;
+        }
+    }
+
+    /// What is left of `delay` since the set of brokers last changed.
+    pub fn delay_left(&self, delay: Duration, now: Instant) -> Duration {
+        delay.saturating_sub(now.saturating_duration_since(self.changed_at))
+    }
+
+    /// The time until an absent broker is lost; `None` if it is live or in maintenance.
+    ///
+    /// After an outage of half the cluster its brokers return one by one, so the last ones get `grace` more.
+    pub fn timeout_left(
+        &self,
+        broker: BrokerId,
+        timeout: Duration,
+        grace: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
+        let absent_for = now.saturating_duration_since(*self.absent_since.get(&broker)?);
+        let timeout_left = timeout.saturating_sub(absent_for);
+
+        let Some(majority_since) = self.majority_since else { return Some(timeout_left) };
+        let grace_left = grace.min(timeout).saturating_sub(now.saturating_duration_since(majority_since));
+        Some(timeout_left.max(grace_left))
+    }
+}

@@ -1,0 +1,250 @@
+//! The balancer keeps replicas where `loggos-planner` says that they belong (docs/decisions/0074). Every
+//! broker has one, which takes requests and explains the cluster. Only the controller's begins moves, and
+//! those are ordinary reassignments.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `mod` | [`Balancer`], and its survey of the cluster |
+//! | `rounds` | The controller's loop |
+//! | `requests` | Brokers' states, and balancing once |
+//! | `reports` | The brokers' disks and replica sizes |
+//! | [`decision`] | What a round moves (pure) |
+//! | [`history`] | What is observed over time: the next three (pure) |
+//! | [`absences`] | The delay and the brokers' timeouts |
+//! | [`departures`] | The moves that must not be undone |
+//! | [`quotas`] | The limits of disks that their file systems don't show |
+//! | `status`, `progress` | What commands and the console show (pure) |
+
+pub mod absences;
+pub mod decision;
+pub mod departures;
+pub mod history;
+mod progress;
+pub mod quotas;
+mod reports;
+mod requests;
+mod rounds;
+mod status;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_boxed::boxed;
+use loggos_config::{BrokerConfig, Configs, keys};
+use loggos_planner::messages::{Query, Status};
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::{Registry, RegistryError};
+use parking_lot::Mutex;
+
+use crate::controller::{Admin, AdminError, FeatureError};
+use crate::features::Feature;
+use crate::metadata::{Metadata, View};
+use crate::transaction::Peers;
+use decision::{Decision, Inputs, Reports, Settings};
+use history::History;
+use progress::Tracker;
+use quotas::{Quotas, Sample};
+pub use reports::DiskCondition;
+
+const MODE: &str = keys::broker::loggos_balance_mode.name;
+/// How long a round or a plan waits for a broker's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a status waits for one. A silent broker must not hold up the console.
+const STATUS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a status is served again while the view is the same, besides the time that it took to plan.
+const STATUS_LIFETIME: Duration = Duration::from_millis(500);
+
+/// The default of `loggos.balance.mode`, which depends on how the cluster began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefaultMode {
+    /// The broker's configs have the mode, or the cluster was founded with a balancer.
+    AsConfigured,
+    /// Nobody has asked an upgraded or imported cluster to move its replicas.
+    Off,
+}
+
+impl DefaultMode {
+    /// The default of a broker with these `startup` configs.
+    #[boxed]
+    pub async fn read(registry: &Registry, startup: &Configs) -> Result<Self, RegistryError> {
+        if startup.contains_key(MODE) || registry.session().get(path::BALANCED_BY_DEFAULT).await?.is_some() {
+            Ok(Self::AsConfigured)
+        } else {
+            Ok(Self::Off)
+        }
+    }
+
+    /// A broker's configs with this default, which DescribeConfigs then reports too.
+    pub fn apply_to(self, configs: BrokerConfig) -> BrokerConfig {
+        if self == Self::AsConfigured {
+            return configs;
+        }
+
+        let mut sources = configs.sources().clone();
+        sources.startup.insert(MODE.to_owned(), "off".to_owned());
+        BrokerConfig::new(sources)
+    }
+}
+
+pub struct Balancer {
+    me: BrokerId,
+    registry: Registry,
+    metadata: Metadata,
+    admin: Admin,
+    peers: Peers,
+    default_mode: DefaultMode,
+    history: Mutex<History>,
+    tracker: Arc<Mutex<Tracker>>,
+    /// Its lock also makes clients' queries take turns, so that together they use one thread at most.
+    last_status: tokio::sync::Mutex<Option<KeptStatus>>,
+}
+
+struct KeptStatus {
+    status: Status,
+    view_version: u64,
+    expires_at: Instant,
+}
+
+/// The cluster at one moment, with what a round would do about it.
+struct Survey {
+    view: Arc<View>,
+    decision: Decision,
+    status: Status,
+    planning_time: Duration,
+}
+
+impl Balancer {
+    pub fn new(
+        me: BrokerId,
+        registry: Registry,
+        metadata: Metadata,
+        admin: Admin,
+        peers: Peers,
+        default_mode: DefaultMode,
+    ) -> Self {
+        Self {
+            me,
+            registry,
+            metadata,
+            admin,
+            peers,
+            default_mode,
+            history: Mutex::new(History::new(Instant::now())),
+            tracker: Arc::default(),
+            last_status: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Runs until the task is aborted.
+    #[boxed]
+    pub async fn run(self: Arc<Self>) {
+        tokio::select! {
+            () = self.follow_views() => {}
+            () = self.run_rounds() => {}
+        }
+    }
+
+    async fn follow_views(&self) {
+        let mut views = self.metadata.changes();
+        loop {
+            self.observe();
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The newest view, and the history up to it. The lock keeps an older view from being observed later.
+    fn observe(&self) -> (Arc<View>, History) {
+        let mut history = self.history.lock();
+        let view = self.metadata.view();
+        history.observe(&view, Instant::now());
+        (view, history.clone())
+    }
+
+    /// Takes in the brokers' reports, and returns what they and the earlier ones show.
+    fn observe_quotas(&self, view: &View, reports: &Reports) -> Quotas {
+        let mut samples = Vec::new();
+        for (id, report) in reports {
+            let (Some(broker), Some(disk)) = (view.brokers.get(id), report.disk) else { continue };
+            let log_bytes = report.log_bytes();
+            samples.push((*id, Sample { epoch: broker.epoch, disk, is_full: report.is_full, log_bytes }));
+        }
+
+        let mut history = self.history.lock();
+        for (id, sample) in samples {
+            history.quotas.observe(id, sample);
+        }
+        history.quotas.clone()
+    }
+
+    /// The status as of this broker's current view.
+    #[boxed]
+    pub async fn status(&self, query: Query) -> Result<Status, AdminError> {
+        let view_version = self.metadata.view().version;
+        let mut last_status = self.last_status.lock().await;
+
+        if query.with_plan {
+            let Survey { decision, status, .. } = self.survey(REPORT_TIMEOUT).await?;
+            let plan = in_background(move || status::whole_plan(&decision.cluster)).await?;
+            return Ok(Status { plan: Some(plan), ..status });
+        }
+
+        if let Some(kept) = last_status.as_ref()
+            && kept.view_version >= view_version
+            && Instant::now() < kept.expires_at
+        {
+            return Ok(kept.status.clone());
+        }
+
+        let Survey { view, status, planning_time, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
+        let expires_at = Instant::now() + STATUS_LIFETIME + planning_time;
+        *last_status = Some(KeptStatus { status: status.clone(), view_version: view.version, expires_at });
+        Ok(status)
+    }
+
+    fn settings(&self, view: &View) -> Settings {
+        Settings::from(&self.admin.broker_config(view))
+    }
+
+    async fn survey(&self, report_timeout: Duration) -> Result<Survey, AdminError> {
+        let (view, mut history) = self.observe();
+        let older_broker = match self.admin.check_support(&view, Feature::Balance).await {
+            Ok(()) => None,
+            Err(FeatureError::Unsupported { broker, .. }) => Some(broker),
+            Err(FeatureError::Registry(error)) => return Err(error.into()),
+        };
+        let reports = reports::collect(&self.peers, &view, report_timeout).await;
+        history.quotas = self.observe_quotas(&view, &reports);
+
+        let settings = self.settings(&view);
+        let is_mode_dynamic =
+            [None, Some(self.me)].into_iter().any(|owner| view.dynamic_configs(owner).contains_key(MODE));
+        let is_off_by_default = self.default_mode == DefaultMode::Off && !is_mode_dynamic;
+
+        let tracker = Arc::clone(&self.tracker);
+        in_background(move || {
+            let now = Instant::now();
+            let inputs =
+                Inputs { view: &view, reports: &reports, history: &history, settings, older_broker, now };
+            let decision = decision::decide(inputs);
+            let status =
+                Status { is_off_by_default, ..status::describe(inputs, &decision, &mut tracker.lock()) };
+            Survey { view, decision, status, planning_time: now.elapsed() }
+        })
+        .await
+    }
+}
+
+/// Plans on a thread that elections and requests preempt. A panic fails only this plan: it has changed
+/// nothing, and the next controller would meet the same input.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, AdminError> {
+    let planned = loggos_scheduler::spawn_blocking(work).await;
+    planned.map_err(|error| {
+        AdminError::new(ErrorCode::UNKNOWN_SERVER_ERROR, format!("planning failed: {error}"))
+    })
+}

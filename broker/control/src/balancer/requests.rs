@@ -1,0 +1,140 @@
+//! What operators request of the balancer. Any broker writes it to the registry, where the controller finds
+//! it.
+
+use std::time::Duration;
+
+use loggos_boxed::boxed;
+use loggos_planner::{BrokerState, Cluster, Presence};
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
+use loggos_registry::RegistryError;
+
+use super::{Balancer, REPORT_TIMEOUT};
+use crate::controller::{AdminError, FeatureError};
+use crate::features::Feature;
+use crate::metadata::{BrokerStates, View};
+
+/// The attempts at a write that conflicts with concurrent ones.
+const ATTEMPTS: usize = 10;
+/// How long a write may take to appear in this broker's view.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Balancer {
+    /// Declares a broker's state, and returns once this broker's view has it.
+    #[boxed]
+    pub async fn set_state(&self, broker: BrokerId, state: BrokerState) -> Result<(), AdminError> {
+        self.check_known(broker).await?;
+        if state != BrokerState::Active {
+            self.require_support().await?;
+        }
+
+        for _ in 0..ATTEMPTS {
+            let before = self.metadata.view().broker_states.clone();
+            if !is_change(broker, before.of(broker), state)? {
+                return Ok(());
+            }
+
+            // The write fails if another state has changed since `before`, so this check still holds then.
+            if state == BrokerState::Retiring {
+                let survey = self.survey(REPORT_TIMEOUT).await?;
+                check_retirement(&survey.decision.cluster, broker)?;
+            }
+
+            let mut after = before.clone();
+            after.set(broker, state);
+            if self.write_states(&after).await? {
+                tracing::info!(%broker, %state, "a broker's state has changed");
+                return Ok(());
+            }
+        }
+        Err(contended())
+    }
+
+    /// While this is set, the controller balances whatever the mode and the delay. It clears it once nothing
+    /// is left to move.
+    #[boxed]
+    pub async fn set_balance_requested(&self, is_requested: bool) -> Result<(), AdminError> {
+        self.require_support().await?;
+
+        for _ in 0..ATTEMPTS {
+            // It is written also if it is unchanged, so that a controller which is about to clear it fails.
+            let mut states = self.metadata.view().broker_states.clone();
+            states.is_balance_requested = is_requested;
+            if self.write_states(&states).await? {
+                return Ok(());
+            }
+        }
+        Err(contended())
+    }
+
+    /// Writes changed states, and waits for a view with newer ones. Returns false if another write came
+    /// first.
+    pub(super) async fn write_states(&self, states: &BrokerStates) -> Result<bool, RegistryError> {
+        let is_written = match states.write(&self.registry).await {
+            Ok(()) => true,
+            Err(RegistryError::Conflict) => false,
+            Err(error) => return Err(error),
+        };
+
+        let is_newer = |view: &View| view.broker_states.is_newer_than(states);
+        self.metadata.wait_for(VIEW_TIMEOUT, is_newer).await;
+        Ok(is_written)
+    }
+
+    async fn check_known(&self, broker: BrokerId) -> Result<(), AdminError> {
+        let view = self.metadata.view();
+        if view.brokers.contains_key(&broker) || view.replica_counts.contains_key(&broker) {
+            return Ok(());
+        }
+        if self.registry.session().get_latest(&path::lives(broker)).await?.is_some() {
+            return Ok(());
+        }
+
+        let message = format!("The cluster has never had a broker {broker}; see `loggos broker list`.");
+        Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message))
+    }
+
+    /// An older controller would ignore a state, and an older follower a throttle.
+    #[boxed]
+    pub async fn require_support(&self) -> Result<(), AdminError> {
+        match self.admin.require(Feature::Balance).await {
+            Ok(()) => Ok(()),
+            Err(FeatureError::Registry(error)) => Err(error.into()),
+            Err(error) => Err(AdminError::new(ErrorCode::UNSUPPORTED_VERSION, error.to_string())),
+        }
+    }
+}
+
+/// Whether `requested` replaces the `current` state of `broker`.
+fn is_change(broker: BrokerId, current: BrokerState, requested: BrokerState) -> Result<bool, AdminError> {
+    match (current, requested) {
+        // The end of the maintenance would end the retirement too.
+        (BrokerState::Retiring, BrokerState::Maintenance) => {
+            let message =
+                format!("Broker {broker} is retiring; `loggos broker retire {broker} --cancel` ends that.");
+            Err(AdminError::new(ErrorCode::INVALID_REQUEST, message))
+        }
+        // A drain ends at a restart, which the other states must outlast.
+        (_, BrokerState::Drained) => Ok(current == BrokerState::Active),
+        _ => Ok(current != requested),
+    }
+}
+
+fn check_retirement(cluster: &Cluster, broker: BrokerId) -> Result<(), AdminError> {
+    let refusal = |why: String| {
+        AdminError::new(ErrorCode::INVALID_REQUEST, format!("Broker {broker} can't retire. {why}"))
+    };
+
+    let has_successor = cluster.brokers.iter().any(|(id, other)| {
+        *id != broker && other.presence == Presence::Live && other.state != BrokerState::Retiring
+    });
+    if !has_successor {
+        return Err(refusal("No other broker would be left; start another server first.".to_owned()));
+    }
+    loggos_planner::check_retirement(cluster, broker).map_err(|obstacle| refusal(obstacle.to_string()))
+}
+
+fn contended() -> AdminError {
+    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing the brokers' states; try again")
+}

@@ -1,0 +1,208 @@
+//! The controller's rounds: survey the cluster, begin the next few moves, and wait for a reason to look
+//! again. A round keeps nothing but what it writes to the registry, so a new controller simply begins with
+//! its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_planner::messages::{Status, Wait};
+use loggos_planner::{BrokerState, Cause, Move};
+use loggos_registry::RegistryError;
+use tokio::time::Instant;
+
+use super::{Balancer, REPORT_TIMEOUT, Survey, decision};
+use crate::controller::{AdminError, REPLICAS};
+use crate::metadata::View;
+
+loggos_metrics::declare! {
+    MOVES_TOTAL: Counter(Count) = "loggos_balance_moves_total",
+        "Reassignments that this controller's balancer has begun, by their reason";
+    MOVES_IN_FLIGHT: Gauge(Count) = "loggos_balance_moves_in_flight",
+        "Reassignments in progress; 0 unless this broker is the controller";
+    MISSING_BYTES: Gauge(Bytes) = "loggos_balance_missing_bytes",
+        "Bytes that the reassignments in progress have yet to copy; 0 unless this broker is the controller";
+    STALLED_SECONDS: Gauge(Seconds) = "loggos_balance_stalled_seconds",
+        "For how long a repair or reassignment has been due without progress; 0 unless this broker is the controller";
+}
+
+/// The least pause before a round. The change that calls for one often calls for elections, which go first.
+const PAUSE_MIN: Duration = Duration::from_millis(300);
+/// The pause is at least this multiple of the last round's planning, which bounds the balancer's share of a
+/// core.
+const PAUSE_PER_PLANNING: u32 = 4;
+/// The time between rounds while something moves, or waits for a leader or a report.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between rounds otherwise. Only disks that fill and new topics wait for it.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Balancer {
+    /// Runs rounds whenever this broker is the controller. Returns when there will be no more views.
+    pub(super) async fn run_rounds(&self) {
+        let mut views = self.metadata.changes();
+        let mut pause = PAUSE_MIN;
+        loop {
+            if !self.is_in_charge(&self.metadata.view()) {
+                publish(&Status::default());
+                if views.wait_for(|view| self.is_in_charge(view)).await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(pause).await;
+
+            let before = self.metadata.view();
+            if !self.is_in_charge(&before) {
+                continue;
+            }
+            let interval = match self.round().await {
+                Ok(round) => {
+                    pause = PAUSE_MIN.max(round.planning_time * PAUSE_PER_PLANNING);
+                    round.interval
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a round of the balancer failed; retrying");
+                    BUSY_INTERVAL
+                }
+            };
+            self.wait_for_cause(before, interval).await;
+        }
+    }
+
+    /// A lone broker has nothing to move, and so costs nothing.
+    fn is_in_charge(&self, view: &View) -> bool {
+        let has_others = view.brokers.len() > 1 || view.absent_brokers().next().is_some();
+        view.controller == Some(self.me) && (has_others || view.broker_states.is_balance_requested)
+    }
+
+    /// Waits for a view that calls for a round, at most for `interval`.
+    async fn wait_for_cause(&self, mut before: Arc<View>, interval: Duration) {
+        let deadline = Instant::now() + interval;
+        let mut views = self.metadata.changes();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            if decision::is_round_due(&before, &view) {
+                return;
+            }
+
+            before = view;
+            if !matches!(tokio::time::timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    }
+
+    async fn round(&self) -> Result<Round, AdminError> {
+        let survey = self.survey(REPORT_TIMEOUT).await?;
+        publish(&survey.status);
+
+        // The reports took time. The brokers or their states may have changed, and that calls for another
+        // round.
+        let newest = self.metadata.view();
+        let is_current = newest.controller == Some(self.me)
+            && newest.brokers == survey.view.brokers
+            && newest.broker_states == survey.view.broker_states
+            && newest.broker_configs == survey.view.broker_configs;
+        if is_current {
+            self.begin_moves(&survey.view, &survey.decision.plan.moves).await?;
+            self.finish_growth(&survey.view).await?;
+            self.tidy_states(&survey).await?;
+        }
+
+        let delay = self.settings(&survey.view).delay;
+        Ok(Round { planning_time: survey.planning_time, interval: interval_after(&survey.status, delay) })
+    }
+
+    async fn begin_moves(&self, view: &View, moves: &[Move]) -> Result<(), RegistryError> {
+        for (name, write) in decision::steps(view, moves) {
+            // A successor's round doesn't know the rest of these moves, and would count on the same disk
+            // space.
+            if self.metadata.view().controller != Some(self.me) {
+                break;
+            }
+
+            match self.admin.write_steps(view, &view.topics[&name], &write).await {
+                Ok(()) => {}
+                // The topic has changed since the view, and the next round plans it again.
+                Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => {
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+
+            let is_begun = |one: &&Move| {
+                one.partition.topic == name && write.steps.contains_key(&one.partition.partition)
+            };
+            for Move { partition, from, to, reason, bytes } in moves.iter().filter(is_begun) {
+                let from: Vec<i32> = from.iter().map(|id| id.raw()).collect();
+                let to: Vec<i32> = to.iter().map(|id| id.raw()).collect();
+                tracing::info!(%partition, ?from, ?to, bytes, reason = reason.name(), "the balancer moves a partition");
+                MOVES_TOTAL.with([("reason", reason.name())]).increment(1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a request to balance once, forgets the states of brokers that are gone for good, and tells all
+    /// brokers which disks are nearly full.
+    async fn tidy_states(&self, survey: &Survey) -> Result<(), RegistryError> {
+        let mut states = survey.view.broker_states.clone();
+        if decision::is_finished(&survey.decision) {
+            states.is_balance_requested = false;
+        }
+        for broker in decision::departed(&survey.view, &survey.decision.cluster) {
+            states.set(broker, BrokerState::Active);
+        }
+
+        // Sizes change all the time, so only a disk that crosses the mark is worth a write.
+        let nearly_full = decision::nearly_full_disks(&survey.decision.cluster);
+        if nearly_full.keys().ne(states.nearly_full_disks.keys()) {
+            states.nearly_full_disks = nearly_full;
+        }
+
+        if states != survey.view.broker_states {
+            self.write_states(&states).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the topics that have reached three replicas the `min.insync.replicas` of a new topic. Any
+    /// earlier, it would stop writes while the new replicas catch up.
+    async fn finish_growth(&self, view: &View) -> Result<(), AdminError> {
+        for topic in view.topics.values().filter(|topic| decision::is_growing(topic)) {
+            let has_grown = topic
+                .partitions
+                .values()
+                .all(|partition| partition.replicas.len() >= REPLICAS && !partition.is_reassigning());
+            if has_grown && !view.deletions.contains(&topic.name) {
+                self.admin.finish_growth(&topic.name).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Round {
+    planning_time: Duration,
+    /// The longest time until the next round.
+    interval: Duration,
+}
+
+fn interval_after(status: &Status, delay: Duration) -> Duration {
+    let passes_soon = |cause: Cause| matches!(cause, Cause::NoLeader | Cause::NoReport);
+    let is_busy = status.moving_count + status.due_count > 0
+        || status.obstacles.iter().any(|obstacle| passes_soon(obstacle.cause));
+    if is_busy {
+        return BUSY_INTERVAL;
+    }
+
+    let ends_of_waits = status.waits.iter().filter_map(|wait| match wait {
+        Wait::Delay { left_ms } | Wait::Timeout { left_ms, .. } => Some(Duration::from_millis(*left_ms)),
+        Wait::Upgrade { .. } | Wait::TierStore { .. } => None,
+    });
+    ends_of_waits.fold(delay.clamp(BUSY_INTERVAL, IDLE_INTERVAL), Duration::min)
+}
+
+fn publish(status: &Status) {
+    MOVES_IN_FLIGHT.set(status.moving_count as f64);
+    MISSING_BYTES.set(status.missing_bytes as f64);
+    STALLED_SECONDS.set(status.stalled_ms as f64 / 1000.0);
+}

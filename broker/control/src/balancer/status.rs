@@ -1,0 +1,68 @@
+//! Describes a round's decision for `loggos balance`, `doctor` and the console. Pure.
+
+use std::collections::BTreeMap;
+
+use loggos_planner::messages::{BrokerStatus, LISTED_MOVES_MAX, Status, WholePlan};
+use loggos_planner::{BrokerState, Cluster, Scope};
+use loggos_protocol::ids::BrokerId;
+
+use super::decision::{Decision, Inputs, milliseconds};
+use super::progress::{self, Tracker};
+
+/// The status without a whole plan. The tracker takes in its reassignments.
+pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) -> Status {
+    let Decision { cluster, plan, waits } = decision;
+
+    let mut moving = progress::moving(cluster, inputs.reports);
+    tracker.observe(&mut moving, &plan.obstacles, inputs.now);
+    let moving_count = moving.len();
+    let missing_bytes = moving.iter().map(progress::missing_bytes).fold(0, u64::saturating_add);
+    moving.truncate(LISTED_MOVES_MAX);
+
+    let partitions = cluster.topics.iter().flat_map(|topic| &topic.partitions);
+    Status {
+        mode: inputs.settings.mode,
+        is_requested: inputs.view.broker_states.is_balance_requested,
+        brokers: brokers(cluster),
+        moving,
+        moving_count,
+        missing_bytes,
+        due_count: plan.moves.len(),
+        pinned_count: partitions.filter(|partition| partition.is_pinned).count(),
+        waits: waits.clone(),
+        obstacles: plan.obstacles.clone(),
+        stalled_ms: milliseconds(tracker.stalled_for(inputs.now)),
+        ..Status::default()
+    }
+}
+
+fn brokers(cluster: &Cluster) -> BTreeMap<BrokerId, BrokerStatus> {
+    let loads = loggos_planner::loads(cluster);
+    let mut brokers = BTreeMap::new();
+    for (id, broker) in &cluster.brokers {
+        let load = loads.get(id).copied().unwrap_or_default();
+        brokers.insert(*id, BrokerStatus { broker: broker.clone(), load, ..BrokerStatus::default() });
+    }
+
+    let may_lead =
+        |id: &BrokerId| cluster.brokers.get(id).is_some_and(|other| other.state != BrokerState::Maintenance);
+    for partition in cluster.topics.iter().flat_map(|topic| &topic.partitions) {
+        let Some(leader) = partition.leader else { continue };
+        let Some(status) = brokers.get_mut(&leader) else { continue };
+
+        status.leads += 1;
+        if partition.isr.iter().any(|other| *other != leader && may_lead(other)) {
+            status.transferable_leads += 1;
+        }
+    }
+    brokers
+}
+
+pub fn whole_plan(cluster: &Cluster) -> WholePlan {
+    let (mut plan, load_after) = loggos_planner::whole_plan(cluster, Scope::Balance);
+    let move_count = plan.moves.len();
+    let bytes = plan.moves.iter().map(|planned| planned.bytes).fold(0, u64::saturating_add);
+
+    plan.moves.truncate(LISTED_MOVES_MAX);
+    WholePlan { moves: plan.moves, move_count, bytes, obstacles: plan.obstacles, load_after }
+}

@@ -1,0 +1,125 @@
+//! What operators have declared to the balancer: the brokers' states, and a request to balance once. All of
+//! it is one node, so that two retirements can't each count on the other broker. The controller adds the
+//! disks that are nearly full, because any broker may create a topic.
+
+use std::collections::BTreeMap;
+
+use loggos_boxed::boxed;
+use loggos_planner::{BrokerState, Disk};
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Op, Registry, RegistryError};
+use serde::{Deserialize, Serialize};
+
+pub(super) const NODE: &str = "/brokers/states";
+/// Each conflict is another broker's write, and many brokers may start at once.
+const WRITE_ATTEMPTS: usize = 100;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BrokerStates {
+    /// The brokers that are not active.
+    states: BTreeMap<BrokerId, BrokerState>,
+    /// Whether `loggos balance --execute` is running.
+    pub is_balance_requested: bool,
+    /// The disks that new partitions avoid, as they were when that set last changed.
+    pub nearly_full_disks: BTreeMap<BrokerId, Disk>,
+    /// The version of the node that this was read from; `None` before there is one.
+    #[serde(skip)]
+    version: Option<i32>,
+}
+
+impl Record for BrokerStates {
+    const WHAT: &'static str = "the brokers' states";
+}
+
+impl BrokerStates {
+    pub fn of(&self, broker: BrokerId) -> BrokerState {
+        self.states.get(&broker).copied().unwrap_or_default()
+    }
+
+    /// The brokers that are not active.
+    pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        self.states.keys().copied()
+    }
+
+    pub fn set(&mut self, broker: BrokerId, state: BrokerState) {
+        if state == BrokerState::Active {
+            self.states.remove(&broker);
+        } else {
+            self.states.insert(broker, state);
+        }
+    }
+
+    /// Whether an operator has changed a state, or has requested a run of the balancer, since `earlier`.
+    pub fn has_requests_since(&self, earlier: &Self) -> bool {
+        let is_newly_requested = self.is_balance_requested && !earlier.is_balance_requested;
+        self.states != earlier.states || is_newly_requested
+    }
+
+    /// Whether this was read after a write that replaced `earlier`.
+    pub fn is_newer_than(&self, earlier: &Self) -> bool {
+        self.version > earlier.version
+    }
+
+    #[boxed]
+    pub async fn read(registry: &Registry) -> Result<Self, RegistryError> {
+        let Some(node) = registry.session().get(NODE).await? else { return Ok(Self::default()) };
+
+        // A corrupt node must not stop the metadata of the cluster. The next write replaces it.
+        let states = Self::from_bytes(&node.data).unwrap_or_else(|error| {
+            tracing::error!(%error, "the brokers' states in the registry are corrupt and ignored");
+            Self::default()
+        });
+        Ok(Self { version: Some(node.version), ..states })
+    }
+
+    /// Replaces the node that this was read from.
+    ///
+    /// # Errors
+    ///
+    /// `Conflict` if the node has changed since.
+    #[boxed]
+    pub async fn write(&self, registry: &Registry) -> Result<(), RegistryError> {
+        let op = match self.version {
+            Some(_) => Op::Set { path: NODE.to_owned(), data: self.to_bytes(), version: self.version },
+            None => Op::create(NODE.to_owned(), self.to_bytes()),
+        };
+
+        match registry.session().multi(&[op]).await {
+            Ok(_) => Ok(()),
+            Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => {
+                Err(RegistryError::Conflict)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Ends the state that a broker's start outdates. A drain lasts until a restart. A retirement belongs to
+    /// one data directory, so a new machine that inherits the broker id takes replicas again.
+    #[boxed]
+    pub async fn note_start(
+        registry: &Registry,
+        broker: BrokerId,
+        has_new_directory: bool,
+    ) -> Result<(), RegistryError> {
+        for _ in 0..WRITE_ATTEMPTS {
+            let mut states = Self::read(registry).await?;
+            let is_outdated = match states.of(broker) {
+                BrokerState::Drained => true,
+                BrokerState::Retiring => has_new_directory,
+                BrokerState::Active | BrokerState::Maintenance => false,
+            };
+            if !is_outdated {
+                return Ok(());
+            }
+
+            states.set(broker, BrokerState::Active);
+            match states.write(registry).await {
+                Err(RegistryError::Conflict) => {}
+                written => return written,
+            }
+        }
+        Err(RegistryError::Conflict)
+    }
+}

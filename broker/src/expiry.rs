@@ -1,0 +1,28 @@
+//! The timers that expire records by retention, and idle producers.
+
+use std::sync::Arc;
+
+use loggos_registry::Registry;
+
+use crate::partition::Table;
+use crate::{share_delivery, tasks};
+
+pub(crate) async fn expire_records(table: Arc<Table>, registry: Registry) {
+    loop {
+        tokio::time::sleep(table.configs().log_retention_check_interval).await;
+        let partitions = table.all();
+        share_delivery::holds::refresh(&registry, &table, &partitions).await;
+        let table = Arc::clone(&table);
+        let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
+    }
+}
+
+pub(crate) async fn expire_producers(table: Arc<Table>) {
+    loop {
+        let configs = table.configs();
+        let interval = configs.producer_id_expiration_check_interval;
+        tokio::time::sleep(interval.min(configs.log_retention_check_interval)).await;
+        let table = Arc::clone(&table);
+        let _ = tasks::spawn_blocking(move || table.expire_producers()).await;
+    }
+}

@@ -1,0 +1,70 @@
+//! Which broker id belongs to which combined server, so that a replacement under the same name inherits it.
+//!
+//! The registry keeps this, because the ensemble forgets a server that a spare has replaced or a recovery has
+//! dropped. An inherited id is safe like one from `--broker-id`: a live holder keeps it, and an empty
+//! directory leaves the ISRs before it registers.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path::BROKER_SERVERS;
+use loggos_registry::{Registry, RegistryError};
+
+use crate::options::LocalCoordinator;
+
+pub struct ServerNames(BTreeMap<BrokerId, String>);
+
+impl ServerNames {
+    pub async fn read(registry: &Registry) -> Result<Self, RegistryError> {
+        let children = registry.session().children(BROKER_SERVERS).await?;
+        let ids: Vec<BrokerId> =
+            children.iter().filter_map(|id| id.parse().ok()).map(BrokerId::new).collect();
+        if ids.is_empty() {
+            return Ok(Self(BTreeMap::new()));
+        }
+
+        let paths: Vec<String> = ids.iter().copied().map(path).collect();
+        let nodes = ids.into_iter().zip(registry.session().get_many(&paths).await?);
+        Ok(Self(
+            nodes
+                .filter_map(|(id, node)| Some((id, String::from_utf8_lossy(&node?.data).into_owned())))
+                .collect(),
+        ))
+    }
+
+    /// The id of the broker that last ran under the name of `server`.
+    pub fn inherited_by(&self, server: &LocalCoordinator) -> Option<BrokerId> {
+        let id_of = |name: &String| self.0.iter().find(|(_, known)| *known == name).map(|(id, _)| *id);
+        id_of(&server.name).or_else(|| id_of(&server.joined_as))
+    }
+
+    /// Records that the registered broker `id` runs in `server`, or in none, and that no other broker does.
+    pub async fn record(
+        &self,
+        registry: &Registry,
+        id: BrokerId,
+        server: Option<&LocalCoordinator>,
+    ) -> Result<(), RegistryError> {
+        let session = registry.session();
+        let name = server.map(|server| &server.name);
+        if self.0.get(&id) == name {
+            return Ok(());
+        }
+        let Some(name) = name else { return session.delete(&path(id)).await };
+
+        for (other, known) in &self.0 {
+            if known == name {
+                session.delete(&path(*other)).await?;
+            }
+        }
+        if self.0.contains_key(&id) {
+            return session.set(&path(id), name.as_bytes(), None).await.map(drop);
+        }
+        session.create_if_absent(BROKER_SERVERS, b"").await?;
+        session.create_if_absent(&path(id), name.as_bytes()).await
+    }
+}
+
+fn path(id: BrokerId) -> String {
+    format!("{BROKER_SERVERS}/{id}")
+}

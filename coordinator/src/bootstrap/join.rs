@@ -1,0 +1,238 @@
+//! Joins a running ensemble: as a new server, or as a member whose directory has become unusable.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_storage::disk::{Disk, FsDisk};
+
+use super::own_name::{Found, NameFinder};
+use super::{Joiner, Listening, POLL_INTERVAL, adopted, on_disk};
+use crate::config::CoordinatorOptions;
+use crate::error::{CoordinatorError, Unusable, UnusableCause};
+use crate::ledger::{Identity, IdentityFile, aside, store_last_membership};
+use crate::paxos::ballot::{EnsembleId, ServerId};
+use crate::paxos::membership::{Change, Config, Member, Standing};
+use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
+use crate::peer::listener::Shared;
+use crate::peer::send_request;
+
+/// Gets a new id for the member that was `former`, and then sets its files aside.
+///
+/// That loses nothing: a majority has chosen the admission while the former id was silent, so it holds all
+/// that was ever chosen. Without such a majority the files stay, for `loggos coordinator recover`.
+pub(crate) async fn rejoin(
+    shared: &Shared,
+    options: &CoordinatorOptions,
+    listening: &Listening,
+    info: &ServerInfo,
+    former: &Identity,
+    unusable: Unusable,
+) -> Result<IdentityFile, CoordinatorError> {
+    tracing::warn!("{unusable}; it joins anew as soon as a leader with a majority responds");
+    let dir = options.data_dir.as_path();
+    let trust = &shared.exchange.trust;
+    let mut joiner = Joiner { trust, shared, dir, listening, info, seed: None, warned_at: None };
+    let identity = joiner.join_anew(options, former, &unusable).await?;
+
+    let path = dir.to_owned();
+    on_disk(dir, move || {
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        // After a crash from here on, this file keeps the emptied directory from founding an ensemble.
+        store_last_membership(&disk, &path, identity.of_engine(), &identity.entry)?;
+        let moved_to = aside::set_aside(&disk, &path)?;
+
+        let mut file = IdentityFile::open(&disk, &path, identity.token)?;
+        file.store(Identity { incarnation: file.get().incarnation, ..identity })?;
+        tracing::warn!(
+            server = %file.get().server,
+            path = %moved_to.display(),
+            "the coordinator has set its files aside and joined anew; a broker's records are untouched"
+        );
+        Ok(file)
+    })
+    .await
+}
+
+impl Joiner<'_> {
+    /// Retries until the ensemble of `target` has admitted this server.
+    pub(super) async fn join(&mut self, target: &str, token: u64) -> Result<Identity, CoordinatorError> {
+        tracing::info!(target, "requesting to join an ensemble");
+        loop {
+            match send_request(self.trust, target, None, &PeerRequest::Info).await {
+                Ok((PeerResponse::ServerInfo(info), _)) if info.boot == self.info.boot => {
+                    self.warn("--join names this server itself; name one that runs");
+                }
+                Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble == EnsembleId::NONE => {
+                    self.warn("the server named by --join belongs to no ensemble yet");
+                }
+                Ok((PeerResponse::ServerInfo(info), _)) => {
+                    if let Some(identity) = adopted(&info, token) {
+                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "joined the ensemble");
+                        return Ok(identity);
+                    }
+                    if let Some(name) = self.name_in(&info, target, None).await? {
+                        self.request_join(target, self.listening.member(name, token)).await;
+                    }
+                }
+                Ok((PeerResponse::Rejected(why), _)) => self.warn(&why),
+                Ok((_, _)) => self.warn("the server named by --join gave an unexpected response"),
+                Err(error) => self.warn(&format!("the server named by --join is unreachable: {error}")),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Retries until the ensemble of `former`, or one that was recovered from it, has admitted this server.
+    async fn join_anew(
+        &mut self,
+        options: &CoordinatorOptions,
+        former: &Identity,
+        unusable: &Unusable,
+    ) -> Result<Identity, CoordinatorError> {
+        let stored = former.entry.members.iter().map(|member| &member.peer);
+        let all = stored.chain(&unusable.contacts).chain(&options.servers).chain(&options.join);
+        let mut named: BTreeSet<String> = all.cloned().collect();
+
+        let is_superseded = matches!(unusable.cause, UnusableCause::Superseded);
+        let is_same = |info: &ServerInfo| {
+            info.ensemble == former.ensemble && info.config.next_id > former.server && !is_superseded
+        };
+        let token = rand::random_range(1..=u64::MAX);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let callers = BTreeSet::from_iter(self.shared.calls.addresses());
+            let contacts: Vec<String> = named.union(&callers).cloned().collect();
+            let infos = self.poll_all(&contacts).await;
+            let responses =
+                || contacts.iter().zip(&infos).filter_map(|(at, info)| Some((at, info.as_ref()?)));
+            let serving = responses()
+                .filter(|(_, info)| !info.leader.is_none())
+                .filter(|(_, info)| is_same(info) || info.ensemble.succeeds(former.ensemble))
+                .max_by_key(|(at, info)| {
+                    (!is_same(info), info.config.next_id, named.contains(*at), info.leader == info.server)
+                });
+            let Some((at, info)) = serving else {
+                self.warn(&format!("{unusable}, and none of {} has a leader", contacts.join(",")));
+                continue;
+            };
+            if let Some(identity) = adopted(info, token) {
+                return Ok(Identity { token, ..identity });
+            }
+            let recorded = info.config.member(former.server).map(|member| &member.peer);
+            if let Some(moved_to) = recorded.filter(|name| !contacts.contains(name)) {
+                named.insert(moved_to.clone());
+                continue;
+            }
+            if let Some((name, _)) =
+                responses().find(|(_, info)| is_same(info) && info.server == former.server)
+            {
+                return Err(CoordinatorError::RunsElsewhere {
+                    server: former.server.raw(),
+                    name: name.clone(),
+                });
+            }
+
+            // Under its former name it inherits its own vote, even if it has moved as well.
+            let own = responses()
+                .find(|(name, info)| info.boot == self.info.boot && named.contains(*name))
+                .map(|(name, _)| name);
+            let preferred = if is_same(info) { recorded.or(own) } else { own };
+            if let Some(name) = self.name_in(info, at, preferred).await? {
+                let mut member = self.listening.member(name, token);
+                if is_same(info) {
+                    member.standing = standing(&info.config, former.server, &member.peer);
+                }
+                self.request_join(at, member).await;
+            }
+        }
+    }
+
+    /// The name under which to join the ensemble whose server at `target` has sent `ensemble`; `None` if it
+    /// is too early to tell.
+    pub(super) async fn name_in(
+        &mut self,
+        ensemble: &ServerInfo,
+        target: &str,
+        preferred: Option<&String>,
+    ) -> Result<Option<String>, CoordinatorError> {
+        let finder = NameFinder { trust: self.trust, listening: self.listening, boot: self.info.boot };
+        let members = ensemble.config.members.as_slice();
+        if ensemble.leader.is_none() {
+            // A server that is still starting may not know the predecessor yet.
+            self.warn(&format!("{target} knows no leader"));
+            return Ok(None);
+        }
+        if let [only] = members
+            && !matches!(finder.probe(&only.peer).await, Found::Another(_))
+        {
+            let name = &only.peer;
+            self.warn(&format!(
+                "{target} calls itself {name}, which is unreachable: restart it with --peer-advertise"
+            ));
+            return Ok(None);
+        }
+        if let Some(host) = finder.unresolved_member(target, members).await {
+            self.warn(&format!(
+                "this machine can't resolve the member {host}; all servers must resolve each other"
+            ));
+            return Ok(None);
+        }
+        if let Some(given) = &self.listening.given_name {
+            finder.check_given_name(given).await?;
+        }
+
+        // A member's name that leads here is a predecessor's, however the operator has spelled this server's.
+        let mut names: Vec<String> = members.iter().map(|member| member.peer.clone()).collect();
+        names.sort_by_key(|name| Some(name) != self.listening.given_name.as_ref().or(preferred));
+        if let Some(inherited) = finder.first_own(names).await {
+            return Ok(Some(inherited));
+        }
+        if let Some(name) = preferred
+            && !matches!(finder.probe(name).await, Found::Another(_))
+        {
+            return Ok(Some(name.clone()));
+        }
+        if let Some(given) = &self.listening.given_name {
+            if finder.is_mistaken(given, target, members).await {
+                self.warn(&format!("--peer-advertise {given} doesn't lead {target} to this server"));
+                return Ok(None);
+            }
+            return Ok(Some(given.clone()));
+        }
+        if let Some(name) = finder.silent_namesake(members).await {
+            self.warn(&format!(
+                "it has the host name of the silent member {name}, and waits until that name leads here; \
+                 --peer-advertise gives it another"
+            ));
+            return Ok(None);
+        }
+        Ok(finder.as_seen_by(target, &ensemble.config).await)
+    }
+
+    /// Sends one join request, and follows redirects to the leader.
+    pub(super) async fn request_join(&mut self, target: &str, member: Member) {
+        let request = PeerRequest::Change(Change::Join { member });
+        let mut at = target.to_owned();
+        // The server that a redirect names may have lost the leadership since.
+        for _ in 0..3 {
+            match send_request(self.trust, &at, None, &request).await {
+                Ok((PeerResponse::Redirect(leader), _)) if !leader.is_empty() => at = leader,
+                Ok((PeerResponse::Rejected(why), _)) => {
+                    return self.warn(&format!("the join was rejected: {why}"));
+                }
+                Ok((_, _)) => return,
+                Err(error) => return self.warn(&format!("{at} is unreachable: {error}")),
+            }
+        }
+    }
+}
+
+/// The standing of the server that was `former`, and now joins `config` as `name`.
+fn standing(config: &Config, former: ServerId, name: &str) -> Standing {
+    let namesake = config.members.iter().find(|member| member.peer == name);
+    let is_dismissed = match namesake.or_else(|| config.member(former)) {
+        Some(predecessor) => predecessor.standing == Standing::Dismissed && !predecessor.role.votes(),
+        None => !config.has_replaced(former),
+    };
+    if is_dismissed { Standing::Dismissed } else { Standing::Ordinary }
+}

@@ -1,0 +1,473 @@
+//! Forming or joining an ensemble.
+//!
+//! | file | job |
+//! |---|---|
+//! | `join` | joins a running ensemble: a new server, or an unusable member |
+//! | `own_name` | finds the name by which the others reach this server |
+//!
+//! A server id belongs to one data directory for good. Each empty directory draws a token, and ids are
+//! assigned to tokens, so a server that has lost its disk joins under a new id. With a list of servers, the
+//! first one forms the ensemble once all others have responded that they are empty and have the same list. A
+//! server that learns of an existing ensemble never forms another. If a server has an imported tree, all
+//! must have that `seed` first.
+
+mod join;
+pub(crate) mod own_name;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::address::{self, host_and_port};
+use loggos_storage::disk::FsDisk;
+use loggos_trust::{Mode, Trust};
+
+use crate::config::CoordinatorOptions;
+use crate::error::{CoordinatorError, LedgerError};
+use crate::ledger::{Identity, IdentityFile, remove_seed, seed_path, write_seed};
+use crate::paxos::ballot::{EnsembleId, ServerId};
+use crate::paxos::membership::{Config, Member, Role, Standing};
+use crate::peer::handshake::{PeerRequest, PeerResponse, SeedId, ServerInfo};
+use crate::peer::listener::{ListenerState, NEEDS_SECRET, Shared};
+use crate::peer::send_request;
+use crate::seed::Seed;
+pub(crate) use join::rejoin;
+
+/// The interval at which the other servers are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between warnings while the ensemble can't be formed or joined.
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+/// A new ensemble whose servers all run has its secret within this time.
+const SECRET_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// This server's listen addresses and zone.
+#[derive(Clone, Debug)]
+pub(crate) struct Listening {
+    pub peer: SocketAddr,
+    /// The name that the operator has given it.
+    pub given_name: Option<String>,
+    pub bulk: SocketAddr,
+    /// `None` on a witness.
+    pub client: Option<SocketAddr>,
+    pub zone: String,
+}
+
+impl Listening {
+    /// This server as a member; `peer` is where the others reach it.
+    pub fn member(&self, peer: String, token: u64) -> Member {
+        let host = address::host(&peer);
+        let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
+        let role = if self.is_witness() { Role::Witness } else { Role::Voter };
+        let (id, bulk_port, zone) = (ServerId::NONE, self.bulk.port(), self.zone.clone());
+        Member { id, role, peer, bulk_port, client, zone, token, standing: Standing::Ordinary }
+    }
+
+    fn is_witness(&self) -> bool {
+        self.client.is_none()
+    }
+
+    /// The name of a server that has no peer to ask.
+    fn lone_name(&self) -> String {
+        self.given_name.clone().unwrap_or_else(|| advertised(&own_name::host_name(), self.peer))
+    }
+
+    /// This server's description for its peers, before it serves. The peer completes a client address that
+    /// has no host.
+    pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
+        ServerInfo {
+            boot: rand::random(),
+            token: identity.token,
+            // A member that is still reading its ledger must not look like the founder of a second ensemble.
+            ensemble: identity.ensemble,
+            servers: options.servers.clone(),
+            bulk_port: self.bulk.port(),
+            client: self.client.map(|client| advertised("", client)).unwrap_or_default(),
+            witness: self.is_witness(),
+            zone: self.zone.clone(),
+            ..ServerInfo::default()
+        }
+    }
+}
+
+/// A listener's address for peers that know its machine as `host`.
+fn advertised(host: &str, listen: SocketAddr) -> String {
+    if listen.ip().is_unspecified() { format!("{host}:{}", listen.port()) } else { listen.to_string() }
+}
+
+/// Forms or joins an ensemble, and stores the new identity.
+pub(crate) async fn ensure_member(
+    shared: &Shared,
+    options: &CoordinatorOptions,
+    listening: &Listening,
+    info: &ServerInfo,
+    mut file: IdentityFile,
+    seed: Option<Seed>,
+) -> Result<IdentityFile, CoordinatorError> {
+    if listening.is_witness() && options.join.is_none() && options.servers.is_empty() {
+        return Err(CoordinatorError::Option {
+            option: "--witness",
+            why: "a witness holds nothing for itself: give --servers, the list that it stands in, or --join"
+                .to_owned(),
+        });
+    }
+    if seed.is_some() && options.join.is_some() {
+        return Err(CoordinatorError::ImportedTree { path: seed_path(&options.data_dir) });
+    }
+    let (trust, dir) = (&shared.exchange.trust, options.data_dir.as_path());
+    let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None };
+    joiner.wait_for_secret().await;
+    let token = file.get().token;
+    let identity = if let Some(target) = &options.join {
+        joiner.join(target, token).await?
+    } else if options.servers.is_empty() {
+        let config = Config::founding(vec![Member {
+            id: ServerId::FIRST,
+            ..listening.member(listening.lone_name(), token)
+        }]);
+        founder(file.get(), ServerId::FIRST, config)
+    } else {
+        joiner.form(&options.servers, file.get()).await?
+    };
+    let incarnation = file.get().incarnation;
+    let (seed, path) = (joiner.seed, dir.to_owned());
+    let store = move || {
+        // After a crash before the identity is stored, the next start installs the seed again.
+        seed.iter().try_for_each(|seed| seed.install(&path, &identity.founding))?;
+        file.store(Identity { incarnation, token, ..identity })?;
+        seed.iter().try_for_each(|_| remove_seed(&FsDisk, &path))?;
+        Ok(file)
+    };
+    on_disk(dir, store).await
+}
+
+fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
+    let ensemble = EnsembleId::new(rand::random::<u128>() | 1);
+    Identity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
+}
+
+/// Runs `work` on a blocking thread.
+pub(crate) async fn on_disk<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, LedgerError> + Send + 'static,
+) -> Result<T, CoordinatorError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => Ok(result?),
+        Err(error) => Err(LedgerError::Corrupt { path: path.to_owned(), why: error.to_string() }.into()),
+    }
+}
+
+/// A server that belongs to no ensemble yet.
+struct Joiner<'a> {
+    trust: &'a Trust,
+    shared: &'a Shared,
+    dir: &'a Path,
+    listening: &'a Listening,
+    info: &'a ServerInfo,
+    seed: Option<Seed>,
+    warned_at: Option<Instant>,
+}
+
+impl Joiner<'_> {
+    /// In mode `required` a server trusts no peer before it has the secret.
+    async fn wait_for_secret(&mut self) {
+        let since = Instant::now();
+        while self.trust.mode() == Mode::Required && self.trust.credentials().is_none() {
+            if since.elapsed() > SECRET_TIMEOUT {
+                self.warn(&format!(
+                    "a new ensemble makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Polls the listed servers until an ensemble with this server is formed or found.
+    async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
+        tracing::info!(?servers, "waiting for the servers of a new ensemble");
+        loop {
+            let infos = self.poll_all(servers).await;
+            let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
+            if own.is_none() && infos.iter().all(Option::is_some) {
+                return Err(CoordinatorError::NotListed { servers: servers.to_vec() });
+            }
+            if let Some((at, formed)) = formed(servers, &infos) {
+                if let Some(identity) = adopted(formed, now.token) {
+                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the ensemble");
+                    return Ok(identity);
+                }
+                if self.seed.is_some() {
+                    // A member that is still starting doesn't know the tokens yet.
+                    if !formed.config.members.is_empty() {
+                        return Err(CoordinatorError::ImportedTree { path: seed_path(self.dir) });
+                    }
+                } else if let Some(own) = own {
+                    self.warn(
+                        "the ensemble exists and this data directory is empty, so it joins as a new server",
+                    );
+                    if let Some(name) = self.name_in(formed, at, Some(&servers[own])).await? {
+                        self.request_join(at, self.listening.member(name, now.token)).await;
+                    }
+                } else {
+                    self.warn("the ensemble exists, but no name in --servers leads to this server");
+                }
+            } else if let Some((from, id)) = self.missing_seed(servers, &infos) {
+                self.copy_seed(from, id).await?;
+            } else if own == Some(0) {
+                match founding(servers, &infos) {
+                    Ok(members) => {
+                        let config = Config::founding(members);
+                        let identity = founder(now, ServerId::FIRST, config);
+                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms an ensemble");
+                        return Ok(identity);
+                    }
+                    Err(error) => self.warn(&error.to_string()),
+                }
+            } else {
+                self.warn("waiting for the first server of the list to form the ensemble");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The seed that this server must copy, and a server that has it. While one is silent nothing is copied,
+    /// because it may have formed the ensemble with the present seeds.
+    fn missing_seed<'s>(
+        &self,
+        servers: &'s [String],
+        infos: &[Option<ServerInfo>],
+    ) -> Option<(&'s str, SeedId)> {
+        let all_agree = infos.iter().all(|info| info.as_ref().is_some_and(|info| info.servers == servers));
+        let is_newer = |id: &SeedId| self.seed.as_ref().is_none_or(|own| own.id.zxid < id.zxid);
+        newest_seed(servers, infos)
+            .filter(|(_, id)| all_agree && !self.listening.is_witness() && is_newer(id))
+    }
+
+    async fn copy_seed(&mut self, from: &str, id: SeedId) -> Result<(), CoordinatorError> {
+        let seed = match Seed::fetch(self.trust, from, id).await {
+            Ok(seed) => seed,
+            Err(error) => {
+                self.warn(&format!("can't copy the imported tree of {from}: {error}"));
+                return Ok(());
+            }
+        };
+        let (dir, state) = (self.dir.to_owned(), seed.state.clone());
+        on_disk(self.dir, move || write_seed(&FsDisk, &dir, &state)).await?;
+        *self.shared.state.write() = ListenerState::joining(self.info, Some(seed.clone().into_parts()));
+        match self.seed.replace(seed) {
+            Some(_) => tracing::warn!(
+                from,
+                "another server's imported tree has a higher zxid, and replaces this one's"
+            ),
+            None => tracing::info!(from, "copied the imported tree"),
+        }
+        Ok(())
+    }
+
+    fn warn(&mut self, why: &str) {
+        if self.warned_at.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!("this server is not in an ensemble yet and keeps trying: {why}");
+        }
+    }
+
+    async fn poll_all(&mut self, servers: &[String]) -> Vec<Option<ServerInfo>> {
+        let tasks: Vec<_> = servers
+            .iter()
+            .map(|server| {
+                let (trust, server) = (self.trust.clone(), server.clone());
+                tokio::spawn(async move { send_request(&trust, &server, None, &PeerRequest::Info).await })
+            })
+            .collect();
+        let mut infos = Vec::new();
+        for task in tasks {
+            infos.push(match task.await {
+                Ok(Ok((PeerResponse::ServerInfo(info), _))) => Some(*info),
+                Ok(Ok((PeerResponse::Rejected(why), _))) => {
+                    self.warn(&why);
+                    None
+                }
+                _ => None,
+            });
+        }
+        infos
+    }
+}
+
+/// A server that belongs to an ensemble, with its address. One that knows a leader is preferred: another may
+/// be left over from before a recovery.
+fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<(&'a str, &'a ServerInfo)> {
+    let responses =
+        servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?)));
+    responses
+        .filter(|(_, info)| info.ensemble != EnsembleId::NONE)
+        .min_by_key(|(_, info)| info.leader.is_none())
+}
+
+/// The seed with the highest zxid, and a server that has it.
+fn newest_seed<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> Option<(&'a str, SeedId)> {
+    let seeds =
+        servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?.seed?)));
+    seeds.max_by_key(|(_, id)| id.zxid)
+}
+
+/// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to its token.
+fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
+    let member = info.config.members.iter().find(|member| member.token == token)?;
+    Some(Identity {
+        ensemble: info.ensemble,
+        server: member.id,
+        founding: info.founding.clone(),
+        entry: info.config.clone(),
+        ..Identity::default()
+    })
+}
+
+/// Why the listed servers can't form an ensemble yet.
+#[derive(Debug, thiserror::Error)]
+enum FoundingError {
+    #[error("waiting for {server}")]
+    Unavailable { server: String },
+    #[error("{server} was started with another list: {}", list.join(","))]
+    OtherList { server: String, list: Vec<String> },
+    #[error("{server} reports a role that contradicts its client address")]
+    AmbiguousRole { server: String },
+    #[error("waiting for {server} to copy the imported tree of {from}")]
+    SeedMissing { server: String, from: String },
+    #[error(
+        "{server} and {other} have different imported trees; delete coordinator/imported-tree in all data directories \
+         but one, and restart those servers"
+    )]
+    OtherSeed { server: String, other: String },
+    #[error("{witnesses} of {servers} servers are witnesses: most must be full servers")]
+    TooManyWitnesses { witnesses: usize, servers: usize },
+}
+
+fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, FoundingError> {
+    let mut members = Vec::new();
+    for (at, (server, info)) in servers.iter().zip(infos).enumerate() {
+        let Some(info) = info else { return Err(FoundingError::Unavailable { server: server.clone() }) };
+        if info.servers != servers {
+            return Err(FoundingError::OtherList { server: server.clone(), list: info.servers.clone() });
+        }
+        if info.witness != info.client.is_empty() {
+            return Err(FoundingError::AmbiguousRole { server: server.clone() });
+        }
+        if let Some((from, newest)) = newest_seed(servers, infos)
+            && !info.witness
+            && info.seed != Some(newest)
+        {
+            return Err(match info.seed.is_some_and(|own| own.zxid == newest.zxid) {
+                true => FoundingError::OtherSeed { server: server.clone(), other: from.to_owned() },
+                false => FoundingError::SeedMissing { server: server.clone(), from: from.to_owned() },
+            });
+        }
+        let host = host_and_port(server).map_or("", |(host, _)| host);
+        let client =
+            if info.client.starts_with(':') { format!("{host}{}", info.client) } else { info.client.clone() };
+        members.push(Member {
+            id: ServerId::new(at as u16 + 1),
+            role: if info.witness { Role::Witness } else { Role::Voter },
+            peer: server.clone(),
+            bulk_port: info.bulk_port,
+            client,
+            zone: info.zone.clone(),
+            token: info.token,
+            standing: Standing::Ordinary,
+        });
+    }
+    let witnesses = members.iter().filter(|member| member.role == Role::Witness).count();
+    if witnesses * 2 >= members.len() {
+        return Err(FoundingError::TooManyWitnesses { witnesses, servers: members.len() });
+    }
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn info(servers: &[String], token: u64) -> Option<ServerInfo> {
+        let client = if token == 1 { ":2181" } else { "10.0.0.9:2181" }.to_owned();
+        Some(ServerInfo {
+            boot: token,
+            token,
+            servers: servers.to_vec(),
+            bulk_port: 2889,
+            client,
+            ..ServerInfo::default()
+        })
+    }
+
+    #[test]
+    fn servers_that_agree_form_an_ensemble_and_tokens_get_ids() {
+        let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
+        let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
+        let members = founding(&servers, &infos).expect("all agree");
+        let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
+        assert_eq!(clients, ["a:2181", "10.0.0.9:2181", "10.0.0.9:2181"]);
+        let identity = founder(&Identity::default(), ServerId::FIRST, Config::founding(members));
+        let formed = ServerInfo {
+            ensemble: identity.ensemble,
+            founding: identity.founding.clone(),
+            config: identity.entry.clone(),
+            ..ServerInfo::default()
+        };
+        assert_eq!(adopted(&formed, 3).map(|identity| identity.server), Some(ServerId::new(3)));
+        assert_eq!(adopted(&formed, 4), None, "another directory at the same address is another server");
+        infos[1] = None;
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("b:2888")));
+        infos[1] = info(&servers[..2], 2);
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("another list")));
+    }
+
+    #[test]
+    fn an_ensemble_forms_only_when_all_full_servers_have_the_newest_seed() {
+        let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
+        let form = |seeds: [Option<(i64, u64)>; 3]| {
+            let infos = (1..).zip(seeds).map(|(token, seed)| {
+                let seed = seed.map(|(zxid, digest)| SeedId { zxid, digest });
+                info(&servers, token).map(|info| ServerInfo { seed, ..info })
+            });
+            founding(&servers, &infos.collect::<Vec<_>>())
+        };
+        let (old, new, other) = (Some((1, 7)), Some((2, 8)), Some((2, 9)));
+        assert!(form([new, new, new]).is_ok());
+        assert!(matches!(form([None, None, new]), Err(FoundingError::SeedMissing { .. })));
+        assert!(matches!(form([new, old, new]), Err(FoundingError::SeedMissing { .. })));
+        assert!(matches!(form([new, other, new]), Err(FoundingError::OtherSeed { .. })));
+    }
+
+    #[test]
+    fn a_member_that_is_still_starting_is_no_founder() {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let listening =
+            Listening { peer: any, given_name: None, bulk: any, client: Some(any), zone: String::new() };
+        let info = |ensemble| {
+            Some(
+                listening.info(&CoordinatorOptions::default(), &Identity { ensemble, ..Identity::default() }),
+            )
+        };
+        let servers = ["a:2888", "b:2888"].map(str::to_owned);
+        assert!(formed(&servers, &[info(EnsembleId::NONE), info(EnsembleId::NONE)]).is_none());
+        assert_eq!(
+            formed(&servers, &[info(EnsembleId::NONE), info(EnsembleId::new(1))]).map(|(at, _)| at),
+            Some("b:2888")
+        );
+    }
+
+    #[test]
+    fn a_witness_is_a_founder_without_clients_and_most_are_full_servers() {
+        let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
+        let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
+        let make_witness = |info: &mut Option<ServerInfo>| {
+            let info = info.as_mut().expect("a description");
+            (info.witness, info.client) = (true, String::new());
+        };
+        make_witness(&mut infos[0]);
+        let members = founding(&servers, &infos).expect("two full servers and a witness");
+        assert_eq!((members[0].role, members[0].client.as_str()), (Role::Witness, ""));
+        assert_eq!(members[1].role, Role::Voter);
+        make_witness(&mut infos[1]);
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("full servers")));
+    }
+}

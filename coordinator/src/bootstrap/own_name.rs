@@ -1,0 +1,302 @@
+//! Finds the name by which the other servers reach this one.
+//!
+//! A host name and an IP address can't be compared as text. So a server connects to a name, and takes it for
+//! its own if it finds its own `boot` there.
+
+use std::time::Duration;
+
+use loggos_protocol::address::{self, host_and_port};
+use loggos_trust::Trust;
+use tokio::time::timeout;
+
+use super::{Listening, WARNING_INTERVAL};
+use crate::config::{CoordinatorOptions, ip_of, is_loopback};
+use crate::error::CoordinatorError;
+use crate::ledger::Identity;
+use crate::paxos::membership::{Config, Member};
+use crate::peer::exchange::request_data;
+use crate::peer::handshake::{PeerRequest, PeerResponse, Resolution, ServerInfo};
+use crate::peer::send_request;
+
+/// How long a restart waits for each server that it looks at. DNS often lags, and other machines may be down.
+const RESTART_TIMEOUT: Duration = Duration::from_millis(300);
+/// No limit beyond that of the request itself.
+const NO_TIMEOUT: Duration = Duration::MAX;
+
+/// Who responds at a name.
+pub(super) enum Found {
+    ThisServer,
+    Another(Box<ServerInfo>),
+    Nobody,
+}
+
+/// A server whose peer port is open.
+pub(crate) struct NameFinder<'a> {
+    pub trust: &'a Trust,
+    pub listening: &'a Listening,
+    pub boot: u64,
+}
+
+impl NameFinder<'_> {
+    /// The name that a member of `config` announces at this start.
+    pub async fn of_member(
+        &self,
+        identity: &Identity,
+        config: &Config,
+        options: &CoordinatorOptions,
+    ) -> Result<String, CoordinatorError> {
+        let Some(own) = config.member(identity.server) else { return Ok(self.listening.lone_name()) };
+        let listed = &options.servers;
+        let given = self.listening.given_name.as_ref();
+        if config.was_always_alone() && (listed.is_empty() || given.is_some()) {
+            return Ok(self.listening.lone_name());
+        }
+
+        self.check_for_twin(identity, config).await?;
+        if let Some(given) = given {
+            if *given != own.peer && matches!(self.check_given_name(given).await?, Found::Nobody) {
+                tracing::warn!(name = given, "this server can't reach itself at its --peer-advertise");
+            }
+            return Ok(given.clone());
+        }
+        if listed.contains(&own.peer) {
+            return Ok(self.entry_in(listed, &own.peer).await);
+        }
+
+        loop {
+            if let Some(name) = self.search(own, config, options).await {
+                return Ok(name);
+            }
+            if listed.is_empty() {
+                // A port mapping may work only from outside.
+                tracing::warn!(
+                    name = own.peer,
+                    "this server's name doesn't lead to it: mend that DNS entry, or restart with --peer-advertise"
+                );
+                return Ok(own.peer.clone());
+            }
+
+            tracing::warn!(
+                name = own.peer,
+                "waiting until this server's name, or one in --servers, leads to it"
+            );
+            tokio::time::sleep(WARNING_INTERVAL).await;
+        }
+    }
+
+    /// Refuses a copy of a server that runs, also one that has moved since the copy was made.
+    async fn check_for_twin(&self, identity: &Identity, config: &Config) -> Result<(), CoordinatorError> {
+        let known: Vec<String> = config.members.iter().map(|member| member.peer.clone()).collect();
+        let mut probed = self.probe_all(known.clone(), RESTART_TIMEOUT).await;
+
+        let mut moved_to = Vec::new();
+        for (_, found) in &probed {
+            if let Found::Another(peer) = found
+                && peer.ensemble == identity.ensemble
+                && let Some(own) = peer.config.member(identity.server)
+                && !known.contains(&own.peer)
+            {
+                moved_to.push(own.peer.clone());
+            }
+        }
+        probed.extend(self.probe_all(moved_to, RESTART_TIMEOUT).await);
+
+        for (name, found) in probed {
+            if let Found::Another(twin) = found
+                && (twin.ensemble, twin.server) == (identity.ensemble, identity.server)
+            {
+                return Err(CoordinatorError::RunsElsewhere { server: identity.server.raw(), name });
+            }
+        }
+        Ok(())
+    }
+
+    /// This server's entry in a list that has its `recorded` name. Two machines may have exchanged theirs.
+    async fn entry_in(&self, listed: &[String], recorded: &str) -> String {
+        // While DNS lags, another server's name can lead to an IP address that this machine has taken over.
+        if self.is_named_after_this_machine(recorded) {
+            return recorded.to_owned();
+        }
+
+        let names = [&[recorded.to_owned()], listed].concat();
+        first_own(self.probe_all(names, RESTART_TIMEOUT).await).unwrap_or_else(|| {
+            tracing::warn!(
+                name = recorded,
+                "no name in --servers leads to this server yet; it keeps its own"
+            );
+            recorded.to_owned()
+        })
+    }
+
+    /// The name of a member for which the options have none.
+    async fn search(&self, own: &Member, config: &Config, options: &CoordinatorOptions) -> Option<String> {
+        // Version 0.3.0 let a replacement join by its IP address, beside the voter that has its host name.
+        let voters = config.members.iter().filter(|voter| voter.role.votes() && !own.role.votes());
+        let candidates = voters.map(|voter| &voter.peer).chain(&options.servers).cloned().collect();
+        if let Some(name) = self.first_own(candidates).await {
+            return Some(name);
+        }
+        // It also recorded every joiner by its IP address, which a replacement would not have.
+        if ip_of(&own.peer).is_some()
+            && let Some(target) = options.join.as_ref().filter(|target| ip_of(target).is_none())
+            && let Some(name) = self.as_seen_by(target, config).await.filter(|name| ip_of(name).is_none())
+        {
+            return Some(name);
+        }
+        if matches!(self.probe(&own.peer).await, Found::ThisServer) {
+            return Some(own.peer.clone());
+        }
+        self.after_move(own, config).await
+    }
+
+    /// A new name for a member whose recorded one leads elsewhere.
+    async fn after_move(&self, own: &Member, config: &Config) -> Option<String> {
+        let at_new_port = address::with_port(&own.peer, self.listening.peer.port());
+        if at_new_port != own.peer && matches!(self.probe(&at_new_port).await, Found::ThisServer) {
+            return Some(at_new_port);
+        }
+        if config.members.len() == 1 {
+            return Some(self.listening.lone_name());
+        }
+
+        for other in config.members.iter().filter(|other| other.id != own.id) {
+            let Some(name) = self.as_seen_by(&other.peer, config).await else { continue };
+            // DNS may only lag, so a host name is never given up for an IP address.
+            let loses_host_name = ip_of(&own.peer).is_none() && ip_of(&name).is_some();
+            if !loses_host_name && is_loopback(&name) == is_loopback(&own.peer) {
+                return Some(name);
+            }
+        }
+        None
+    }
+
+    /// This machine's host name, if `peer` is a name too and the members resolve it. Otherwise the IP address
+    /// from which this machine reaches `peer`. `None` if `peer` doesn't respond.
+    pub(super) async fn as_seen_by(&self, peer: &str, config: &Config) -> Option<String> {
+        let listen = self.listening.peer;
+        if !listen.ip().is_unspecified() {
+            return Some(listen.to_string());
+        }
+
+        let (_, local) = send_request(self.trust, peer, None, &PeerRequest::Info).await.ok()?;
+        if ip_of(peer).is_none() && !local.ip().is_loopback() && self.is_known_by_host_name(config).await {
+            return Some(address::join(&host_name(), listen.port()));
+        }
+        Some(address::join(&local.ip().to_string(), listen.port()))
+    }
+
+    /// Whether this machine's host name leads all members that respond here.
+    async fn is_known_by_host_name(&self, config: &Config) -> bool {
+        let mut resolutions = Vec::new();
+        for (peer, found) in self
+            .probe_all(config.members.iter().map(|member| member.peer.clone()).collect(), NO_TIMEOUT)
+            .await
+        {
+            if matches!(found, Found::Another(_)) {
+                resolutions.push(self.resolve_at(&peer, host_name()).await);
+            }
+        }
+        !resolutions.is_empty() && resolutions.iter().all(|found| *found == Some(Resolution::Caller))
+    }
+
+    /// The host name of a member that `peer` resolves and this machine doesn't. The two would never connect,
+    /// which no health check shows while a third server leads.
+    pub(super) async fn unresolved_member<'m>(&self, peer: &str, members: &'m [Member]) -> Option<&'m str> {
+        for member in members {
+            let Some((host, port)) = host_and_port(&member.peer) else { continue };
+            let is_unknown = tokio::net::lookup_host((host, port)).await.is_err();
+            if is_unknown && self.resolve_at(peer, host.to_owned()).await == Some(Resolution::Elsewhere) {
+                return Some(host);
+            }
+        }
+        None
+    }
+
+    /// `None` also from a released version, which doesn't know the request.
+    async fn resolve_at(&self, peer: &str, host: String) -> Option<Resolution> {
+        let data = request_data(self.trust, peer, &PeerRequest::Resolve { host }).await.ok()?;
+        serde_json::from_slice(&data).ok()
+    }
+
+    /// The name of a member that doesn't respond, and has this machine's host name and this server's port.
+    pub(super) async fn silent_namesake<'m>(&self, members: &'m [Member]) -> Option<&'m str> {
+        for Member { peer: name, .. } in members {
+            if self.is_named_after_this_machine(name) && !matches!(self.probe(name).await, Found::Another(_))
+            {
+                return Some(name);
+            }
+        }
+        None
+    }
+
+    fn is_named_after_this_machine(&self, name: &str) -> bool {
+        let first_label = |host: &str| host.split('.').next().map(str::to_ascii_lowercase);
+        let own = (first_label(&host_name()), self.listening.peer.port());
+        ip_of(name).is_none()
+            && host_and_port(name).is_some_and(|(host, port)| (first_label(host), port) == own)
+    }
+
+    /// Whether `peer` shows that a joiner's given name is mistyped, or a stopped member's. The joiner could
+    /// not correct it later, because an open ensemble sends its secret only there.
+    pub(super) async fn is_mistaken(&self, name: &str, peer: &str, members: &[Member]) -> bool {
+        let (host, _) = host_and_port(name).unwrap_or_default();
+        match self.resolve_at(peer, host.to_owned()).await {
+            Some(Resolution::Nowhere) => true,
+            Some(Resolution::Elsewhere) => {
+                self.trust.credentials().is_none() && members.iter().any(|member| member.peer == name)
+            }
+            Some(Resolution::Caller) | None => false,
+        }
+    }
+
+    /// Refuses another server's name, as from a copied config file.
+    pub(super) async fn check_given_name(&self, name: &str) -> Result<Found, CoordinatorError> {
+        match self.probe(name).await {
+            Found::Another(_) => Err(CoordinatorError::NameTaken { name: name.to_owned() }),
+            found => Ok(found),
+        }
+    }
+
+    /// The first of `names` that leads to this server.
+    pub(super) async fn first_own(&self, names: Vec<String>) -> Option<String> {
+        first_own(self.probe_all(names, NO_TIMEOUT).await)
+    }
+
+    /// Probes all names at once, because each dead machine costs a timeout. The results keep their order.
+    async fn probe_all(&self, names: Vec<String>, limit: Duration) -> Vec<(String, Found)> {
+        let mut probes = Vec::new();
+        for name in names.clone() {
+            let trust = self.trust.clone();
+            let boot = self.boot;
+            probes.push(tokio::spawn(async move {
+                timeout(limit, probe(&trust, boot, &name)).await.unwrap_or(Found::Nobody)
+            }));
+        }
+
+        let mut results = Vec::new();
+        for (name, probe) in names.into_iter().zip(probes) {
+            results.push((name, probe.await.unwrap_or(Found::Nobody)));
+        }
+        results
+    }
+
+    pub(super) async fn probe(&self, name: &str) -> Found {
+        probe(self.trust, self.boot, name).await
+    }
+}
+
+fn first_own(probed: Vec<(String, Found)>) -> Option<String> {
+    probed.into_iter().find(|(_, found)| matches!(found, Found::ThisServer)).map(|(name, _)| name)
+}
+
+async fn probe(trust: &Trust, boot: u64, name: &str) -> Found {
+    match send_request(trust, name, None, &PeerRequest::Info).await {
+        Ok((PeerResponse::ServerInfo(info), _)) if info.boot == boot => Found::ThisServer,
+        Ok((PeerResponse::ServerInfo(info), _)) => Found::Another(info),
+        _ => Found::Nobody,
+    }
+}
+
+pub(super) fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}

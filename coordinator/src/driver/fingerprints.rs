@@ -1,0 +1,53 @@
+//! The tree's fingerprint after each slot that is still in the log. Pure.
+//!
+//! A fingerprint covers the zxid, the leader's ballot, and the leader's time in milliseconds. Two histories
+//! differ in those from the slot at which they part. Every snapshot holds them, so a restart loses nothing.
+//! Equal histories that lead to different trees are left to the digests.
+
+use std::collections::VecDeque;
+
+use crate::paxos::ballot::Slot;
+use crate::peer::notice::Position;
+use crate::tree::Tree;
+
+pub(super) struct Fingerprints {
+    first_slot: u64,
+    values: VecDeque<u32>,
+}
+
+impl Fingerprints {
+    /// Begins with the tree of a snapshot.
+    pub fn new(slot: Slot, tree: &Tree) -> Self {
+        Self { first_slot: slot.raw(), values: [fingerprint(tree)].into() }
+    }
+
+    /// Records the tree after the next slot.
+    pub fn push(&mut self, slot: Slot, tree: &Tree) {
+        assert_eq!(slot.raw(), self.newest().slot + 1, "I8: slots are applied without gaps");
+        self.values.push_back(fingerprint(tree));
+    }
+
+    /// A peer below the log's floor gets a snapshot, which replaces whatever history it had.
+    pub fn release_below(&mut self, floor: Slot) {
+        while self.first_slot < floor.raw() && self.values.len() > 1 {
+            self.values.pop_front();
+            self.first_slot += 1;
+        }
+    }
+
+    pub fn newest(&self) -> Position {
+        let last = self.values.len() - 1;
+        Position { slot: self.first_slot + last as u64, fingerprint: self.values[last] }
+    }
+
+    /// Whether this server is known to have had another tree at that position.
+    pub fn contradicts(&self, position: Position) -> bool {
+        let index = position.slot.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
+        index.and_then(|index| self.values.get(index)).is_some_and(|own| *own != position.fingerprint)
+    }
+}
+
+fn fingerprint(tree: &Tree) -> u32 {
+    let fields = [tree.zxid().raw().to_be_bytes(), tree.epoch().to_be_bytes(), tree.time_ms().to_be_bytes()];
+    crc32fast::hash(fields.as_flattened())
+}

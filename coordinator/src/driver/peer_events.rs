@@ -1,0 +1,190 @@
+//! Handles what other servers send, and ends a member that proves unusable (docs/decisions/0071).
+
+use std::time::Instant;
+
+use super::membership::{PeerReply, Removal};
+use super::replica::clocks;
+use super::{Driver, health};
+use crate::error::{LedgerError, Unusable, UnusableCause};
+use crate::ledger::CALLED;
+use crate::paxos::ballot::{Ballot, ServerId};
+use crate::paxos::event::Event;
+use crate::paxos::message::{Envelope, Message};
+use crate::peer::PeerEvent;
+use crate::peer::handshake::ServerInfo;
+use crate::peer::notice::{Conflict, Notice, PeerAddress};
+
+impl Driver {
+    pub(super) fn on_peer_event(&mut self, event: PeerEvent) {
+        match event {
+            PeerEvent::Frame(envelope) => self.on_frame(envelope),
+            PeerEvent::Connected { peer, connection } => self.links.on_connected(peer, connection),
+            PeerEvent::Notice { from, notice } => self.on_notice(from, notice),
+            PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
+            PeerEvent::Superseded => self.fail_as_unusable(UnusableCause::Superseded),
+        }
+    }
+
+    fn on_frame(&mut self, envelope: Envelope) {
+        if !self.roster.admits(envelope.from, envelope.from_incarnation.raw()) {
+            return;
+        }
+
+        if let Message::HeartbeatAck(ack) = &envelope.message {
+            self.roster.on_stored(envelope.from, envelope.from_incarnation.raw(), ack.known_upto);
+        }
+        self.feed(Event::Received(envelope));
+    }
+
+    fn on_notice(&mut self, from: ServerId, notice: Notice) {
+        if self.membership.is_retired() || from == self.replica.identity.server {
+            return;
+        }
+
+        match notice {
+            Notice::Introduction(introduction) => {
+                let was_admitted = self.roster.conflict_with(from).is_none();
+                let address = introduction.address.clone();
+                self.roster.introduce(from, introduction);
+                if self.roster.conflict_with(from) != Some(Conflict::OldCopy) {
+                    self.links.on_address(from, address);
+                }
+                self.compare_histories();
+                if was_admitted && self.roster.conflict_with(from).is_some() {
+                    tracing::warn!(
+                        peer = %from,
+                        "ignoring a server that runs on an old copy of its directory, or has another history"
+                    );
+                }
+            }
+            Notice::Refusal { boot, conflict } => self.on_refusal(from, boot, conflict),
+            Notice::Health { ballot, health } => {
+                let ballot = Ballot::from_raw(ballot);
+                self.feed(health::silences(ballot, &health));
+                self.health.on_report(ballot, health);
+            }
+        }
+    }
+
+    fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: Conflict) {
+        if boot != self.membership.boot() {
+            // The sender has met a copy of this server, and must learn that the original still runs.
+            return self.links.introduce_again(from);
+        }
+        // If the sender is an old copy, this server may be the last one with acknowledged writes.
+        if self.roster.conflict_with(from) == Some(Conflict::OldCopy) {
+            return;
+        }
+
+        let has_other_leader = self.replica.leaderless.is_none() && self.replica.view.leader != from;
+        match conflict {
+            Conflict::OldCopy => self.fail_as_unusable(UnusableCause::OldCopy),
+            // The sender may be a former leader whose clock stood still, and not the majority's.
+            Conflict::Diverged if has_other_leader => {}
+            Conflict::Diverged => self.fail_as_unusable(UnusableCause::Diverged),
+        }
+    }
+
+    pub(super) fn on_peer_reply(&mut self, reply: PeerReply) {
+        match reply {
+            PeerReply::Reconfig(connection, response) => {
+                self.clients.on_reconfig_response(&self.replica, connection, response)
+            }
+            PeerReply::Info { address, info } => self.on_polled(address, &info),
+        }
+        self.route_client_outputs();
+    }
+
+    fn on_polled(&mut self, peer: String, info: &ServerInfo) {
+        let ensemble = self.replica.identity.ensemble;
+        if info.ensemble.succeeds(ensemble) {
+            return self.fail_as_unusable(UnusableCause::Superseded);
+        }
+        if info.ensemble != ensemble {
+            return;
+        }
+
+        match self.membership.retire_if_removed(&self.replica, info) {
+            None => self.links.on_found(info.server, PeerAddress { peer, bulk_port: info.bulk_port }),
+            Some(Removal::JoinsAnew) => self.fail_as_unusable(UnusableCause::Removed),
+            Some(Removal::AwaitsStop) => {
+                self.clients.stop_serving();
+                self.links.close_all();
+            }
+        }
+    }
+
+    /// Refuses the members that are in conflict with this one, and has outdated records changed.
+    pub(super) fn tick_roster(&mut self) {
+        self.fingerprints.release_below(self.replica.engine.status().floor);
+        self.publish_position();
+        self.roster.forget_removed(self.replica.config());
+        self.compare_histories();
+
+        let replica = &self.replica;
+        for (server, (process, conflict)) in self.roster.conflicts() {
+            // A copy must not take the link from its running original.
+            if !self.links.is_connected(server) && replica.config().member(server).is_some() {
+                self.links.on_address(server, process.address.clone());
+            }
+
+            let may_refuse = match conflict {
+                // Of two histories, only a majority can say which one holds.
+                Conflict::Diverged => replica.leads_majority(),
+                Conflict::OldCopy => replica.leaderless.is_none() && replica.view.leader != server,
+            };
+            if may_refuse && replica.config().member(server).is_some() {
+                self.links.notify(server, &Notice::Refusal { boot: process.boot, conflict });
+            }
+        }
+
+        if replica.view.leading && !replica.engine.is_changing() {
+            let responding = replica.engine.members_within(clocks().at, u64::MAX);
+            if let Some(change) = self.roster.due_change(replica.config(), &responding) {
+                let event = self.membership.start_own_change(change);
+                self.feed(event);
+            }
+        }
+    }
+
+    pub(super) fn publish_position(&self) {
+        if !self.storage.is_stateless() {
+            self.links.set_position(Some(self.fingerprints.newest()));
+        }
+    }
+
+    fn compare_histories(&mut self) {
+        if self.storage.is_stateless() {
+            return;
+        }
+
+        let highest = self.replica.engine.highest_possible_slot(clocks().at);
+        self.roster.compare(&self.fingerprints, highest);
+    }
+
+    /// Ends a sole voter whose callers show that its real ensemble runs elsewhere.
+    pub(super) fn check_calls(&mut self) {
+        // Only then has it applied every membership that it has voted for.
+        if !self.replica.view.leading {
+            return;
+        }
+
+        for call in self.calls.take() {
+            let own = self.replica.identity;
+            let is_new = self.replica.config().was_always_alone() && Instant::now() < self.new_until;
+            if is_new && call.hello.ensemble != own.ensemble {
+                tracing::error!(caller = %call.from.ip(), cell = %call.hello.ensemble, "another ensemble calls");
+                self.fail(LedgerError::Called { path: self.replica.options.data_dir.join(CALLED) }.into());
+            } else if let Err(mut unusable) = call.check(own, self.replica.config()) {
+                unusable.contacts.extend(self.links.addresses());
+                self.fail(unusable.into());
+            }
+        }
+    }
+
+    pub(super) fn fail_as_unusable(&mut self, cause: UnusableCause) {
+        self.fail(
+            Unusable { server: self.replica.identity.server, cause, contacts: self.links.addresses() }.into(),
+        );
+    }
+}

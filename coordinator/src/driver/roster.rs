@@ -1,0 +1,244 @@
+//! What each server has said of itself, and what follows from it: whether its messages may reach the engine,
+//! and whether its record in the membership is outdated. Pure.
+//!
+//! Two servers in [`Conflict`] drop each other's messages, which Paxos always allows. So only servers with
+//! one history can form a majority, whose leader then refuses the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fingerprints::Fingerprints;
+use crate::paxos::ballot::{ServerId, Slot};
+use crate::paxos::membership::{Change, Config, Member};
+use crate::peer::notice::{Conflict, Introduction};
+
+#[derive(Default)]
+struct Entry {
+    /// The latest process that was no old copy.
+    introduction: Introduction,
+    /// The longest prefix that it has reported as stored.
+    stored_slot: u64,
+    /// A later process that was one. The original may still run beside it.
+    old_copy: Option<Introduction>,
+    /// Whether this server has had another tree at its position.
+    differs: bool,
+    /// Whether its position is beyond all that this leader has proposed. That counts only during the lease.
+    is_ahead: bool,
+}
+
+impl Entry {
+    /// A directory counts its starts, and never stores less than it has reported. Restarts raise the count of
+    /// an old copy too, so after one was seen only a longer prefix proves another directory.
+    fn is_old_copy(&self, new: &Introduction) -> bool {
+        new.incarnation <= self.introduction.incarnation
+            || new.stored_slot.is_some_and(|slot| slot < self.stored_slot)
+            || self.old_copy.as_ref().is_some_and(|copy| new.stored_slot <= copy.stored_slot)
+    }
+
+    fn has_diverged(&self) -> bool {
+        self.differs || self.is_ahead
+    }
+
+    /// The process that is in conflict with this server, and why.
+    fn conflict(&self) -> Option<(&Introduction, Conflict)> {
+        match &self.old_copy {
+            Some(copy) => Some((copy, Conflict::OldCopy)),
+            None => self.has_diverged().then_some((&self.introduction, Conflict::Diverged)),
+        }
+    }
+}
+
+/// The introductions of this server and its peers. Released versions send none.
+#[derive(Default)]
+pub(super) struct Roster {
+    entries: BTreeMap<ServerId, Entry>,
+}
+
+impl Roster {
+    pub fn introduce(&mut self, server: ServerId, introduction: Introduction) {
+        let entry = self.entries.entry(server).or_default();
+        if entry.introduction.boot == introduction.boot {
+            entry.old_copy = None;
+            entry.introduction = introduction;
+        } else if entry.is_old_copy(&introduction) {
+            entry.old_copy = Some(introduction);
+        } else {
+            *entry = Entry {
+                stored_slot: introduction.stored_slot.unwrap_or(0),
+                introduction,
+                ..Entry::default()
+            };
+        }
+    }
+
+    /// Records that the process of `server` with this incarnation has durably stored the prefix up to `slot`.
+    pub fn on_stored(&mut self, server: ServerId, incarnation: u64, slot: Slot) {
+        if let Some(entry) = self.entries.get_mut(&server)
+            && entry.introduction.incarnation == incarnation
+        {
+            entry.stored_slot = entry.stored_slot.max(slot.raw());
+        }
+    }
+
+    /// Marks the servers whose position is not in this server's history.
+    pub fn compare(&mut self, own: &Fingerprints, highest_possible: Option<Slot>) {
+        for entry in self.entries.values_mut() {
+            let Some(position) = entry.introduction.position else { continue };
+            entry.differs |= own.contradicts(position);
+            entry.is_ahead = highest_possible.is_some_and(|slot| position.slot > slot.raw());
+        }
+    }
+
+    /// This server's own history was replaced by a snapshot, so earlier comparisons are void.
+    pub fn on_snapshot_installed(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.differs = false;
+        }
+    }
+
+    /// Whether messages from and to this incarnation of `server` may pass.
+    pub fn admits(&self, server: ServerId, incarnation: u64) -> bool {
+        self.entries.get(&server).is_none_or(|entry| {
+            !entry.has_diverged()
+                && entry.old_copy.as_ref().is_none_or(|copy| copy.incarnation != incarnation)
+        })
+    }
+
+    pub fn conflict_with(&self, server: ServerId) -> Option<Conflict> {
+        self.entries.get(&server)?.conflict().map(|(_, conflict)| conflict)
+    }
+
+    /// The servers in conflict with this one.
+    pub fn conflicts(&self) -> impl Iterator<Item = (ServerId, (&Introduction, Conflict))> {
+        self.entries.iter().filter_map(|(server, entry)| Some((*server, entry.conflict()?)))
+    }
+
+    /// Drops the entries of removed servers, except those that must stay shut out.
+    pub fn forget_removed(&mut self, config: &Config) {
+        self.entries.retain(|server, entry| !config.has_removed(*server) || entry.conflict().is_some());
+    }
+
+    /// The change with which a leader brings the membership up to date. The members in `responding` have
+    /// received its heartbeats, which proves that their addresses work.
+    pub fn due_change(&self, config: &Config, responding: &BTreeSet<ServerId>) -> Option<Change> {
+        config.members.iter().find_map(|member| {
+            let mut namesakes = config.members.iter().filter(|other| other.peer == member.peer);
+            if !responding.contains(&member.id) {
+                // It has no vote to lose, and its name now leads to a later server.
+                let is_succeeded = !member.role.votes() && namesakes.any(|other| other.id > member.id);
+                return is_succeeded.then(|| Change::Remove([member.id].into()));
+            }
+
+            // A replacement keeps its predecessor's name until that is gone.
+            if !member.role.votes() && namesakes.any(|other| other.id < member.id) {
+                return None;
+            }
+            let current = self.entries.get(&member.id)?.introduction.applied_to(member)?;
+            // Peers learn the bulk port from each handshake, so it alone is not worth a change.
+            let is_outdated = Member { bulk_port: member.bulk_port, ..current.clone() } != *member;
+            is_outdated.then_some(Change::Update { member: current })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::paxos::membership::{Role, Standing, apply_change};
+    use crate::peer::notice::{PeerAddress, Position};
+    use crate::tree::Tree;
+
+    const SERVER: ServerId = ServerId::FIRST;
+
+    fn start(boot: u64, incarnation: u64, stored_slot: u64) -> Introduction {
+        Introduction { boot, incarnation, stored_slot: Some(stored_slot), ..Introduction::default() }
+    }
+
+    #[test]
+    fn an_old_copy_does_not_shut_out_its_running_original() {
+        let mut roster = Roster::default();
+        roster.introduce(SERVER, start(1, 5, 100));
+        roster.introduce(SERVER, start(2, 3, 50));
+        assert!(roster.admits(SERVER, 5) && !roster.admits(SERVER, 3));
+
+        roster.introduce(SERVER, start(1, 5, 100));
+        assert_eq!(roster.conflict_with(SERVER), None);
+    }
+
+    #[test]
+    fn a_server_that_is_ahead_is_admitted_once_the_lease_has_ended() {
+        let own = Fingerprints::new(Slot::new(10), &Tree::default());
+        let position = Some(Position { slot: 20, fingerprint: 0 });
+        let mut roster = Roster::default();
+        roster.introduce(SERVER, Introduction { position, ..start(1, 1, 20) });
+
+        roster.compare(&own, Some(Slot::new(19)));
+        assert_eq!(roster.conflict_with(SERVER), Some(Conflict::Diverged));
+        roster.compare(&own, None);
+        assert!(roster.admits(SERVER, 1));
+    }
+
+    proptest! {
+        #[test]
+        fn restarts_are_admitted_and_no_restart_makes_an_old_copy_admissible(
+            writes in prop::collection::vec(1..100u64, 1..6),
+            copied_before: prop::sample::Index,
+            leads: bool,
+        ) {
+            let mut roster = Roster::default();
+            let mut copies = Vec::new();
+            let mut stored = 0;
+            for (incarnation, written) in (1..).zip(&writes) {
+                copies.push((incarnation, stored));
+                let introduction = start(incarnation, incarnation, stored);
+                roster.introduce(SERVER, introduction.clone());
+                stored += written;
+                if leads {
+                    roster.on_stored(SERVER, incarnation, Slot::new(stored));
+                }
+                roster.introduce(SERVER, introduction);
+                prop_assert!(roster.admits(SERVER, incarnation));
+            }
+
+            let (incarnation, old) = *copied_before.get(&copies);
+            for restart in 0..10 {
+                roster.introduce(SERVER, start(100 + restart, incarnation + restart, old));
+                prop_assert!(!roster.admits(SERVER, incarnation + restart));
+            }
+            roster.introduce(SERVER, start(200, writes.len() as u64 + 1, stored));
+            prop_assert!(roster.conflict_with(SERVER).is_none(), "the right directory is back");
+        }
+
+        #[test]
+        fn the_leaders_changes_end_keep_the_voters_and_record_their_names(
+            drawn in prop::collection::vec(("[a-d]", "[a-d]", any::<bool>()), 3..8),
+        ) {
+            let mut roster = Roster::default();
+            let mut members = Vec::new();
+            let mut responding = BTreeSet::new();
+            for (number, (recorded, announced, responds)) in (1..).zip(drawn.clone()) {
+                let id = ServerId::new(number);
+                let role = if number <= 3 { Role::Voter } else { Role::Learner };
+                let [client, zone] = [String::new(), String::new()];
+                let standing = Standing::Ordinary;
+                members.push(Member { id, role, peer: recorded, bulk_port: 1, client, zone, token: 0, standing });
+                let address = PeerAddress { peer: announced, bulk_port: 2 };
+                roster.introduce(id, Introduction { address, ..start(1, 1, 0) });
+                responding.extend(responds.then_some(id));
+            }
+
+            let mut config = Config::founding(members);
+            for _ in &drawn {
+                if let Some(change) = roster.due_change(&config, &responding) {
+                    config = apply_change(&config, &change).unwrap();
+                }
+            }
+            prop_assert_eq!(roster.due_change(&config, &responding), None);
+            prop_assert!(responding.iter().all(|id| config.member(*id).is_some()));
+            for (voter, (recorded, announced, responds)) in config.members.iter().zip(&drawn[..3]) {
+                prop_assert_eq!((voter.role, &voter.peer), (Role::Voter, if *responds { announced } else { recorded }));
+            }
+        }
+    }
+}

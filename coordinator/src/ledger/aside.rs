@@ -1,0 +1,105 @@
+//! Moves an unusable member's files to `aside/N` in its directory, so that it can begin empty.
+//!
+//! The directory itself stays, because it may be a mount point. So the files move one by one, into
+//! `aside/moving`. While that exists, a start finishes the move before it reads anything.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_storage::disk::Disk;
+use loggos_storage::reserve::{self, Reserve};
+
+use super::identity::MEMBERS_FILE;
+use crate::error::LedgerError;
+
+const DIR: &str = "aside";
+const MOVING: &str = "moving";
+/// What belongs to no server id.
+const STAYS: [&str; 4] = [DIR, MEMBERS_FILE, reserve::FILE, "lost+found"];
+/// How many sets of files are kept.
+const KEPT: usize = 3;
+
+/// Sets the files in `dir` aside, and returns their new directory.
+pub(crate) fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<PathBuf, LedgerError> {
+    let moved = Reserve::new(Arc::clone(disk), dir).spend_on(|| move_files(&**disk, dir));
+    moved.map_err(|e| LedgerError::io("set aside the files of", dir, &e))
+}
+
+/// Finishes a move that a crash has interrupted.
+pub(crate) fn resume(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
+    if disk.exists(&dir.join(DIR).join(MOVING)).map_err(|e| LedgerError::io("look into", dir, &e))? {
+        set_aside(disk, dir)?;
+    }
+    Ok(())
+}
+
+fn move_files(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
+    let aside = dir.join(DIR);
+    let moving = aside.join(MOVING);
+    disk.create_dir_all(&moving)?;
+    disk.sync_dir(&aside)?;
+    disk.sync_dir(dir)?;
+
+    for entry in disk.list(dir)? {
+        if !STAYS.contains(&entry.name.as_str()) {
+            disk.rename(&dir.join(&entry.name), &moving.join(&entry.name))?;
+        }
+    }
+    disk.sync_dir(&moving)?;
+    disk.sync_dir(dir)?;
+
+    let mut numbers: Vec<u32> =
+        disk.list(&aside)?.iter().filter_map(|entry| entry.name.parse().ok()).collect();
+    numbers.sort_unstable();
+    let target = aside.join(numbers.last().map_or(1, |last| last.saturating_add(1)).to_string());
+    disk.rename(&moving, &target)?;
+    disk.sync_dir(&aside)?;
+
+    // No server reads these files again: a majority went on without them. They are only kept for operators.
+    for old in numbers.iter().rev().skip(KEPT - 1) {
+        if let Err(error) = disk.remove_dir_all(&aside.join(old.to_string())) {
+            tracing::warn!(%error, path = %aside.display(), "can't delete files that were set aside earlier");
+        }
+    }
+    Ok(target)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use loggos_storage::disk::FsDisk;
+
+    use super::*;
+
+    const FILES: [&str; 3] = ["identity", "promise", "votes"];
+
+    fn names(dir: &Path) -> Vec<String> {
+        FsDisk.list(dir).unwrap().into_iter().map(|entry| entry.name).collect()
+    }
+
+    #[test]
+    fn a_move_is_finished_wherever_it_was_interrupted_and_three_are_kept() {
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        fs::write(dir.join(MEMBERS_FILE), "").unwrap();
+
+        // Each bit says whether a file had moved before the crash.
+        for moved in 0..1 << FILES.len() {
+            let moving = dir.join(DIR).join(MOVING);
+            fs::create_dir_all(&moving).unwrap();
+            for (bit, name) in FILES.iter().enumerate() {
+                fs::write(if moved >> bit & 1 == 1 { moving.join(name) } else { dir.join(name) }, "")
+                    .unwrap();
+            }
+
+            resume(&disk, dir).unwrap();
+            resume(&disk, dir).unwrap();
+            assert_eq!(names(dir), [DIR, MEMBERS_FILE]);
+            assert_eq!(names(&dir.join(DIR).join((moved + 1).to_string())), FILES);
+        }
+        assert_eq!(names(&dir.join(DIR)), ["6", "7", "8"]);
+    }
+}

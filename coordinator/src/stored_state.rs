@@ -1,0 +1,185 @@
+//! What a start finds in its directory, and whether the server can go on from there. Blocks on the disk.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use loggos_storage::disk::{Disk, FsDisk};
+use loggos_trust::Trust;
+
+use crate::config::CoordinatorOptions;
+use crate::driver::{Replica, Restored};
+use crate::error::{LedgerError, Unusable, UnusableCause};
+use crate::ledger::{
+    CALLED, Identity, IdentityFile, Ledger, LedgerState, aside, check_layout, check_not_superseded,
+    read_last_membership,
+};
+use crate::paxos::ballot::{Ballot, ServerId, Slot};
+use crate::paxos::engine::Engine;
+use crate::paxos::event::{Record, Recovered};
+use crate::paxos::membership::{Config, ConfigHistory, Member};
+use crate::paxos::mutation::Mutations;
+
+/// The server that a directory belongs to.
+pub(crate) struct Owner {
+    /// Its ensemble and id, with its last known membership as `entry`.
+    pub last_known: Identity,
+    pub file: Result<IdentityFile, Unusable>,
+}
+
+impl Owner {
+    /// Opens or creates the directory, and begins the next incarnation.
+    pub fn read(dir: &Path) -> Result<Self, LedgerError> {
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        check_layout(&disk, dir)?;
+        disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
+        aside::resume(&disk, dir)?;
+        let path = dir.join(CALLED);
+        if disk.exists(&path).map_err(|e| LedgerError::io("look into", dir, &e))? {
+            return Err(LedgerError::Called { path });
+        }
+
+        let mut file = IdentityFile::open(&disk, dir, rand::random_range(1..=u64::MAX));
+        let identity = file.as_ref().map(|file| file.get().clone()).unwrap_or_default();
+        let last_known = match read_last_membership(&disk, dir) {
+            Some(last) if (last.ensemble, last.server) == (identity.ensemble, identity.server) => {
+                Identity { entry: last.entry, ..identity }
+            }
+            Some(last) if !identity.is_member() => {
+                let why = "it is missing or empty".to_owned();
+                file = file.and(Err(LedgerError::Corrupt { path: dir.join("identity"), why }));
+                last
+            }
+            _ => identity,
+        };
+
+        match check_not_superseded(&disk, dir).and(file) {
+            Ok(file) => Ok(Self { last_known, file: Ok(file) }),
+            Err(error) => Ok(Self { file: Err(unusable(error, &last_known)?), last_known }),
+        }
+    }
+}
+
+/// The reason to join anew after `error`, or the error itself if the other servers can't make up for it.
+pub(crate) fn unusable(error: LedgerError, last_known: &Identity) -> Result<Unusable, LedgerError> {
+    let has_other_voters = last_known.entry.voters().iter().any(|voter| *voter != last_known.server);
+    match error.unusable_cause() {
+        Some(cause) if has_other_voters || matches!(cause, UnusableCause::Superseded) => {
+            Ok(Unusable { server: last_known.server, cause, contacts: Vec::new() })
+        }
+        _ => Err(error),
+    }
+}
+
+/// A member's open ledger, and what was read from it.
+pub(crate) struct StoredState {
+    pub file: IdentityFile,
+    ledger: Ledger,
+    state: LedgerState,
+    restored: Restored,
+}
+
+impl StoredState {
+    pub fn read(dir: &Path, file: IdentityFile, alpha: u64) -> Result<Self, LedgerError> {
+        let (ledger, state) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
+        match restore(&state, file.get(), dir, alpha) {
+            Ok(restored) => Ok(Self { file, ledger, state, restored }),
+            Err(error) => {
+                ledger.close();
+                Err(error)
+            }
+        }
+    }
+
+    /// Ends all writing, so that the files can be moved.
+    pub fn close(self) {
+        self.ledger.close();
+    }
+
+    /// The newest membership that has this server, whether it is known to be chosen or not.
+    pub fn membership(&self) -> &Config {
+        let identity = self.file.get();
+        let logged =
+            self.state.records.iter().filter_map(|record| Some((record.slot(), record.value().config()?)));
+        let all = logged.chain([self.restored.configs.latest()]);
+        let newest =
+            all.filter(|(_, config)| config.member(identity.server).is_some()).max_by_key(|(slot, _)| *slot);
+        newest.map_or(&identity.entry, |(_, config)| config)
+    }
+
+    /// The prefix that the directory knows as chosen; `None` if it knows that it has lost some of it.
+    pub fn stored_slot(&self) -> Option<Slot> {
+        let is_whole = self.state.uncertain_above.is_none() && self.state.chosen_upto != Slot::ZERO;
+        is_whole.then(|| self.state.chosen_upto.max(self.restored.applied))
+    }
+
+    /// Rebuilds the engine. `own` has the server's current addresses.
+    pub fn into_replica(
+        self,
+        options: CoordinatorOptions,
+        trust: Trust,
+        own: &Member,
+    ) -> (IdentityFile, Ledger, Replica) {
+        let Self { file, ledger, state, mut restored } = self;
+        let settings = options.engine();
+        restored.configs = with_current_addresses(restored.configs, own, settings.alpha);
+
+        let recovered = Recovered {
+            promised: state.promised,
+            records: state.records,
+            chosen_upto: state.chosen_upto,
+            snapshot: state.snapshot.map(|snapshot| snapshot.meta),
+            configs: restored.configs.clone(),
+            entry: Arc::new(file.get().entry.clone()),
+            uncertain_above: state.uncertain_above,
+        };
+        let identity = file.get().of_engine();
+        let engine = Engine::new(identity, recovered, settings, Mutations::NONE, rand::random());
+        (file, ledger, Replica::new(options, trust, identity, engine, restored))
+    }
+}
+
+/// Restores the snapshot, and checks that the server may vote.
+fn restore(
+    state: &LedgerState,
+    identity: &Identity,
+    dir: &Path,
+    alpha: u64,
+) -> Result<Restored, LedgerError> {
+    let restored = Restored::from_snapshot(state.snapshot.as_ref(), identity, dir, alpha)?;
+    let (_, at_snapshot) = restored.configs.latest();
+
+    if state.uncertain_above.is_some() && at_snapshot.voters().len() == 1 {
+        // It would lead at once, and no other server would restore the lost votes.
+        let why = "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)";
+        return Err(LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() });
+    }
+    if has_lost_promise(state, at_snapshot, identity.server) {
+        return Err(LedgerError::PromiseLost { path: dir.join("promise") });
+    }
+    Ok(restored)
+}
+
+/// A promise is durable before any vote. An acceptor that loses it can undo a chosen value, unless it is the
+/// only voter.
+fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId) -> bool {
+    let latest = state.records.iter().rev().find_map(|record| record.value().config());
+    let has_voted = state.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
+        || state.uncertain_above.is_some()
+        || (state.snapshot.is_some() && at_snapshot.is_voter(server));
+    has_voted
+        && state.promised == Ballot::NONE
+        && latest.map_or(at_snapshot, |config| config).voters().len() > 1
+}
+
+/// A standalone server has no peer to notify of new addresses, and so needs no change of the membership.
+fn with_current_addresses(configs: ConfigHistory, own: &Member, alpha: u64) -> ConfigHistory {
+    let [(slot, config)] = configs.entries() else { return configs };
+    match config.members.as_slice() {
+        [only] if only.id == own.id => {
+            let config =
+                Config { members: vec![Member { role: only.role, ..own.clone() }], next_id: config.next_id };
+            ConfigHistory::from_entries(vec![(*slot, Arc::new(config))], alpha).unwrap_or(configs)
+        }
+        _ => configs,
+    }
+}

@@ -1,0 +1,121 @@
+//! The balancer's status in words, and the findings about it.
+
+use loggos_planner::messages::{Progress, Status};
+use loggos_planner::{BrokerState, Move, Scope};
+use loggos_protocol::ids::BrokerId;
+
+use super::finding::{Finding, Fix, Severity};
+use super::humanize::duration;
+
+/// Moves or repairs that make no progress for longer have stalled.
+pub const STALL_MS: u64 = 600_000;
+
+/// The value of `loggos.balance.mode`.
+pub const fn mode_name(mode: Scope) -> &'static str {
+    match mode {
+        Scope::Requested => "off",
+        Scope::Repair => "repair",
+        Scope::Balance => "balance",
+    }
+}
+
+/// `1,2,3`.
+pub fn replica_list(replicas: &[BrokerId]) -> String {
+    replicas.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// `1,2,3 -> 1,2,4`.
+pub fn change(planned: &Move) -> String {
+    format!("{} -> {}", replica_list(&planned.from), replica_list(&planned.to))
+}
+
+pub fn time_left(progress: &Progress) -> Option<String> {
+    progress.time_left_ms.map(|millis| duration(signed(millis)))
+}
+
+/// What the balancer waits for and what is in its way, each as a sentence that also says what would help.
+pub fn explanations(status: &Status) -> Vec<String> {
+    let waits = status.waits.iter().map(ToString::to_string);
+    waits.chain(status.obstacles.iter().map(ToString::to_string)).collect()
+}
+
+pub fn findings(status: &Status) -> Vec<Finding> {
+    let mut findings = Vec::new();
+
+    if status.stalled_ms > STALL_MS {
+        let mut sentences = vec![format!(
+            "Replicas are due to move, and none has for {}.",
+            duration(signed(status.stalled_ms))
+        )];
+        sentences.extend(explanations(status));
+        let remedy = "loggos balance status shows the moves. Check their brokers, and any throttle.";
+        findings.push(Finding::new(Severity::Warning, "balance_stalled", sentences.join(" "), remedy));
+    }
+
+    for (&broker, known) in &status.brokers {
+        if known.broker.state == BrokerState::Maintenance {
+            let message = format!(
+                "Broker {broker} is in maintenance: nothing is evened out, and its replicas are not rebuilt if it is \
+                 lost."
+            );
+            let remedy = format!("When the work is done: loggos broker maintenance {broker} --end");
+            let finding = Finding::new(Severity::Warning, "maintenance", message, &remedy);
+            findings.push(finding.with([Fix::ShowBroker { broker }]));
+        }
+    }
+
+    if status.is_off_by_default && status.brokers.len() > 1 {
+        let message = "The balancer is off, because the cluster was upgraded or imported. With \
+                       loggos.balance.mode=balance it replaces lost replicas and fills new brokers: run `loggos \
+                       balance mode balance`.";
+        let remedy = "loggos balance shows what would move. Setting any mode ends this remark.";
+        findings.push(Finding::new(Severity::Info, "balancer_off", message.to_owned(), remedy));
+    }
+    findings
+}
+
+pub(super) fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_planner::Broker;
+    use loggos_planner::messages::BrokerStatus;
+
+    use super::*;
+
+    fn status_with(states: &[BrokerState]) -> Status {
+        let known = |state: &BrokerState| BrokerStatus {
+            broker: Broker { state: *state, ..Broker::default() },
+            ..BrokerStatus::default()
+        };
+        Status {
+            brokers: (1..).map(BrokerId::new).zip(states.iter().map(known)).collect(),
+            ..Status::default()
+        }
+    }
+
+    fn found(status: &Status) -> Vec<(&'static str, Severity)> {
+        findings(status).iter().map(|finding| (finding.reason, finding.severity)).collect()
+    }
+
+    #[test]
+    fn only_a_cluster_of_several_brokers_is_told_that_its_balancer_is_off() {
+        let off =
+            |brokers| Status { is_off_by_default: true, ..status_with(&vec![BrokerState::Active; brokers]) };
+        assert_eq!(found(&off(1)), []);
+        assert_eq!(found(&off(2)), [("balancer_off", Severity::Info)]);
+        assert_eq!(found(&status_with(&[BrokerState::Active; 2])), []);
+    }
+
+    #[test]
+    fn a_long_stall_and_a_maintenance_are_warnings() {
+        assert_eq!(found(&Status { stalled_ms: STALL_MS, ..Status::default() }), []);
+        let stalled = Status { stalled_ms: STALL_MS + 1, ..Status::default() };
+        assert_eq!(found(&stalled), [("balance_stalled", Severity::Warning)]);
+
+        let states = [BrokerState::Maintenance, BrokerState::Drained, BrokerState::Retiring];
+        assert_eq!(found(&status_with(&states)), [("maintenance", Severity::Warning)]);
+    }
+}

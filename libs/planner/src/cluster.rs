@@ -1,0 +1,125 @@
+//! The planner's input: brokers, their disks, and where each partition's replicas are.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use crate::plan::Reason;
+
+/// A list of brokers. The usual ones need no allocation.
+pub type Replicas = SmallVec<[BrokerId; 4]>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cluster {
+    /// The live brokers, and the absent ones that have replicas or a state.
+    pub brokers: BTreeMap<BrokerId, Broker>,
+    pub topics: Vec<Topic>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Broker {
+    /// A broker without a rack counts as a rack of its own.
+    pub rack: Option<String>,
+    pub presence: Presence,
+    pub state: BrokerState,
+    /// `None` if the broker has not reported it, or it is unhealthy. The balancer copies nothing there.
+    pub disk: Option<Disk>,
+    /// The size of its logs at which writes were refused although the file system had space.
+    pub quota_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Presence {
+    #[default]
+    Live,
+    /// It is not registered, and is expected back.
+    Absent,
+    /// It has been absent for longer than its timeout, so its replicas are rebuilt on others.
+    Lost,
+}
+
+/// What an operator has declared about a broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BrokerState {
+    #[default]
+    Active,
+    /// Others lead its partitions, it keeps its replicas, and it never counts as lost.
+    Maintenance,
+    /// `loggos broker drain` has run. Nothing moves back to it until it restarts.
+    Drained,
+    /// Its replicas move away, and it gets no new ones.
+    Retiring,
+}
+
+/// The file system of a broker's logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub total_bytes: u64,
+    pub available_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    pub name: TopicName,
+    /// The replication factor that the topic grows to, once that many brokers can take a replica.
+    pub grows_to: Option<usize>,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Partition {
+    pub id: PartitionId,
+    /// The preferred leader comes first. During a reassignment it includes `adding` and `removing`.
+    pub replicas: Replicas,
+    pub adding: Replicas,
+    pub removing: Replicas,
+    pub isr: Replicas,
+    /// `None` while the partition has no live leader.
+    pub leader: Option<BrokerId>,
+    /// The size of its largest reported replica; `None` unless a replica in sync has reported one.
+    pub bytes: Option<u64>,
+    /// Whether a user has chosen its replicas, so that it moves only for repair.
+    pub is_pinned: bool,
+    /// The brokers that it was moved away from since the cluster last changed. Only a repair moves it back.
+    pub left: Replicas,
+    /// Why the balancer began the reassignment in progress; `None` if a user did.
+    pub reason: Option<Reason>,
+}
+
+impl Cluster {
+    pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.topics.iter().flat_map(|topic| &topic.partitions)
+    }
+}
+
+impl Partition {
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// The replicas once the reassignment in progress has completed.
+    pub fn target(&self) -> Replicas {
+        self.replicas.iter().copied().filter(|broker| !self.removing.contains(broker)).collect()
+    }
+
+    /// The replicas from before the reassignment in progress.
+    pub fn origin(&self) -> Replicas {
+        self.replicas.iter().copied().filter(|broker| !self.adding.contains(broker)).collect()
+    }
+}
+
+impl fmt::Display for BrokerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Active => "active",
+            Self::Maintenance => "maintenance",
+            Self::Drained => "drained",
+            Self::Retiring => "retiring",
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! What clients and a broker's balancer exchange, as JSON in a tagged field.
+//!
+//! A [`Query`] and its [`Status`] travel in ListPartitionReassignments, which needs Describe on the cluster.
+//! A [`Request`] travels in AlterPartitionReassignments, which needs Alter and is audited. A broker that
+//! knows the tag repeats it in its response; an older one, and Apache Kafka, ignore it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use loggos_protocol::batch::Compression;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::PrivateTag;
+use loggos_protocol::tiering::Tagged;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Broker, BrokerState};
+use crate::plan::{Load, Move, Obstacle, Scope};
+
+pub const TAG: i32 = PrivateTag::Balance as i32;
+/// The most moves that a list in a [`Status`] has.
+pub const LISTED_MOVES_MAX: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    /// Declares a broker's state. It fails for an unknown broker, and for a retirement that can't finish.
+    /// `Drained` replaces only `Active`, and `Active` ends any state.
+    SetState { broker: BrokerId, state: BrokerState },
+    /// Balances once, whatever the mode and without the delay. [`Status::is_requested`] holds until it ends.
+    BalanceOnce,
+    /// Ends a [`Request::BalanceOnce`] early. The moves in flight complete.
+    EndBalanceOnce,
+    /// Qualifies the reassignments in the same request. Without it they are pinned and not throttled.
+    Reassign { pin: Pin, throttle: Option<u64> },
+}
+
+/// Whether a reassignment counts as a user's placement by hand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pin {
+    Set,
+    Keep,
+    Release,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// Whether to include [`Status::plan`].
+    pub with_plan: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// `loggos.balance.mode`.
+    pub mode: Scope,
+    /// Whether the mode is off only because the cluster was upgraded or imported.
+    pub is_off_by_default: bool,
+    /// Whether a [`Request::BalanceOnce`] is running.
+    pub is_requested: bool,
+    pub brokers: BTreeMap<BrokerId, BrokerStatus>,
+    /// The first reassignments in progress, whoever began them.
+    pub moving: Vec<Progress>,
+    pub moving_count: usize,
+    /// The bytes that all reassignments in progress have yet to copy.
+    pub missing_bytes: u64,
+    /// How many moves the next round would begin.
+    pub due_count: usize,
+    pub pinned_count: usize,
+    pub waits: Vec<Wait>,
+    pub obstacles: Vec<Obstacle>,
+    /// For how long a repair or a reassignment has been due without any progress; 0 if none is.
+    pub stalled_ms: u64,
+    pub plan: Option<WholePlan>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BrokerStatus {
+    #[serde(flatten)]
+    pub broker: Broker,
+    /// With the replicas that are still being copied to it or from it.
+    pub load: Load,
+    /// The partitions that it leads now.
+    pub leads: usize,
+    /// Those of them that another replica in sync could lead.
+    pub transferable_leads: usize,
+}
+
+/// A reassignment in progress.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Progress {
+    #[serde(flatten)]
+    pub reassignment: Move,
+    pub copied_bytes: u64,
+    /// At the rate since this broker first saw the move; `None` until it has advanced.
+    pub time_left_ms: Option<u64>,
+}
+
+/// All that a [`Request::BalanceOnce`] would do, after the reassignments in progress.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WholePlan {
+    /// The first moves.
+    pub moves: Vec<Move>,
+    pub move_count: usize,
+    pub bytes: u64,
+    pub obstacles: Vec<Obstacle>,
+    pub load_after: BTreeMap<BrokerId, Load>,
+}
+
+/// Something that the balancer waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Wait {
+    /// The broker runs a version without a balancer, or last ran one.
+    Upgrade { broker: BrokerId },
+    /// A topic is tiered, and the broker was started without the shared store.
+    TierStore { broker: BrokerId },
+    /// The set of brokers has changed less than `loggos.balance.delay.ms` ago.
+    Delay { left_ms: u64 },
+    /// The broker has been absent for less than `loggos.balance.broker.timeout.ms`.
+    Timeout { broker: BrokerId, left_ms: u64 },
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Upgrade { broker } => write!(
+                f,
+                "The balancer waits until broker {broker} is upgraded. If that broker is gone for good, run \
+                 `loggos broker drain {broker} --replicas`."
+            ),
+            Self::TierStore { broker } => write!(
+                f,
+                "The balancer waits because a topic is tiered, and broker {broker} can't read its history. \
+                 Start that broker with the cluster's --tier."
+            ),
+            Self::Delay { left_ms } => write!(
+                f,
+                "The set of brokers has changed, so evening out waits another {} s. `loggos balance \
+                 --execute` begins now.",
+                left_ms.div_ceil(1000)
+            ),
+            Self::Timeout { broker, left_ms } => write!(
+                f,
+                "Broker {broker} is absent, and its replicas are rebuilt elsewhere in {} s. `loggos broker \
+                 retire {broker}` begins now.",
+                left_ms.div_ceil(1000)
+            ),
+        }
+    }
+}
+
+impl Tagged for Request {
+    const CODEC: Compression = Compression::None;
+}
+
+impl Tagged for Query {
+    const CODEC: Compression = Compression::None;
+}
+
+impl Tagged for Status {}

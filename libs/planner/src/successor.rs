@@ -1,0 +1,92 @@
+//! Chooses the broker for one more replica of a partition.
+
+use crate::cluster::{BrokerState, Presence};
+use crate::draft::{Draft, Mode};
+use crate::plan::Cause;
+use crate::space::{self, Room};
+
+/// How well a broker suits a replica. The least is best, and earlier fields weigh more.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Keeping the replica there would defeat the reassignment in progress.
+    is_being_removed: bool,
+    is_not_active: bool,
+    exceeds_quota: bool,
+    room: Room,
+    shares_rack: bool,
+    replicas: usize,
+    replicas_of_topic: u16,
+    background_replicas: usize,
+    bytes: u64,
+}
+
+/// The best broker for a replica that the partition must get, in place of the one on `replaced` if any. As a
+/// last resort that is a drained broker, or one with little room.
+pub fn for_repair(draft: &Draft<'_>, slot: usize, replaced: Option<usize>) -> Result<usize, Cause> {
+    best(draft, slot, replaced, |node| {
+        let node = &draft.nodes[node];
+        match (node.presence, node.state) {
+            (Presence::Lost, _) | (_, BrokerState::Retiring) => Err(Cause::TooFewBrokers),
+            (Presence::Absent, _) => Err(Cause::BrokersAway),
+            (_, BrokerState::Maintenance) if draft.mode != Mode::Command => Err(Cause::BrokersAway),
+            _ => Ok(()),
+        }
+    })
+}
+
+/// The best available broker with ample room among those that `suits` accepts. It is none that the partition
+/// has just left, unless it `may_undo`.
+pub fn with_ample_room(
+    draft: &Draft<'_>,
+    slot: usize,
+    replaced: usize,
+    may_undo: bool,
+    suits: impl Fn(usize) -> bool,
+) -> Result<usize, Cause> {
+    best(draft, slot, Some(replaced), |node| {
+        if !draft.is_available(node) || !suits(node) {
+            return Err(Cause::TooFewBrokers);
+        }
+        space::check_ample(draft, node, draft.slots[slot].bytes)?;
+
+        if !may_undo && draft.would_undo(slot, node) { Err(Cause::WouldUndo) } else { Ok(()) }
+    })
+}
+
+/// The best broker that passes `check`, or else the cause that is easiest to overcome.
+fn best(
+    draft: &Draft<'_>,
+    slot: usize,
+    replaced: Option<usize>,
+    check: impl Fn(usize) -> Result<(), Cause>,
+) -> Result<usize, Cause> {
+    let mut best: Option<(Rank, usize)> = None;
+    let mut cause = Cause::TooFewBrokers;
+    for node in (0..draft.nodes.len()).filter(|node| !draft.slots[slot].target.contains(node)) {
+        match check(node).and_then(|()| rank(draft, slot, replaced, node)) {
+            Ok(rank) if best.as_ref().is_none_or(|(least, _)| rank < *least) => best = Some((rank, node)),
+            Ok(_) => {}
+            Err(other) => cause = cause.or_milder(other),
+        }
+    }
+    best.map(|(_, node)| node).ok_or(cause)
+}
+
+fn rank(draft: &Draft<'_>, slot: usize, replaced: Option<usize>, node: usize) -> Result<Rank, Cause> {
+    let known = &draft.slots[slot];
+    let broker = &draft.nodes[node];
+    let is_being_removed = known.is_held_by(broker.id);
+    let room = if is_being_removed { Room::Ample } else { space::room(draft, node, known.bytes)? };
+
+    Ok(Rank {
+        is_being_removed,
+        is_not_active: broker.state != BrokerState::Active,
+        exceeds_quota: !space::is_within_quota(broker, known.bytes),
+        room,
+        shares_rack: draft.has_rack_mate(slot, node, replaced),
+        replicas: broker.load.replicas,
+        replicas_of_topic: draft.share(known.topic, node).replicas,
+        background_replicas: broker.background.replicas,
+        bytes: broker.load.bytes,
+    })
+}

@@ -1,0 +1,27 @@
+//! The locks, threads, channels and clock of the journal and the logs (docs/decisions/0072).
+//!
+//! Without debug assertions, these are the types of `parking_lot` and `std` themselves. With them, each is a
+//! wrapper that first asks whether a simulation schedules the calling thread.
+
+#[cfg(debug_assertions)]
+mod seam;
+
+pub use parking_lot::{MutexGuard, RwLockReadGuard};
+#[cfg(debug_assertions)]
+pub use seam::{
+    locks::{Condvar, Mutex, RwLock, unlocked},
+    mpsc, scheduled, thread,
+    time::Instant,
+};
+#[cfg(not(debug_assertions))]
+pub use {
+    parking_lot::{Condvar, Mutex, RwLock},
+    std::{sync::mpsc, thread, time::Instant},
+};
+
+/// Runs `work` without the lock.
+#[cfg(not(debug_assertions))]
+#[inline]
+pub fn unlocked<T, R>(guard: &mut MutexGuard<'_, T>, work: impl FnOnce() -> R) -> R {
+    MutexGuard::unlocked(guard, work)
+}

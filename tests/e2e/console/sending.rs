@@ -1,0 +1,98 @@
+//! Sending a record with its schema.
+
+use std::process::Command;
+
+use loggos_harness::{python, root};
+use serde_json::{Value, json};
+
+use super::fixture::{Api, column, start};
+
+const AVRO: &str = r#"{"type":"record","name":"Order","fields":[
+    {"name":"id","type":"long"}, {"name":"note","type":["null","string"],"default":null}]}"#;
+const JSON_SCHEMA: &str = r#"{"type":"object","properties":{"id":{"type":"integer"}},"required":["id"]}"#;
+/// The map's entry and the first message make the indexes matter.
+const PROTOBUF: &str = r#"syntax = "proto3"; package shop;
+    message Refund { string why = 1; }
+    message Cart { map<string, string> tags = 1; message Order { int64 id = 1; string note = 2; } }"#;
+/// Its id would not survive a detour through a floating-point number.
+const ORDER: &str = r#"{"id":9007199254740993,"note":"Köln"}"#;
+
+/// Creates the topics `avro`, `json` and `protobuf` with their subjects, and sends [`ORDER`] to each.
+pub fn send_in_every_format(api: &Api) {
+    for (topic, kind, schema) in
+        [("avro", "AVRO", AVRO), ("json", "JSON", JSON_SCHEMA), ("protobuf", "PROTOBUF", PROTOBUF)]
+    {
+        api.post("topics", json!({ "name": topic }));
+        api.register(&format!("{topic}-value"), kind, schema);
+        api.register(&format!("{topic}-key"), "AVRO", r#""string""#);
+
+        let mut params = order_for(topic, ORDER);
+        params["key"] = json!(r#""k1""#);
+        params["key_subject"] = json!(format!("{topic}-key"));
+        api.post(&format!("topics/{topic}/records"), params);
+    }
+}
+
+fn order_for(topic: &str, value: &str) -> Value {
+    let message = if topic == "protobuf" { "shop.Cart.Order" } else { "" };
+    json!({ "value": value, "value_subject": format!("{topic}-value"), "value_message": message })
+}
+
+fn decoded_values(api: &Api, topic: &str) -> Value {
+    column(&api.get(&format!("topics/{topic}/records?from=oldest"))["records"], "value_decoded")
+}
+
+#[test]
+fn the_console_sends_what_fits_a_schema_and_names_the_field_that_does_not() {
+    let (_server, api) = start(&[]);
+    send_in_every_format(&api);
+
+    for topic in ["avro", "json", "protobuf"] {
+        let path = format!("topics/{topic}/records");
+        let unfit = order_for(topic, r#"{"id":"</textarea>"}"#);
+        let error = api.expect_status(400, &path, unfit.clone())["error"].to_string();
+        assert!(error.contains("$.id") || error.contains("/id"), "{error}");
+
+        let (status, page) = api.request(&format!("/ui/{path}"), Some(unfit));
+        assert_eq!(status, 400);
+        assert!(page.contains("\n{&quot;id&quot;:&quot;&lt;/textarea&gt;&quot;}</textarea>"), "{page}");
+
+        assert_eq!(decoded_values(&api, topic), json!([ORDER]));
+        assert_eq!(api.get(&format!("{path}/0/0"))["key_decoded"], r#""k1""#);
+    }
+
+    for (status, params) in [
+        (404, json!({ "value": "1", "value_subject": "absent" })),
+        (400, json!({ "value": "{}", "value_message": "shop.Refund" })),
+        (400, json!({ "value": "{}", "value_subject": "protobuf-value", "value_message": "Absent" })),
+        (400, json!({ "value": ORDER, "value_subject": "avro-value", "value_message": "Order" })),
+        (400, json!({ "value": "1234", "value_encoding": "base64", "value_subject": "avro-value" })),
+    ] {
+        api.expect_status(status, "topics/avro/records", params);
+    }
+
+    // A tombstone needs no schema, and an old id in a header must not hide the new one.
+    api.post("topics/avro/records", json!({ "value_encoding": "null", "value_subject": "avro-value" }));
+    let mut with_header = order_for("avro", ORDER);
+    with_header["headers"] = json!("__value_schema_id:: AAAAAGM=");
+    api.post("topics/avro/records", with_header);
+    assert_eq!(decoded_values(&api, "avro"), json!([ORDER, null, ORDER]));
+
+    // A preview holds only for the version that it names.
+    let mut confirmed = order_for("avro", r#"{"id":1}"#);
+    confirmed["plan"] = api.post("topics/avro/records?dry_run", confirmed.clone())["plan"].clone();
+    api.register("avro-value", "AVRO", &AVRO.replace(r#""long"}"#, r#""double"}"#));
+    api.expect_status(409, "topics/avro/records", confirmed);
+}
+
+#[test]
+fn confluents_deserializers_read_what_the_console_sends() {
+    let Some(python) = python() else { return };
+    let (_server, api) = start(&[]);
+    send_in_every_format(&api);
+
+    let program = root().join("tests/interop/python/console_sent.py");
+    let output = Command::new(python).arg(program).args([&api.url, &api.bootstrap]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "read 3 records");
+}

@@ -1,0 +1,24 @@
+//! Makes a cluster's topics, group configs, users, ACLs and quotas match a declaration
+//! (docs/decisions/0075). `loggos apply`, `loggos serve --apply` and `loggos kubernetes apply` share it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `declaration` | what should exist (pure) |
+//! | `file`, `values` | reads and checks the TOML file; the values in it |
+//! | `plan` | a declaration and a cluster's state into changes (pure) |
+//! | `difference` | changes as lines for people and scripts (pure) |
+//! | `observe` | reads the cluster's state |
+//! | `execute` | has the broker validate or make one change |
+//! | `review` | a file's plan, validated as a whole and with the records that it puts at risk |
+//! | `command`, `startup` | `loggos apply`; `loggos serve --apply` |
+
+pub mod command;
+pub mod declaration;
+mod difference;
+pub mod execute;
+pub mod file;
+pub mod observe;
+pub mod plan;
+mod review;
+pub mod startup;
+mod values;

@@ -1,0 +1,145 @@
+//! Reads the part of a cluster that a declaration is about, and no more, so that few rights are needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
+use loggos_client::{ClientError, Connection, ErrorCode, Sasl};
+use loggos_config::{Configs, Key, group_key, topic_key};
+use loggos_protocol::acl::AclFilter;
+use loggos_protocol::ids::{TopicName, TopicPartition};
+use loggos_runtime::described_configs::DescribedConfigs;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::scram::Hash;
+use tokio::time::Instant;
+
+use super::declaration::Declaration;
+use super::plan::{Comparison, State, TopicState};
+
+/// Names the logins that compare passwords, in the broker's log.
+const CLIENT_ID: &str = "loggos-apply";
+
+pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, ClientError> {
+    let mut state = State { topics: topics(admin, declaration).await?, ..State::default() };
+
+    for id in declaration.groups.keys() {
+        state.groups.insert(id.clone(), overrides(admin.describe_group_configs(id).await?, group_key));
+    }
+
+    let has_users = !declaration.users.is_empty();
+    if has_users || !declaration.acls.is_empty() {
+        state.acls = admin.describe_acls(&AclFilter::default()).await?.into_iter().collect();
+    }
+    if (has_users && !declaration.keeps_other_settings) || !declaration.quotas.is_empty() {
+        state.quotas = admin.describe_quotas().await?;
+    }
+
+    if declaration.users.values().any(Option::is_some) {
+        for (user, mechanisms) in admin.list_users().await? {
+            let Some(Some(password)) = declaration.users.get(&user) else { continue };
+            let comparison = if mechanisms.len() < Hash::ALL.len() {
+                Comparison::Different
+            } else {
+                let address = admin.cluster().any().await?.address().to_owned();
+                compare_password(admin, &address, &user, password).await?
+            };
+            state.passwords.insert(user, comparison);
+        }
+    }
+    Ok(state)
+}
+
+/// Whether the cluster's ACLs decide what clients may do.
+pub async fn enforces_acls(admin: &Admin) -> Result<bool, ClientError> {
+    let controller = admin.describe_cluster().await?.controller;
+    let configs = admin.describe_configs(&ConfigOwner::Broker(controller)).await?;
+    Ok(configs.value("authorizer.class.name").is_some_and(|name| !name.is_empty()))
+}
+
+async fn topics(
+    admin: &Admin,
+    declaration: &Declaration,
+) -> Result<BTreeMap<TopicName, TopicState>, ClientError> {
+    let mut topics = BTreeMap::new();
+    let names = Vec::from_iter(declaration.topics.keys().cloned());
+    if names.is_empty() {
+        return Ok(topics);
+    }
+
+    // A partition that moves lists its old and its new replicas. Its move may begin or end at any time.
+    let mut moving = moving_partitions(admin, declaration).await?;
+    // Unlike a list of all topics, this tells a missing topic from one that the user may not see.
+    let metadata = admin.cluster().refresh_now(&names).await?;
+    moving.extend(moving_partitions(admin, declaration).await?);
+
+    for name in names {
+        let Some(topic) = metadata.topics.get(&name) else { continue };
+        match topic.error.ok() {
+            Ok(()) => {}
+            Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => continue,
+            Err(code) => return Err(ClientError::refused(format!("topic '{name}'"), code)),
+        }
+
+        let settled = topic
+            .partitions
+            .iter()
+            .filter(|(id, _)| !moving.contains(&TopicPartition::new(name.clone(), **id)));
+        let state = TopicState {
+            partitions: topic.partitions.len(),
+            replication_factors: settled.map(|(_, partition)| partition.replicas.len()).collect(),
+            overrides: overrides(admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?, topic_key),
+        };
+        topics.insert(name, state);
+    }
+    Ok(topics)
+}
+
+/// The partitions that are being reassigned, if that matters and the user may know.
+async fn moving_partitions(
+    admin: &Admin,
+    declaration: &Declaration,
+) -> Result<BTreeSet<TopicPartition>, ClientError> {
+    if declaration.topics.values().all(|topic| topic.replication_factor.is_none()) {
+        return Ok(BTreeSet::new());
+    }
+    match admin.reassignments().await {
+        Ok(moves) => Ok(moves.into_keys().collect()),
+        Err(error) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => Ok(BTreeSet::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The configs that are set on a topic or group itself, in canonical form: Apache Kafka reports them as they
+/// were typed.
+fn overrides(configs: Vec<ConfigValue>, key_of: fn(&str) -> Option<&'static Key>) -> Configs {
+    let own = configs.into_iter().filter(|config| config.is_own).map(|config| {
+        let value = config.value.unwrap_or_default();
+        let canonical = key_of(&config.name).and_then(|key| key.validate(&value).ok());
+        (config.name, canonical.unwrap_or(value))
+    });
+    own.collect()
+}
+
+/// Brokers never reveal a stored credential, so this logs in as the user. SCRAM doesn't send the password.
+pub async fn compare_password(
+    admin: &Admin,
+    address: &str,
+    user: &str,
+    password: &Password,
+) -> Result<Comparison, ClientError> {
+    let cluster = admin.cluster();
+    let mut comparison = Comparison::Unknown;
+    for login in [Sasl::scram_sha_512, Sasl::scram_sha_256] {
+        let security = cluster.security().clone().with_sasl(login(user, password.expose()));
+        let deadline = Instant::now() + cluster.config().request_timeout;
+        match Connection::open_with_security(address, CLIENT_ID, &security, deadline).await {
+            Ok(_) => comparison = Comparison::Same,
+            Err(error) if error.code() == Some(ErrorCode::SASL_AUTHENTICATION_FAILED) => {
+                return Ok(Comparison::Different);
+            }
+            // The listener doesn't offer this mechanism.
+            Err(error) if error.is_login_failure() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(comparison)
+}

@@ -1,0 +1,239 @@
+//! How a server leaves the ensemble, so that an odd number of voters with a working majority remains. Pure.
+
+use std::collections::BTreeSet;
+
+use loggos_coordinator::EnsembleHealth;
+use loggos_protocol::ids::BrokerId;
+use serde::Deserialize;
+
+/// Fewer voters survive no failure.
+const SAFE_VOTERS_MIN: usize = 3;
+
+/// The part of `/commands/status` that describes the members.
+#[derive(Debug, Deserialize)]
+pub struct Membership {
+    /// The server that responded.
+    pub server: u16,
+    pub mode: String,
+    pub reconfiguring: bool,
+    pub members: Vec<Member>,
+    pub health: Option<EnsembleHealth>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Member {
+    pub server: u16,
+    pub role: Role,
+    pub leader: bool,
+    pub client: String,
+    pub zone: String,
+    pub broker: Option<BrokerId>,
+    #[serde(default)]
+    pub dismissed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    Voter,
+    Learner,
+    Witness,
+    Aspirant,
+}
+
+/// One change of the membership, which also removes the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handover {
+    /// It has no vote.
+    Remove,
+    /// This spare gets its vote.
+    Promote(u16),
+    /// There is no spare, so this voter becomes a learner.
+    Demote(u16),
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("the ensemble has no leader, or its leader does not report on the members")]
+    UnknownHealth,
+    #[error(
+        "no spare can take its vote, and the other voters would survive no failure; first start another server \
+         with --join, or a witness"
+    )]
+    NoSuccessor,
+    #[error(
+        "only {in_sync} of the {voters} remaining voters would be in sync; see `loggos coordinator members`"
+    )]
+    NoMajority { in_sync: usize, voters: usize },
+}
+
+impl Member {
+    const fn votes(&self) -> bool {
+        matches!(self.role, Role::Voter | Role::Witness)
+    }
+}
+
+impl Membership {
+    /// The server that runs `broker`.
+    pub fn server_of(&self, broker: BrokerId) -> Option<&Member> {
+        self.members.iter().find(|member| member.broker == Some(broker))
+    }
+
+    fn is_in_sync(&self, member: &Member) -> bool {
+        self.health.as_ref().and_then(|health| health.member(member.server)).is_some_and(|one| one.in_sync)
+    }
+
+    /// The change that removes `leaving`. The servers of `retiring` brokers are about to leave too.
+    pub fn plan(&self, leaving: &Member, retiring: &BTreeSet<BrokerId>) -> Result<Handover, Refusal> {
+        if !leaving.votes() {
+            return Ok(Handover::Remove);
+        }
+        if self.health.is_none() {
+            return Err(Refusal::UnknownHealth);
+        }
+
+        let others = self.members.iter().filter(|member| member.server != leaving.server);
+        let (mut voters, spares): (Vec<&Member>, Vec<&Member>) = others.partition(|member| member.votes());
+        let is_retiring = |member: &Member| member.broker.is_some_and(|broker| retiring.contains(&broker));
+        let in_zone = |member: &Member| voters.iter().filter(|voter| voter.zone == member.zone).count();
+
+        // The ensemble needs more full voters than witnesses.
+        let full_voters = voters.iter().filter(|voter| voter.role == Role::Voter).count();
+        let witnesses = voters.len() - full_voters;
+        let may_vote = |spare: &&Member| {
+            let fits = spare.role == Role::Learner || full_voters > witnesses + 1;
+            fits && self.is_in_sync(spare) && !spare.dismissed && !is_retiring(spare)
+        };
+        let may_be_demoted = |voter: &&Member| voter.role == Role::Witness || full_voters > witnesses + 1;
+
+        let successor = spares.into_iter().filter(may_vote);
+        let successor = successor.min_by_key(|spare| (spare.role != Role::Learner, in_zone(spare)));
+        // The least useful voter is silent or leaving, does not lead, and shares its zone with most others.
+        let least_useful = voters.iter().copied().filter(may_be_demoted).max_by_key(|voter| {
+            (
+                !self.is_in_sync(voter),
+                is_retiring(voter),
+                voter.role == Role::Witness,
+                in_zone(voter),
+                !voter.leader,
+            )
+        });
+
+        let handover = match (successor, least_useful) {
+            (Some(successor), _) => {
+                voters.push(successor);
+                Handover::Promote(successor.server)
+            }
+            _ if voters.len() < SAFE_VOTERS_MIN => return Err(Refusal::NoSuccessor),
+            _ if !voters.len().is_multiple_of(2) && full_voters > witnesses => Handover::Remove,
+            (None, Some(demoted)) if voters.len().is_multiple_of(2) => {
+                voters.retain(|voter| voter.server != demoted.server);
+                Handover::Demote(demoted.server)
+            }
+            _ => return Err(Refusal::NoSuccessor),
+        };
+
+        let in_sync = voters.iter().filter(|voter| self.is_in_sync(voter)).count();
+        if in_sync <= voters.len() / 2 {
+            return Err(Refusal::NoMajority { in_sync, voters: voters.len() });
+        }
+        Ok(handover)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_coordinator::MemberHealth;
+    use proptest::prelude::*;
+
+    use super::Role::{Aspirant, Learner, Voter, Witness};
+    use super::*;
+
+    /// Servers from 1 on, each with the broker of the same id. Server 2 leads.
+    fn membership(roles: &[Role], silent: &[u16]) -> Membership {
+        let member = |(server, role): (u16, &Role)| Member {
+            server,
+            role: *role,
+            leader: server == 2,
+            client: String::new(),
+            zone: String::new(),
+            broker: Some(BrokerId::new(server.into())),
+            dismissed: false,
+        };
+        let members: Vec<Member> = (1..).zip(roles).map(member).collect();
+        let report = |member: &Member| MemberHealth {
+            server: member.server,
+            votes: member.votes(),
+            in_sync: !silent.contains(&member.server),
+            silent_ms: 0,
+            behind_ms: 0,
+            lag_slots: None,
+        };
+        let health = EnsembleHealth { members: members.iter().map(report).collect(), reconfiguring: false };
+        Membership {
+            server: 2,
+            mode: "leader".to_owned(),
+            reconfiguring: false,
+            members,
+            health: Some(health),
+        }
+    }
+
+    fn first_leaves(roles: &[Role], silent: &[u16]) -> Result<Handover, Refusal> {
+        let membership = membership(roles, silent);
+        membership.plan(&membership.members[0], &BTreeSet::new())
+    }
+
+    #[test]
+    fn a_vote_goes_to_a_spare_in_sync() {
+        assert_eq!(first_leaves(&[Learner, Voter], &[]), Ok(Handover::Remove));
+        assert_eq!(first_leaves(&[Voter, Learner], &[]), Ok(Handover::Promote(2)));
+        assert_eq!(first_leaves(&[Voter, Voter, Voter, Learner, Learner], &[1, 4]), Ok(Handover::Promote(5)));
+        assert_eq!(first_leaves(&[Voter, Voter, Voter, Aspirant], &[]), Ok(Handover::Promote(4)));
+
+        let four = membership(&[Voter, Voter, Voter, Learner], &[]);
+        assert_eq!(
+            four.plan(&four.members[0], &BTreeSet::from([BrokerId::new(4)])),
+            Err(Refusal::NoSuccessor)
+        );
+    }
+
+    #[test]
+    fn five_voters_become_three_and_three_stay() {
+        assert_eq!(first_leaves(&[Voter; 5], &[1]), Ok(Handover::Demote(5)));
+        assert_eq!(first_leaves(&[Voter; 5], &[3]), Ok(Handover::Demote(3)));
+        assert_eq!(first_leaves(&[Voter; 4], &[]), Ok(Handover::Remove));
+        assert_eq!(first_leaves(&[Voter; 4], &[3, 4]), Err(Refusal::NoMajority { in_sync: 1, voters: 3 }));
+        assert_eq!(first_leaves(&[Voter; 3], &[]), Err(Refusal::NoSuccessor));
+        assert_eq!(first_leaves(&[Voter], &[]), Err(Refusal::NoSuccessor));
+    }
+
+    proptest! {
+        #[test]
+        fn a_handover_leaves_an_ensemble_that_the_leader_accepts(
+            others in prop::collection::vec(prop::sample::select(vec![Voter, Voter, Learner, Witness, Aspirant]), 0..8),
+            silent in prop::collection::vec(1..9u16, 0..3),
+        ) {
+            let roles = [&[Voter][..], &others[..]].concat();
+            let number_of = |role| roles.iter().filter(|other| **other == role).count();
+            let before = number_of(Voter) + number_of(Witness);
+            if number_of(Voter) <= number_of(Witness) {
+                return Ok(());
+            }
+            let Ok(handover) = first_leaves(&roles, &silent) else { return Ok(()) };
+
+            let all = membership(&roles, &silent);
+            let votes = |member: &&Member| match handover {
+                Handover::Promote(server) if server == member.server => true,
+                Handover::Demote(server) if server == member.server => false,
+                _ => member.votes(),
+            };
+            let voters: Vec<&Member> = all.members[1..].iter().filter(votes).collect();
+            let full = voters.iter().filter(|voter| matches!(voter.role, Voter | Learner)).count();
+            let in_sync = voters.iter().filter(|voter| all.is_in_sync(voter)).count();
+
+            prop_assert!(voters.len() == before || (voters.len() % 2 == 1 && voters.len() >= SAFE_VOTERS_MIN));
+            prop_assert!(2 * full > voters.len() && 2 * in_sync > voters.len());
+        }
+    }
+}
