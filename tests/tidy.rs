@@ -101,7 +101,7 @@ const ONE_OF_EACH: &[(&str, &str, &[&str])] = &[
     ("statvfs(", "disk_space", &["libs/storage/src/space.rs"]),
     // Latencies need more than milliseconds.
     ("SystemTime::now().duration_since", "loggos_registry::clock", &["tools/commands/src/perf/mod.rs"]),
-    ("form_urlencoded::parse", "http::Parameters", &["libs/runtime/src/http", "broker/tier/src/store"]),
+    ("form_urlencoded::parse", "http::Parameters", &["toolkit/runtime/src/http", "broker/tier/src/store"]),
     ("TAG: i32 = 1", "PrivateTag", &[]),
     ("TAG: i32 = 9", "PrivateTag", &[]),
     ("\"__loggos_", "loggos_protocol::internal", &["protocol/src/internal.rs"]),
@@ -134,8 +134,8 @@ const STRING_ERRORS: &[(&str, &[&str])] = &[
     ("libs/trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
     ("libs/trust/src/client/settings.rs", &["wrap"]),
     // Value parsers, whose errors clap only prints.
-    ("libs/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
-    ("libs/runtime/src/share.rs", &["parse"]),
+    ("toolkit/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
+    ("toolkit/runtime/src/share.rs", &["parse"]),
     ("tools/commands/src/group.rs", &["group_name"]),
     ("tools/commands/src/group_reset.rs", &["topic_partitions"]),
     ("tools/commands/src/registry.rs", &["path"]),
