@@ -421,7 +421,8 @@ pub fn merge_file<O: RoleOptions>(
     let known: Vec<String> = merged.keys().cloned().collect();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
     let merge = |root: &Node| -> Result<O, Error> {
-        let (mut options, mut lines) = (options, BTreeMap::new());
+        let mut options = options;
+        let mut lines = BTreeMap::new();
         for (key, node) in config_file::match_keys(root, &known)? {
             if key == "set" {
                 merged[key] = merge_settings(node, matches, &known, &mut lines)?;

@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn only_what_can_end_by_itself_is_transient() {
         for (code, expected) in [(Errno::NOSPC, true), (Errno::MFILE, true), (Errno::ACCESS, false)] {
-            let (path, io) = (PathBuf::new, || io::Error::from(code));
+            let path = PathBuf::new;
+            let io = || io::Error::from(code);
             let log = LogError::Io { what: "open", path: path(), source: io().into() };
             for error in [
                 StartError::Write { path: path(), source: io() },

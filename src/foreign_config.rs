@@ -54,7 +54,8 @@ pub fn merge<O: RoleOptions>(
     path: Option<&Path>,
     role: Role,
 ) -> Result<(O, Translation), OptionsError> {
-    let (mut file, mut is_empty) = (None, false);
+    let mut file = None;
+    let mut is_empty = false;
     if let Some(path) = path {
         let bytes = std::fs::read(path).map_err(|error| ReadError::Io(path.to_owned(), error))?;
         is_empty = bytes.trim_ascii().is_empty()

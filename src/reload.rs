@@ -40,7 +40,8 @@ impl Options {
         let mut hangups = signals::hangups()?;
         tokio::spawn(async move {
             while hangups.recv().await.is_some() {
-                let (running, (end, ended)) = (self.clone(), tokio::sync::oneshot::channel());
+                let running = self.clone();
+                let (end, ended) = tokio::sync::oneshot::channel();
                 // It reads files and resolves names.
                 let thread = std::thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES);
                 if let Err(error) = thread.spawn(move || end.send(running.reload())) {

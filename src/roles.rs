@@ -182,7 +182,8 @@ fn check_imported(
     broker: &mut BrokerOptions,
     trust: &Trust,
 ) -> Result<(), StartError> {
-    let (dir, listeners) = (&options.common.data_dir, broker.listeners()?);
+    let dir = &options.common.data_dir;
+    let listeners = broker.listeners()?;
     let EnsembleOptions { servers, join, .. } = &options.ensemble;
     let is_alone = servers.len() <= 1 && join.is_empty() && options.coordinator.is_empty();
     let is_new = trust.options().is_unused;
@@ -278,7 +279,8 @@ async fn open_http(
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    let (listener, guard) = (http::bind(common.http_listen).await?, Arc::new(Guard::new(trust.clone())));
+    let listener = http::bind(common.http_listen).await?;
+    let guard = Arc::new(Guard::new(trust.clone()));
     Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
 }
 

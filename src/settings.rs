@@ -116,7 +116,8 @@ pub fn files(pieces: &[String]) -> Result<BTreeMap<String, PathBuf>, SettingErro
 }
 
 fn read(key: &str, path: &str) -> Result<String, FileError> {
-    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    let file = std::fs::File::open(path)?;
+    let mut bytes = Vec::new();
     if is_sensitive(key) && !key.contains("certificate") && file.metadata()?.permissions().mode() & 0o004 != 0
     {
         tracing::warn!(path, "every user of this machine can read the file of {key}; run chmod o-r on it");

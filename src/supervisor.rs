@@ -61,7 +61,8 @@ impl Restart {
             return false;
         }
         self.not_before = Some(clock::moment().plus(PROBE_INTERVAL));
-        let (dir, path) = (dir.to_owned(), self.failed_path.clone());
+        let dir = dir.to_owned();
+        let path = self.failed_path.clone();
         let probed =
             tokio::task::spawn_blocking(move || probe::check_recovered(&FsDisk, &dir, path.as_deref()));
         matches!(probed.await, Ok(Ok(())))
@@ -183,7 +184,8 @@ impl Parts {
             self.guard.started(broker);
         }
         if let Some(broker) = broker {
-            let (id, health) = (broker.broker_id(), broker.disk_health());
+            let id = broker.broker_id();
+            let health = broker.disk_health();
             self.port.readiness().depend_on(Box::new(move || {
                 let DiskHealth { state, cause } = health.borrow().clone();
                 let verb = if state == DiskState::Failed { "has" } else { "is" };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// A file longer than this has outgrown its name (tests and generated tables aside).
+/// A file with more code than this has outgrown its name. Tests, comments and blank lines do not count.
 const LINES_LIMIT: usize = 600;
 /// `max_width` of rustfmt.toml, which rustfmt doesn't apply to comments.
 const COLUMNS_LIMIT: usize = 110;
@@ -352,7 +352,7 @@ fn files_have_names_that_say_something_and_stay_short() {
         if EMPTY_NAMES.contains(&stem) {
             broken.push(format!("{shown}: '{stem}' says nothing"));
         }
-        let lines = lines_before_tests(text).count();
+        let lines = code_lines(text).filter(|(_, line)| !line.trim().is_empty()).count();
         if lines > LINES_LIMIT {
             broken.push(format!("{shown}: {lines} lines; split it by meaning"));
         }

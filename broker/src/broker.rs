@@ -110,7 +110,8 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
     let connecting = cluster_policy::connect(&options, &trust);
     let (dir, registry) = join::connect_during(opening, connecting).await;
-    let (dir, registry) = (Arc::new(dir?), registry?);
+    let dir = Arc::new(dir?);
+    let registry = registry?;
     let token_digest = credentials.token_digest();
     let startup =
         Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dir: &dir };
@@ -118,7 +119,8 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         join::join(&startup, &registry).await?;
     let configs = balance_default.apply_to(configs);
     let identity = registration.identity.clone();
-    let (me, cluster_id) = (identity.broker_id, metadata.view().cluster_id.clone());
+    let me = identity.broker_id;
+    let cluster_id = metadata.view().cluster_id.clone();
 
     let (security, securing) =
         Security::start(me, registry.clone(), cluster_id, security, trust.clone()).await?;
@@ -249,7 +251,8 @@ impl Wiring {
 
     fn start_disk_health(&self, tasks: &mut Tasks, watchdog: &Watchdog) {
         let Self { metadata, admin, table, .. } = self.clone();
-        let (peers, shared) = (Arc::new(self.peers()), watchdog.shared.clone());
+        let peers = Arc::new(self.peers());
+        let shared = watchdog.shared.clone();
         let watching = disk_health::canary::run(table.clone(), Handle::current());
         tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
         tasks.spawn("log-starts", disk_health::follow_log_starts(table.clone(), peers.clone()));
@@ -313,7 +316,8 @@ impl Wiring {
     ) -> Arc<Context> {
         let groups = self.start_groups(tasks);
         let shares = self.start_shares(tasks, &tier, groups.clone());
-        let (peers, cold) = (self.peers(), tier.cold().clone());
+        let peers = self.peers();
+        let cold = tier.cold().clone();
         let Self { me, trust, registry, metadata, admin, balancer, dialer, security, table } = self;
         let (transactions, queue) =
             Transactions::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
@@ -472,7 +476,9 @@ impl BrokerHandle {
         let registry = registry.clone();
         drop((self.authentication, self.context));
         registry.end(CLOSE_SESSION_DEADLINE).await;
-        let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
+        let dir = self.dir;
+        let identity = self.identity;
+        let watchdog = self.watchdog;
         let closed = tasks::spawn_blocking(move || {
             watchdog.stop();
             close(&dir, &identity);
@@ -541,7 +547,8 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let (table_for_task, applied) = (Arc::clone(&table), Arc::clone(&view));
+        let table_for_task = Arc::clone(&table);
+        let applied = Arc::clone(&view);
         let done = tasks::spawn_blocking(move || table_for_task.apply(&applied)).await;
         match done {
             Ok(Ok(())) => {}

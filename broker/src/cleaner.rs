@@ -46,7 +46,8 @@ struct PartlyDeleted(HashMap<(TopicId, PartitionId, Offset), Instant>);
 impl PartlyDeleted {
     /// Those that have lasted for `delay`. A segment that retention is about to delete isn't worth rewriting.
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
-        let (before, mut due) = (std::mem::take(&mut self.0), Vec::new());
+        let before = std::mem::take(&mut self.0);
+        let mut due = Vec::new();
         for partition in partitions {
             let Some(base) = partition.remote.partly_deleted_segment() else { continue };
             let key = (partition.topic_id(), partition.id(), base);
@@ -60,7 +61,8 @@ impl PartlyDeleted {
 
 /// Runs a round every `log.cleaner.backoff.ms`.
 pub async fn run(admin: Admin, table: Arc<Table>) {
-    let (mut has_backlog, mut partly_deleted) = (false, PartlyDeleted::default());
+    let mut has_backlog = false;
+    let mut partly_deleted = PartlyDeleted::default();
     let mut is_supported: Option<bool> = None;
     loop {
         if !std::mem::take(&mut has_backlog) {
@@ -84,7 +86,8 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
             }
         }
         let paused = pause_reason(&table.configs(), is_supported == Some(true));
-        let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
+        let table = Arc::clone(&table);
+        let (done, outcome) = oneshot::channel();
         // A shutdown ends the thread by closing the logs.
         let spawned =
             thread::Builder::new().name(CLEANER_THREAD.to_owned()).spawn(tasks::blocking_child(move || {

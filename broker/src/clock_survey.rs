@@ -51,7 +51,8 @@ pub(crate) async fn await_first() {
 }
 
 async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
-    let (mut agreement, mut was_confirmed) = (Agreement::default(), true);
+    let mut agreement = Agreement::default();
+    let mut was_confirmed = true;
     let mut backoff = START_PAUSE;
     loop {
         let view = metadata.view();

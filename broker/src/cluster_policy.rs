@@ -98,10 +98,9 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
 
 async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let (Some(own), Some(record)) = (trust.policy(), registry.policy().await?) else { return Ok(()) };
-    let (policy, trust) = (
-        Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?,
-        trust.clone(),
-    );
+    let policy =
+        Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?;
+    let trust = trust.clone();
     if policy == own {
         return Ok(());
     }

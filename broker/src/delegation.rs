@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn only_a_server_acts_for_others() {
-        let (peer, browser) = (SocketAddr::from(([10, 0, 0, 1], 9)), IpAddr::from([10, 0, 0, 7]));
+        let peer = SocketAddr::from(([10, 0, 0, 1], 9));
+        let browser = IpAddr::from([10, 0, 0, 7]);
         let seen = |principal, acted_for: &Principal| {
             let id = client_id("broker-1", acted_for, browser);
             let (identity, address) =

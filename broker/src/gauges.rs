@@ -28,7 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
 pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
-    let (mut seen, mut due) = (None, Instant::now());
+    let mut seen = None;
+    let mut due = Instant::now();
     loop {
         let state = (table.dir().disk_status().journal_end, *table.applied().borrow());
         if seen.replace(state) != Some(state) || Instant::now() >= due {

@@ -179,12 +179,17 @@ pub async fn run(
     sync: watch::Sender<ReplicaSync>,
 ) {
     let mut views = metadata.changes();
-    let (mut logged, mut before): (Option<String>, Option<String>) = (None, None);
-    let (mut states, mut counted, mut configs) = (States::default(), Arc::<View>::default(), table.configs());
+    let mut logged: Option<String> = None;
+    let mut before: Option<String> = None;
+    let mut states = States::default();
+    let mut counted = Arc::<View>::default();
+    let mut configs = table.configs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         if !Arc::ptr_eq(&configs, &table.configs()) {
-            (states, counted, configs) = (States::default(), Arc::default(), table.configs());
+            states = States::default();
+            counted = Arc::default();
+            configs = table.configs();
         }
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let began = Instant::now();
@@ -268,7 +273,8 @@ pub(crate) mod tests {
 
     pub(crate) fn view(live: &[i32], partitions: &[(i32, &[i32], &[i32])]) -> View {
         let broker = |id| {
-            let (host, replication) = ("h".to_owned(), "h:9092".to_owned());
+            let host = "h".to_owned();
+            let replication = "h:9092".to_owned();
             let epoch = BrokerEpoch::new(1);
             (
                 id,
@@ -287,7 +293,9 @@ pub(crate) mod tests {
         };
         let name = TopicName::new("pay");
         let partitions = partitions.iter().zip(0..).map(|((leader, replicas, isr), id)| {
-            let (leader, replicas, isr) = (BrokerId::new(*leader), ids(replicas), ids(isr));
+            let leader = BrokerId::new(*leader);
+            let replicas = ids(replicas);
+            let isr = ids(isr);
             (PartitionId::new(id), PartitionView { leader, replicas, isr, ..PartitionView::default() })
         });
         let topic = TopicView {

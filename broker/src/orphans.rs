@@ -81,11 +81,14 @@ impl Overdue {
     }
 
     fn end(&self, outcome: Outcome) {
-        let (topic, partition, producer) = (self.partition.topic(), self.partition.id(), self.producer_id);
+        let topic = self.partition.topic();
+        let partition = self.partition.id();
+        let producer = self.producer_id;
         match self.partition.appender.end_orphan(producer, &self.state, outcome == Outcome::Commit) {
             Ok(()) => {
                 TRANSACTIONS_ORPHANED_TOTAL.increment(1);
-                let (epoch, first_offset) = (self.state.epoch, self.state.first_offset().map(Offset::raw));
+                let epoch = self.state.epoch;
+                let first_offset = self.state.first_offset().map(Offset::raw);
                 tracing::warn!(%topic, %partition, %producer, %epoch, first_offset, ?outcome, "ended an orphaned transaction; read_committed consumers can go on");
             }
             Err(code) => {

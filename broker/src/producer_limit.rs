@@ -23,9 +23,11 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(crate) async fn run(table: Arc<Table>) {
-    let (growth, mut warned_at) = (table.dir().producer_growth(), None::<Instant>);
+    let growth = table.dir().producer_growth();
+    let mut warned_at = None::<Instant>;
     loop {
-        let (limit, table) = (table.configs().loggos_producer_states_max, Arc::clone(&table));
+        let limit = table.configs().loggos_producer_states_max;
+        let table = Arc::clone(&table);
         let census = tasks::spawn_blocking(move || evict(&table, limit)).await.unwrap_or_default();
         STATES.set(census.remaining as f64);
         EVICTED_TOTAL.increment(census.evicted as u64);

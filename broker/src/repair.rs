@@ -57,7 +57,8 @@ type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl Repairer {
     pub async fn run(self) {
-        let (mut tried, mut report_at) = (Instant::now(), Instant::now());
+        let mut tried = Instant::now();
+        let mut report_at = Instant::now();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if tried.elapsed() >= RETRY_PAUSE {
@@ -107,7 +108,9 @@ impl Repairer {
     /// Runs a repair on another thread, and sends its fetches.
     async fn repair(&self, partition: &Arc<Partition>, connections: &mut Connections) {
         let (requests, mut requested) = mpsc::channel(1);
-        let (me, table, shared) = (self.me, Arc::clone(&self.table), Arc::clone(partition));
+        let me = self.me;
+        let table = Arc::clone(&self.table);
+        let shared = Arc::clone(partition);
         let repaired = spawn_blocking(move || {
             shared.repair(me, table.dir(), &mut |source, offset| {
                 let (respond, response) = oneshot::channel();
@@ -118,7 +121,8 @@ impl Repairer {
         while let Some((source, offset, respond)) = requested.recv().await {
             let _ = respond.send(self.fetch(connections, source, partition, offset).await);
         }
-        let (topic, partition) = (partition.topic(), partition.id());
+        let topic = partition.topic();
+        let partition = partition.id();
         match repaired.await {
             Ok(Ok(true)) => {
                 REPAIRS.increment(1);
@@ -156,7 +160,8 @@ impl Repairer {
             *connection = None;
             return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
-        let (error, log_start) = (ErrorCode::new(data.error_code), Offset::new(data.log_start_offset));
+        let error = ErrorCode::new(data.error_code);
+        let log_start = Offset::new(data.log_start_offset);
         RepairResponse { error, log_start, records: data.records.unwrap_or_default() }
     }
 }

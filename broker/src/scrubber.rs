@@ -45,7 +45,8 @@ struct Scrubber {
 impl Scrubber {
     /// Waits for `loggos.scrub.interval.ms`, which may change meanwhile, but no longer than `limit`.
     async fn pause(&self, limit: Duration) {
-        let (began, mut applied) = (Instant::now(), self.table.applied());
+        let began = Instant::now();
+        let mut applied = self.table.applied();
         let left = || self.table.configs().loggos_scrub_interval.min(limit).saturating_sub(began.elapsed());
         while let Ok(Ok(())) = timeout(left(), applied.changed()).await {}
     }
@@ -86,7 +87,8 @@ impl Scrubber {
 
     /// Holds the log only during a read, so that a deletion frees its space. Returns where it failed.
     async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) -> Option<ScrubPosition> {
-        let (mut end, mut surveyed) = (None, None);
+        let mut end = None;
+        let mut surveyed = None;
         loop {
             let rate = self.rate().await;
             if self.table.dir().is_deferred(topic_id, partition) {

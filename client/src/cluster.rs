@@ -82,7 +82,8 @@ impl Redirect {
     fn apply(&self, node: &mut Node) -> Option<()> {
         let address = (self.0)(node.id)?;
         let (host, port) = address::split(&address)?;
-        (node.port, node.host) = (port.into(), address::without_brackets(host).to_owned());
+        node.port = port.into();
+        node.host = address::without_brackets(host).to_owned();
         Some(())
     }
 }

@@ -33,7 +33,10 @@ pub struct FetchedRaw {
 
 impl FetchedRaw {
     pub(crate) fn of(mut fetched: FetchedBatches) -> Result<Self, ClientError> {
-        let (mut batches, mut hidden, mut has_gaps, mut end) = (Vec::new(), Vec::new(), false, fetched.from);
+        let mut batches = Vec::new();
+        let mut hidden = Vec::new();
+        let mut has_gaps = false;
+        let mut end = fetched.from;
         for batch in fetched.batches {
             if fetched.check_crcs {
                 batch.check_crc()?;
@@ -47,7 +50,8 @@ impl FetchedRaw {
                 batches.push(batch);
             }
         }
-        let (readable_end, high_watermark) = (fetched.high_watermark, fetched.uncommitted_end);
+        let readable_end = fetched.high_watermark;
+        let high_watermark = fetched.uncommitted_end;
         Ok(Self { batches, hidden, has_gaps, next: fetched.next, readable_end, high_watermark })
     }
 
@@ -197,7 +201,8 @@ impl Iterator for FetchedBatches {
                 Some(Ok(record)) if record.offset < self.from => {}
                 Some(Ok(record)) => return Some(Ok(record)),
                 Some(Err(error)) => {
-                    (self.current, self.batches) = (None, Vec::new().into_iter());
+                    self.current = None;
+                    self.batches = Vec::new().into_iter();
                     return Some(Err(error.into()));
                 }
                 None => match self.next_batch() {
@@ -207,7 +212,8 @@ impl Iterator for FetchedBatches {
                         return None;
                     }
                     Err(error) => {
-                        (self.current, self.batches) = (None, Vec::new().into_iter());
+                        self.current = None;
+                        self.batches = Vec::new().into_iter();
                         return Some(Err(error));
                     }
                 },

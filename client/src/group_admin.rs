@@ -99,7 +99,8 @@ impl Admin {
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
     #[boxed]
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
-        let (key, ids) = (Key::Group(group.clone()), from_ref(group));
+        let key = Key::Group(group.clone());
+        let ids = from_ref(group);
         if self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some() {
             let describe = |at| async move { only(BrokerAdmin::describe_consumer_groups(at, ids).await?) };
             match self.on_coordinator(key.clone(), describe).await {
@@ -180,7 +181,8 @@ impl BrokerAdmin<'_> {
         check(response.error_code, "listing groups")?;
         let groups = response.groups.iter().map(|group| {
             let id = GroupId::new(group.group_id.as_str());
-            let (kind, state) = (group.group_type.to_string(), group.group_state.to_string());
+            let kind = group.group_type.to_string();
+            let state = group.group_state.to_string();
             (GroupListing { id, kind, state }, group.protocol_type.to_string())
         });
         Ok(groups.collect())

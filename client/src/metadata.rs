@@ -130,8 +130,8 @@ impl Metadata {
             && let Some(topic) = self.topics.get_mut(&TopicName::from(hint.topic))
             && let Some(known) = topic.partitions.get_mut(&PartitionId::new(hint.partition))
         {
-            (known.leader, known.leader_epoch) =
-                (Some(BrokerId::new(hint.leader)), LeaderEpoch::new(hint.epoch));
+            known.leader = Some(BrokerId::new(hint.leader));
+            known.leader_epoch = LeaderEpoch::new(hint.epoch);
         }
         is_accepted
     }
@@ -218,7 +218,8 @@ mod tests {
             isr: Vec::new(),
             error: ErrorCode::NONE,
         };
-        let (name, number) = (TopicName::from("t"), PartitionId::new(0));
+        let name = TopicName::from("t");
+        let number = PartitionId::new(0);
         let topic = TopicMetadata {
             id: TopicId::NONE,
             internal: false,

@@ -129,7 +129,8 @@ impl Reader {
     }
 
     async fn receive(&mut self, max_wait: Duration, wants_marks: bool) -> Result<Polled, ClientError> {
-        let (deadline, mut is_late) = (deadline_after(max_wait), false);
+        let deadline = deadline_after(max_wait);
+        let mut is_late = false;
         loop {
             // The next records arrive while the caller works on these.
             self.fetcher.send();
@@ -161,7 +162,9 @@ impl Reader {
     }
 
     fn decode(&mut self) -> Result<Polled, ClientError> {
-        let (mut found, mut failure, mut budget) = (Vec::new(), None, POLL_BYTES);
+        let mut found = Vec::new();
+        let mut failure = None;
+        let mut budget = POLL_BYTES;
         while budget > 0
             && let Some((mut chunk, marks)) = self.chunks.pop_front()
         {
@@ -183,7 +186,8 @@ impl Reader {
                 }
                 Err(error) => {
                     chunk.cursor.update(Progress::discard_prefetched);
-                    (failure, budget) = (Some(error), 0);
+                    failure = Some(error);
+                    budget = 0;
                 }
             }
             self.queue.release(chunk.bytes);

@@ -189,9 +189,8 @@ impl SimpleConsumer {
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
         let connection = self.cluster.connection(broker, Lane::Fetch).await?;
         let request = self.fetch_request(partitions, max_wait);
-        let (version, named) = (connection.agreed::<FetchRequest>()?, || {
-            partitions.iter().map(|from| &from.partition).collect()
-        });
+        let version = connection.agreed::<FetchRequest>()?;
+        let named = || partitions.iter().map(|from| &from.partition).collect();
         let response = self.send_fetch(broker, &connection, &request, version, &named).await?;
         check(response.error_code, "fetching")?;
         self.cluster.apply_hints(
@@ -351,7 +350,8 @@ impl SimpleConsumer {
         spec: OffsetSpec,
         timeout: Duration,
     ) -> BTreeMap<TopicPartition, Result<Offset, ClientError>> {
-        let (deadline, metadata) = (deadline_after(timeout), self.cluster.known());
+        let deadline = deadline_after(timeout);
+        let metadata = self.cluster.known();
         let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for at in partitions {
             by_leader.entry(metadata.leader(&at.topic, at.partition)).or_default().push(at);
@@ -383,7 +383,8 @@ impl SimpleConsumer {
             );
             listed = timeout_at(deadline, all).await.ok().and_then(Result::ok).unwrap_or_default();
         }
-        let (mut found, mut retries) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut retries = Vec::new();
         for partition in partitions {
             match listed.remove(&partition) {
                 Some(Ok((offset, _))) if offset.raw() >= 0 => found.push((partition, Ok(offset))),

@@ -143,7 +143,8 @@ impl Transactions {
         while !self.undecided.is_empty() && self.next < self.high_watermark && bytes < SEARCH_BYTES {
             let later = consumer.fetch_some(partition, self.next, SEARCH_FETCH_BYTES).await?;
             later.batches().iter().for_each(|batch| self.apply_marker(batch));
-            (self.next, bytes) = (later.next, bytes + later.bytes);
+            self.next = later.next;
+            bytes += later.bytes;
         }
         self.starts().into_iter().for_each(|(producer, _)| self.decide(producer, Some(Uncommitted::Open)));
         Ok(())

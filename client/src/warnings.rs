@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_cause_is_reported_once_if_it_persists_and_again_if_it_returns() {
-        let (mut warnings, start) = (Warnings::default(), Instant::now());
+        let mut warnings = Warnings::default();
+        let start = Instant::now();
         let mut admit = |code, second| {
             warnings.admit(
                 "fetching",

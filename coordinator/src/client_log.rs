@@ -252,7 +252,8 @@ mod tests {
 
     #[test]
     fn an_http_health_check_is_logged_a_few_times_a_day() {
-        let (limit, begin) = (ClientLog::default(), Instant::now());
+        let limit = ClientLog::default();
+        let begin = Instant::now();
         let day = 24 * 3600;
         let lines = (0..day)
             .filter_map(|second| limit.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
@@ -267,7 +268,8 @@ mod tests {
 
     #[test]
     fn many_clients_cause_few_lines() {
-        let (limit, begin) = (ClientLog::default(), Instant::now());
+        let limit = ClientLog::default();
+        let begin = Instant::now();
         let why = Reason::SessionGone { session: 1 };
         let lines = (0..=255).filter(|last| limit.admit(address(*last), &why, begin).is_some()).count();
         assert_eq!(lines, LINES_MAX);

@@ -79,7 +79,8 @@ impl SessionExpiry {
     /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral
     /// nodes. The remaining sessions stay tracked, and a touch still saves them.
     pub fn expired_batch(&mut self, now: Duration, nodes: impl Fn(SessionId) -> usize) -> Vec<SessionId> {
-        let (now, mut weight) = (self.own_time(now), 0);
+        let now = self.own_time(now);
+        let mut weight = 0;
         let next = || {
             let due = if weight < BATCH_WEIGHT { now } else { now.saturating_sub(OVERDUE_MAX) };
             self.pop_due(due).inspect(|session| weight += 1 + nodes(*session))

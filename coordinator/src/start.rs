@@ -176,10 +176,12 @@ impl Coordinator {
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
         let options = &replica.options;
-        let (trust, exchange) = (replica.trust.clone(), Arc::clone(&peers.shared.exchange));
+        let trust = replica.trust.clone();
+        let exchange = Arc::clone(&peers.shared.exchange);
         let policy_feed = PolicyFeed::new(Arc::clone(&exchange), &replica);
         peers.tasks.push(tokio::spawn(async move { match exchange.run().await {} }));
-        let (client_addr, peer_addr) = (options.client_listen, options.peer_listen);
+        let client_addr = options.client_listen;
+        let peer_addr = options.peer_listen;
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
         log_start(&replica, own, takes_clients);
@@ -516,7 +518,8 @@ fn newly_founded_until(options: &CoordinatorOptions, identity: &Identity) -> Ins
 }
 
 fn log_start(replica: &Replica, own: event::Identity, takes_clients: bool) {
-    let (client_addr, tree) = (replica.options.client_listen, &replica.tree);
+    let client_addr = replica.options.client_listen;
+    let tree = &replica.tree;
     tracing::info!(
         clients = %if takes_clients { client_addr.to_string() } else { "none: a witness".to_owned() },
         cell = %own.ensemble,

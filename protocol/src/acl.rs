@@ -291,7 +291,8 @@ pub struct Acl {
 impl Acl {
     /// Allows `principal` an operation from any host.
     pub fn allow(principal: &str, operation: Operation, pattern: ResourcePattern) -> Self {
-        let (principal, host) = (principal.to_owned(), WILDCARD.to_owned());
+        let principal = principal.to_owned();
+        let host = WILDCARD.to_owned();
         Self { pattern, entry: AclEntry { principal, permission: Permission::Allow, operation, host } }
     }
 }

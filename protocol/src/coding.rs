@@ -16,7 +16,8 @@ pub trait BufExt: Buf + Sized {
 
     /// A `u32` length and so many bytes, which a [`Bytes`] shares and a slice copies.
     fn try_get_prefixed(&mut self) -> Result<Bytes, TryGetError> {
-        let (requested, available) = (self.try_get_u32()? as usize, self.remaining());
+        let requested = self.try_get_u32()? as usize;
+        let available = self.remaining();
         if requested > available {
             return Err(TryGetError { requested, available });
         }

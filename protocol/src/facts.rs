@@ -217,7 +217,8 @@ impl Pace {
         self.step = after.offset.raw().saturating_sub(before.offset.raw());
         let is_forgotten = after.since.raw().saturating_sub(self.pause_ended.raw()) > Self::MEMORY_MS;
         if after.interval_ms <= Self::PAUSE_MAX_MS && (after.interval_ms >= self.pause_ms || is_forgotten) {
-            (self.pause_ms, self.pause_ended) = (after.interval_ms, after.since);
+            self.pause_ms = after.interval_ms;
+            self.pause_ended = after.since;
         }
     }
 }
@@ -471,7 +472,8 @@ mod tests {
 
     #[test]
     fn a_pace_remembers_long_pauses_for_a_while_and_idleness_not_at_all() {
-        let (mut pace, mut commit) = (Pace::default(), Commit::default());
+        let mut pace = Pace::default();
+        let mut commit = Commit::default();
         for (offset, second, step, pause) in
             [(5, 40, 5, 40), (6, 41, 1, 40), (6, 99, 1, 40), (9, 2000, 3, 40), (4, 2001, -5, 1)]
         {

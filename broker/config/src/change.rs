@@ -177,7 +177,8 @@ fn value_or_default<'a>(configs: &'a Configs, key: &Key) -> &'a str {
 /// Checks the rules that a single value's kind does not express.
 fn check_topic(configs: &Configs) -> Result<(), ChangeError> {
     let lag = |key| value_or_default(configs, key).parse().unwrap_or(0i64);
-    let (min, max) = (lag(min_compaction_lag_ms), lag(max_compaction_lag_ms));
+    let min = lag(min_compaction_lag_ms);
+    let max = lag(max_compaction_lag_ms);
     if min > max {
         return Err(ChangeError::CompactionLag(min, max));
     }

@@ -44,7 +44,8 @@ impl GroupConfig {
             ),
         ] {
             if !is_longer && (is_changed(session) || is_changed(heartbeat)) {
-                let (name, other) = (session.name, heartbeat.name);
+                let name = session.name;
+                let other = heartbeat.name;
                 return Err(ChangeError::OutOfBounds { name, relation: "greater than", other });
             }
         }

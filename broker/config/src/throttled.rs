@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_topic_names_replicas_or_all_or_none() {
-        let (one, two) = (PartitionId::new(1), BrokerId::new(2));
+        let one = PartitionId::new(1);
+        let two = BrokerId::new(2);
         assert!(ThrottledReplicas::parse("*").unwrap().contains(one, two));
         assert!(ThrottledReplicas::parse("0:1, 1:2").unwrap().contains(one, two));
         assert!(!ThrottledReplicas::parse("0:1,1:3").unwrap().contains(one, two));

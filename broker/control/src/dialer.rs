@@ -132,7 +132,8 @@ impl Dialer {
 
     fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
         let applies = support_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
-        let (trust, first) = (self.trust.clone(), self.trust.credentials().filter(|_| applies)?);
+        let trust = self.trust.clone();
+        let first = self.trust.credentials().filter(|_| applies)?;
         // A client may outlive the secret, so each of its connections takes the current one.
         Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
     }

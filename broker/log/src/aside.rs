@@ -178,7 +178,8 @@ mod tests {
             let after = disk.after_crash(step, Faults::default());
             let log = open(&after).expect("it recovers").logs().remove(0);
             assert!(log.failure().is_none(), "step {step}: {:?}", log.failure());
-            let (end, aside) = (log.log_end().raw(), aside(&after));
+            let end = log.log_end().raw();
+            let aside = aside(&after);
             let lost = (0..BATCHES).map(|at| at * 10).find(|base| *base >= end && !aside.contains(base));
             assert_eq!(lost, None, "step {step}: the log ends at {end}, aside are {aside:?}");
         }

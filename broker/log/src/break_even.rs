@@ -89,6 +89,7 @@ impl BreakEven {
         let product = cost.bandwidth_delay_product().unwrap_or(0);
         self.bandwidth_delay_product.store(product.min(BYTES_MAX), Ordering::Relaxed);
         JOURNAL_BYPASS_THRESHOLD_BYTES.set(self.bytes.load(Ordering::Relaxed) as f64);
-        (*last, *pause) = (Some(Instant::now()), (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
+        *last = Some(Instant::now());
+        *pause = (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
     }
 }

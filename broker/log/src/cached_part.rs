@@ -37,7 +37,8 @@ pub struct PartFiles {
 impl PartFiles {
     /// Removes what an earlier process has left. Waits for the disk.
     pub fn new(log_dir: &LogDir) -> Self {
-        let (files, dir) = (Arc::clone(log_dir.files()), log_dir.path().join(DIRECTORY));
+        let files = Arc::clone(log_dir.files());
+        let dir = log_dir.path().join(DIRECTORY);
         if files.disk().exists(&dir).unwrap_or(false)
             && let Err(error) = files.disk().remove_dir_all(&dir)
         {
@@ -103,7 +104,8 @@ impl PartWriter {
     /// # Errors
     /// The disk's.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let (end, mut unwritten) = (self.written + bytes.len() as u64, bytes);
+        let end = self.written + bytes.len() as u64;
+        let mut unwritten = bytes;
         let aligned_end = if end < self.len { end - end % WRITE_ALIGNMENT } else { end };
         if let Some(file) = self.file.as_ref().filter(|_| aligned_end > self.written) {
             let (aligned, rest) = bytes.split_at((aligned_end - self.written) as usize);
@@ -227,13 +229,15 @@ impl CachedPart {
         offsets: Range<Offset>,
         (max_bytes, at_least_one): (usize, bool),
     ) -> Result<Option<(LogSlice, bool)>, LogError> {
-        let (segment, failed) = (&self.segment, |error| self.failed(error));
+        let segment = &self.segment;
+        let failed = |error| self.failed(error);
         let find = |offset| {
             let found = segment.find(offset, segment.len(), INDEX_INTERVAL).map_err(failed)?;
             found.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))
         };
         let first = find(offsets.start)?;
-        let (position, first_len) = (first.position, first.header.total_len() as u64);
+        let position = first.position;
+        let first_len = first.header.total_len() as u64;
         if first_len > max_bytes as u64 && !at_least_one {
             return Ok(None);
         }
@@ -275,7 +279,8 @@ impl CachedPart {
     /// # Errors
     /// `Io`; and `Corrupt` for records that can't be decoded, which a download doesn't mend.
     pub fn offset_at(&self, time: Timestamp, start: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (segment, mut from) = (&self.segment, 0);
+        let segment = &self.segment;
+        let mut from = 0;
         while let Some(located) =
             segment.find_time(time, start, from, INDEX_INTERVAL).map_err(|error| self.failed(error))?
         {
@@ -300,8 +305,10 @@ impl CachedPart {
 
     /// Checks the whole file, which has left the page cache and so is read ahead too. Waits for the disk.
     pub(super) fn verify(&self) -> Result<(), LogError> {
-        let (len, failed) = (self.segment.len(), |error| self.failed(error));
-        let (file, mut crc) = (self.segment.file().map_err(failed)?, crc32fast::Hasher::new());
+        let len = self.segment.len();
+        let failed = |error| self.failed(error);
+        let file = self.segment.file().map_err(failed)?;
+        let mut crc = crc32fast::Hasher::new();
         let mut buffer = vec![0; VERIFY_BYTES.min(len) as usize];
         for position in (0..len).step_by(VERIFY_BYTES as usize) {
             let step = &mut buffer[..VERIFY_BYTES.min(len - position) as usize];

@@ -139,7 +139,8 @@ impl Checkpoint {
     ) -> io::Result<()> {
         let temporary = dir.join(TEMPORARY_FILE);
         let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let (mut crc, mut position) = (crc32fast::Hasher::new(), 0);
+        let mut crc = crc32fast::Hasher::new();
+        let mut position = 0;
         let mut text = serde_json::to_vec(&Self { version: VERSION, lsn, logs: Vec::new() })?;
         let end = text.split_off(text.len() - "]}".len());
         for (at, log) in logs.into_iter().enumerate() {

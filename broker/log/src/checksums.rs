@@ -40,7 +40,8 @@ impl<'a> Checksums<'a> {
             Err(BatchError::Cut { .. }) => return Ok(Checked::End),
             Err(_) => return Ok(Checked::Corrupt),
         };
-        let (mut at, end) = (start + CRC_START as u64, start + header.total_len() as u64);
+        let mut at = start + CRC_START as u64;
+        let end = start + header.total_len() as u64;
         if end > self.left.end {
             return Ok(Checked::End);
         }
@@ -89,11 +90,13 @@ mod tests {
         let path = dir.path().join("segment");
         let file = FsDisk.open(&path, OpenMode { create: true, ..OpenMode::default() }).expect("opens");
         for seed in 0..60 {
-            let (mut rng, mut bytes) = (SmallRng::seed_from_u64(seed), Vec::new());
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut bytes = Vec::new();
             for _ in 0..4 {
                 // Headers and payloads cross the ends of steps.
                 let len = rng.random_range(0..3) * (STEP_BYTES - 150) + rng.random_range(0..100);
-                let (mut builder, value) = (BatchBuilder::new(BatchOptions::default()), vec![7; len]);
+                let mut builder = BatchBuilder::new(BatchOptions::default());
+                let value = vec![7; len];
                 builder.push(&RecordView {
                     key: None,
                     value: Some(&value),

@@ -216,7 +216,8 @@ impl Commit {
         self.activity.note();
         while !entries.is_empty() {
             let rest = entries.split_off(first_piece(&entries));
-            let (theirs, is_last) = (Arc::clone(core), rest.is_empty());
+            let theirs = Arc::clone(core);
+            let is_last = rest.is_empty();
             let done: journal::Done = Box::new(move |result| match result {
                 Ok(_) if is_last => {
                     let before = theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);

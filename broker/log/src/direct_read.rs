@@ -121,14 +121,17 @@ impl DirectRead {
         let start = slice.position as usize % DIRECT_ALIGNMENT;
         let mut buffer = Buffer::new((start + slice.len).next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
         let read = file.read_at(&mut buffer, slice.position - start as u64).ok()?;
-        let (epochs, mut next, mut end) = (log.epochs(), slice.base, start);
+        let epochs = log.epochs();
+        let mut next = slice.base;
+        let mut end = start;
         for view in batch::scan(buffer.get(start..read.min(start + slice.len))?).map_while(Result::ok) {
             // The ordinary check notes empty batches, of which some clients can't take two in a row.
             let is_usual = view.header.base_offset == next && view.header.record_count > 0;
             if !is_usual || view.check_crc().is_err() || !epochs.admits(&view.header) {
                 break;
             }
-            (next, end) = (view.header.next_offset(), end + view.bytes.len());
+            next = view.header.next_offset();
+            end += view.bytes.len();
         }
         let bytes = Bytes::from_owner(Filled { buffer, _reservation: reservation }).slice(start..end);
         (end > start).then_some(Prefetched { slice, bytes, truncations })
@@ -142,7 +145,8 @@ impl LogSlice {
             && self.position == slice.position
             && self.segment.index.lock().truncations == truncations
         {
-            (self.has_more, self.len) = (self.has_more || bytes.len() < self.len, self.len.min(bytes.len()));
+            self.has_more = self.has_more || bytes.len() < self.len;
+            self.len = self.len.min(bytes.len());
             self.prefetched = Some(bytes);
         }
     }

@@ -181,17 +181,20 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
 /// Reads an entry back; `None` for bytes that no version of ours wrote.
 pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let mut head = &bytes[..];
-    let (kind, topic_id) = (head.try_get_u8().ok()?, TopicId::from_bytes(head.try_get_array().ok()?));
-    let (partition, incarnation) = (PartitionId::new(head.try_get_i32().ok()?), head.try_get_u64().ok()?);
-    let (a, b) = (Offset::new(head.try_get_i64().ok()?), head.try_get_u64().ok()?);
+    let kind = head.try_get_u8().ok()?;
+    let topic_id = TopicId::from_bytes(head.try_get_array().ok()?);
+    let partition = PartitionId::new(head.try_get_i32().ok()?);
+    let incarnation = head.try_get_u64().ok()?;
+    let a = Offset::new(head.try_get_i64().ok()?);
+    let b = head.try_get_u64().ok()?;
     let rest = bytes.slice(HEAD..);
     let change = match kind {
         APPEND => Change::Append { segment: a, position: b, batch: rest },
         FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },
         REFERENCE => {
             let (header, time) = rest.split_last_chunk()?;
-            let (header, time) =
-                (BatchHeader::decode(header).ok()?, Timestamp::new(i64::from_be_bytes(*time)));
+            let header = BatchHeader::decode(header).ok()?;
+            let time = Timestamp::new(i64::from_be_bytes(*time));
             Change::Reference { segment: a, position: b, header, time }
         }
         TRUNCATE => {

@@ -83,7 +83,8 @@ impl Epochs {
 
     /// Whether all records from `offset` on have the epoch of the one before it.
     pub(super) fn is_one_epoch_from(&self, offset: Offset) -> bool {
-        let (last, is_only) = (self.starts.last(), self.starts.len() == 1);
+        let last = self.starts.last();
+        let is_only = self.starts.len() == 1;
         self.exact_from <= offset
             && last.is_some_and(|(_, start)| *start < offset || (is_only && *start == offset))
     }

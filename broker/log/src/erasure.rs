@@ -25,7 +25,8 @@ impl Cleaner<'_> {
         let log = self.log;
         log.core.check()?;
         let Some(_rewriting) = log.compaction.rewriting.try_lock() else { return Ok(false) };
-        let (start, interval) = (log.log_start(), log.core.index_interval());
+        let start = log.log_start();
+        let interval = log.core.index_interval();
         let Some(segment) = log.segments.read().first().cloned() else { return Ok(true) };
         if let Some(hole) = segment.holes().pop() {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
@@ -72,7 +73,9 @@ impl Cleaner<'_> {
     ) -> Result<Output, LogError> {
         let failed = |error| LogError::io("erase deleted records from", segment.path(), error);
         let mut output = Output::create(self.log, segment.base).map_err(failed)?;
-        let (mut scanner, mut position, mut next) = (Scanner::new(segment, segment.len()), 0, segment.base);
+        let mut scanner = Scanner::new(segment, segment.len());
+        let mut position = 0;
+        let mut next = segment.base;
         while next < kept.end {
             self.log.core.check()?;
             let batch = scanner.following(position, next, failed)?;
@@ -91,7 +94,8 @@ impl Cleaner<'_> {
             if (position + batch.len() as u64) / THROTTLED_BYTES > position / THROTTLED_BYTES {
                 throttle(batch.len().max(THROTTLED_BYTES as usize));
             }
-            (position, next) = (position + batch.len() as u64, header.next_offset());
+            position += batch.len() as u64;
+            next = header.next_offset();
         }
         output.finish(segment.facts().changed).map_err(failed)?;
         Ok(output)

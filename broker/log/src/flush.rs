@@ -80,7 +80,9 @@ impl Unflushed {
     /// Takes all held batches, also from a running sync.
     fn take(&mut self) -> Vec<Written> {
         self.check_invariants();
-        (self.bytes, self.records, self.is_due) = (0, 0, false);
+        self.bytes = 0;
+        self.records = 0;
+        self.is_due = false;
         if let SegmentSync::Running(covered) = &mut self.sync {
             *covered = 0;
         }
@@ -159,7 +161,8 @@ impl Unflushed {
 
     /// Chooses a route for the held batches, unless they have to wait for earlier ones.
     fn start_flush(&mut self, log: &Log) {
-        (self.records, self.is_due) = (0, !self.held.is_empty());
+        self.records = 0;
+        self.is_due = !self.held.is_empty();
         if self.gap.is_some() {
             if self.bytes > HELD_BYTES_MAX {
                 self.leave_to_checkpoint(log.log_end());
@@ -269,7 +272,8 @@ impl Log {
             let Some(first) = unflushed.held.first().filter(|_| is_allowed) else { return Ok(()) };
             let first = first.segment;
             unflushed.sync = SegmentSync::Running(unflushed.held.len());
-            (unflushed.records, unflushed.is_due) = (0, false);
+            unflushed.records = 0;
+            unflushed.is_due = false;
             if let Some(active) = self.segments.active().filter(|_| unflushed.is_direct) {
                 let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
                 active.reserve_ahead(bytes as u64, self.config().segment_bytes);

@@ -123,7 +123,8 @@ impl Index {
             self.checked = true;
         }
         debug_assert!(self.checked || !self.sealed, "a sealed file is checked before it is searched");
-        let (mut low, mut high) = (0, self.stored);
+        let mut low = 0;
+        let mut high = self.stored;
         while high - low > ENTRIES_PER_READ {
             let middle = low.midpoint(high);
             if before(&stored_entry(file.as_ref(), middle)?) { low = middle } else { high = middle }
@@ -169,7 +170,8 @@ impl Index {
         .concat();
         file.write_all_at(&[IoSlice::new(&seal)], bytes.len() as u64)?;
         file.set_len((bytes.len() + seal.len()) as u64)?;
-        (self.sealed, self.checked) = (true, true);
+        self.sealed = true;
+        self.checked = true;
         Ok(())
     }
 
@@ -183,7 +185,9 @@ impl Index {
         };
         let bytes = self.open(disk).and_then(read).unwrap_or_default();
         self.tail.splice(..0, bytes.chunks_exact(ENTRY).map(IndexEntry::decode));
-        (self.stored, self.sealed, self.checked) = (0, true, true);
+        self.stored = 0;
+        self.sealed = true;
+        self.checked = true;
     }
 
     /// The entries that only memory has.

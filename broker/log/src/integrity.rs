@@ -61,7 +61,9 @@ pub struct LogIntegrity {
 
 impl LogIntegrity {
     pub(super) fn new(core: &Arc<Core>, segments: &Arc<Segments>, commit: &Arc<Commit>) -> Self {
-        let (core, segments, commit) = (Arc::clone(core), Arc::clone(segments), Arc::clone(commit));
+        let core = Arc::clone(core);
+        let segments = Arc::clone(segments);
+        let commit = Arc::clone(commit);
         Self { core, segments, commit, known: Mutex::default(), surveying: Mutex::default() }
     }
 
@@ -94,7 +96,8 @@ impl LogIntegrity {
 
     /// The offsets that are known to be corrupt or missing.
     pub fn holes(&self) -> Vec<Range<Offset>> {
-        let (start, mut all) = (self.core.start(), Vec::<Range<Offset>>::new());
+        let start = self.core.start();
+        let mut all = Vec::<Range<Offset>>::new();
         for hole in self.segments_with_holes().iter().flat_map(|segment| segment.holes()) {
             let offsets = hole.offsets.start.max(start)..hole.offsets.end;
             match all.last_mut() {
@@ -143,7 +146,9 @@ impl LogIntegrity {
 /// Logs the holes of a segment.
 pub(super) fn log_holes(log: &LogId, segment: &Segment, holes: &[Hole]) {
     for hole in holes {
-        let (first, next, position) = (hole.offsets.start, hole.offsets.end, hole.bytes.start);
+        let first = hole.offsets.start;
+        let next = hole.offsets.end;
+        let position = hole.bytes.start;
         tracing::error!(
             %log, %first, %next, path = %segment.path().display(), position,
             "a segment is corrupt: the offsets from first up to next are missing, and are repaired if another replica has them"

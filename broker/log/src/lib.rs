@@ -365,7 +365,8 @@ impl Log {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
-        let (next, given) = (self.log_end(), batch.header.base_offset);
+        let next = self.log_end();
+        let given = batch.header.base_offset;
         match (config.offsets_given(), batch.header.has_given_offset()) {
             (true, false) => Err(LogError::OffsetNotGiven),
             // A late batch of a mirror must not get into a copy that has been opened.

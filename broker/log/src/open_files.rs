@@ -97,7 +97,8 @@ impl OpenFiles {
     /// Does work that waits for the disk, on behalf of a caller that may be a network thread.
     pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         let Some(run) = self.run_blocking.get() else { return work() };
-        let (mut work, mut done) = (Some(work), None);
+        let mut work = Some(work);
+        let mut done = None;
         run(&mut || done = work.take().map(|work| work()));
         done.expect("the work is run once")
     }
@@ -214,7 +215,8 @@ impl SegmentFile {
     }
 
     fn unshare(&self, shared: &WriteBehind, len: u64) -> io::Result<Arc<WriteBehind>> {
-        let (disk, temporary) = (self.disk(), self.path.with_extension(COPY_EXTENSION));
+        let disk = self.disk();
+        let temporary = self.path.with_extension(COPY_EXTENSION);
         let replace = || -> io::Result<Arc<dyn DiskFile>> {
             let copy =
                 self.open_own(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
@@ -490,7 +492,8 @@ impl SegmentFile {
     /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
     pub(super) fn write_back(&self) -> io::Result<bool> {
         let Some(file) = self.if_open() else { return Ok(false) };
-        let (len, begun) = (self.len(), self.written_back.load(Ordering::Acquire));
+        let len = self.len();
+        let begun = self.written_back.load(Ordering::Acquire);
         let step = (len.saturating_sub(begun) / WRITEBACK_STEPS)
             .next_power_of_two()
             .clamp(STEP_BYTES as u64, WRITEBACK_STEP_BYTES_MAX);

@@ -135,7 +135,8 @@ const EVICTED_MIN: (u64, i64) = (1 << 20, 1_000);
 impl LocalRetention {
     /// -2 stands for the topic's whole retention.
     pub fn of(config: &TopicConfig) -> Self {
-        let (ms, bytes) = (config.local_retention_ms, config.local_retention_bytes);
+        let ms = config.local_retention_ms;
+        let bytes = config.local_retention_bytes;
         Self {
             ms: if ms == -2 { config.retention_ms } else { Some(ms).filter(|ms| *ms >= 0) },
             bytes: if bytes == -2 { config.retention_bytes } else { u64::try_from(bytes).ok() },

@@ -81,7 +81,8 @@ impl Rank {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
         // A state from a clock that was ahead must not outlast all others.
         let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
-        let (batch, marker) = (state.batches.back(), state.last_marker.map(|marker| marker.offset));
+        let batch = state.batches.back();
+        let marker = state.last_marker.map(|marker| marker.offset);
         let last_offset = marker.max(batch.map(|batch| batch.last_offset)).unwrap_or(Offset::ZERO);
         let must_stay = state.transaction.is_some()
             || last_offset >= replica.high_watermark
@@ -106,7 +107,8 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         return census;
     }
     let rank = |state: &ProducerState, index: usize| Rank::of(state, index, logs[index].1, now);
-    let (mut others, mut active) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut active = Vec::new();
     for (index, (log, _)) in logs.iter().enumerate() {
         for rank in log.producers().states().filter_map(|(_, state)| rank(state, index)) {
             if rank.is_active { active.push(rank) } else { others.push(rank) }
@@ -153,7 +155,8 @@ mod tests {
             let replica = ReplicaProgress { high_watermark: Offset::new(high_watermark), is_in_sync: true };
             Rank::of(state, 0, replica, Timestamp::new(now))
         };
-        let (offset, seen) = (Offset::new(5), Timestamp::new(0));
+        let offset = Offset::new(5);
+        let seen = Timestamp::new(0);
         let last_marker = Some(LastMarker { offset, coordinator_epoch: 0, ended_earlier_epoch: false });
         let mut state = ProducerState { last_marker, seen, ..ProducerState::default() };
         assert!(rank(&state, 6, MARKER_MS).is_some());

@@ -55,10 +55,12 @@ impl ProducerFiles {
 
     fn record(&mut self, producers: &mut Producers) -> Stored {
         let index = producers.aborted_index();
-        (self.aborted, self.aborted_start) = (index.files.iter().map(|file| file.id).collect(), index.start);
+        self.aborted = index.files.iter().map(|file| file.id).collect();
+        self.aborted_start = index.start;
         let inline = producers.to_inline();
         if inline.is_some() {
-            (self.snapshot, self.unwritten) = (None, None);
+            self.snapshot = None;
+            self.unwritten = None;
         } else if let Some(content) = producers.take_snapshot() {
             self.snapshot = Some(self.next_id(&content));
             self.unwritten = Some(content.into());
@@ -188,7 +190,8 @@ impl ProducerStore {
     pub fn aborted_transactions(&self, range: Range<Offset>) -> Result<Vec<AbortedTransaction>, LogError> {
         let producers = self.lock();
         let index = producers.aborted_index();
-        let (start, files): (_, Vec<_>) = (index.start, index.files_in(&range).collect());
+        let start = index.start;
+        let files: Vec<_> = index.files_in(&range).collect();
         let recent = producers.aborted(range.clone());
         drop(producers);
         let mut found = Vec::new();
@@ -288,7 +291,8 @@ impl ProducerStore {
     }
 
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        let (disk, path) = (self.core.disk(), self.core.dir.join(name));
+        let disk = self.core.disk();
+        let path = self.core.dir.join(name);
         let file = disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let written = file.write_all_at(&[IoSlice::new(content)], 0).and_then(|()| file.sync_data());
         if written.is_err() {
@@ -341,7 +345,8 @@ pub(super) fn rebuild(
     }
     let mut producers = Producers::default();
     for segment in segments {
-        let (mut read, mut is_intact) = (Ok(()), segment.holes().is_empty());
+        let mut read = Ok(());
+        let mut is_intact = segment.holes().is_empty();
         let end = segment.walk(0, segment.len(), &mut |located| {
             if located.header.next_offset() > start {
                 // Only the checksum shows that a header's producer fields are intact.

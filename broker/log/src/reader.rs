@@ -123,7 +123,8 @@ impl LogSlice {
 
     /// Whether these bytes were written or checked since the start, and have stayed in the page cache.
     pub fn is_checked(&self) -> bool {
-        let (segment, end) = (&self.segment, self.position + self.len as u64);
+        let segment = &self.segment;
+        let end = self.position + self.len as u64;
         if segment.lost_from().is_some_and(|lost| lost < end)
             || !segment.unchecked.lock().covers(self.position, end)
         {
@@ -199,7 +200,8 @@ impl LogSlice {
         let epochs = log.epochs();
         let range = self.position..self.position + self.len as u64;
         let mut checksums = Checksums::new(self.file.as_ref(), self.segment.path(), range);
-        let (mut intact, mut next) = (0, self.base);
+        let mut intact = 0;
+        let mut next = self.base;
         let mut empty_pairs = EmptyPairs::default();
         let is_corrupt = loop {
             let checked = checksums.next_batch().map_err(|error| LogError::io("read", self.path(), error));
@@ -208,7 +210,8 @@ impl LogSlice {
                     if epochs.admits(&header) && self.segment.follows(next, header.base_offset) =>
                 {
                     empty_pairs.note(&BatchPosition { position: self.position + intact as u64, header });
-                    (intact, next) = (intact + header.total_len(), header.next_offset());
+                    intact += header.total_len();
+                    next = header.next_offset();
                 }
                 checked => break checked != Checked::End,
             }
@@ -225,7 +228,8 @@ impl LogSlice {
                 return Err(error);
             }
         }
-        (self.has_more, self.len) = (self.has_more || intact < self.len, intact);
+        self.has_more = self.has_more || intact < self.len;
+        self.len = intact;
         Ok(next)
     }
 
@@ -241,7 +245,8 @@ impl LogSlice {
             pair.filter(|end| self.avoids_empty_pairs && *end < self.position + self.len as u64)
         {
             debug_assert!(end > self.position, "a slice keeps its first batch");
-            (self.len, self.has_more) = ((end - self.position) as usize, true);
+            self.len = (end - self.position) as usize;
+            self.has_more = true;
         }
     }
 }
@@ -296,7 +301,8 @@ impl Log {
 
     fn slice(&self, from: Offset, limit: ReadLimit) -> Result<Option<LogSlice>, LogError> {
         let upto = limit.upto;
-        let (start, end) = (self.log_start(), self.log_end());
+        let start = self.log_start();
+        let end = self.log_end();
         if from < start || from > end {
             return Err(LogError::OutOfRange { offset: from, start, end });
         }

@@ -77,7 +77,8 @@ impl Repairer<'_> {
         {
             *first = rest;
         }
-        let (epochs, mut expected) = (self.log.epochs(), missing.start);
+        let epochs = self.log.epochs();
+        let mut expected = missing.start;
         let fits = |Batch { header, .. }: &Batch| {
             std::mem::replace(&mut expected, header.next_offset()) == header.base_offset
                 && header.next_offset() <= missing.end
@@ -99,7 +100,8 @@ impl Repairer<'_> {
                 self.log.producers().state(producer_id).map(|state| state.epoch).unwrap_or_default();
             let marker = Marker { producer_id, producer_epoch, committed: false, coordinator_epoch: 0 };
             let mut batch = marker.to_batch(now);
-            (batch.header.base_offset, batch.header.leader_epoch) = (missing.start, epoch);
+            batch.header.base_offset = missing.start;
+            batch.header.leader_epoch = epoch;
             return vec![batch];
         }
         let next_epoch = epochs.pairs().iter().map(|(_, start)| *start).find(|start| *start > missing.start);
@@ -116,8 +118,8 @@ impl Repairer<'_> {
         if !(HEADER_LEN as u64..=RESTAMPED_BYTES_MAX).contains(&len) {
             return None;
         }
-        let (mut scanner, payload_at) =
-            (Scanner::new(segment, hole.bytes.end), hole.bytes.start + HEADER_LEN as u64);
+        let mut scanner = Scanner::new(segment, hole.bytes.end);
+        let payload_at = hole.bytes.start + HEADER_LEN as u64;
         let mut head = BytesMut::from(scanner.bytes(hole.bytes.start, HEADER_LEN).ok()??);
         head[size_of::<i64>()..LENGTH_PREFIX]
             .copy_from_slice(&(len as i32 - LENGTH_PREFIX as i32).to_be_bytes());
@@ -149,17 +151,20 @@ impl Repairer<'_> {
         let config = log.config();
         let failed = |error| LogError::io("repair", segment.path(), error);
         let mut output = Output::create(log, segment.base).map_err(failed)?;
-        let (mut scanner, mut position, mut expected) =
-            (Scanner::new(segment, segment.len()), 0, segment.base);
+        let mut scanner = Scanner::new(segment, segment.len());
+        let mut position = 0;
+        let mut expected = segment.base;
         let mut holes = segment.holes().into_iter().peekable();
         while expected < end || holes.peek().is_some() {
             let Some(hole) = holes.next_if(|hole| hole.bytes.start == position) else {
                 let batch = scanner.following(position, expected, failed)?;
                 output.keep(&batch).map_err(failed)?;
-                (position, expected) = (position + batch.len() as u64, batch.header.next_offset());
+                position += batch.len() as u64;
+                expected = batch.header.next_offset();
                 continue;
             };
-            let (mut missing, mut has_records) = (self.missing(&hole), true);
+            let mut missing = self.missing(&hole);
+            let mut has_records = true;
             if let Some(batch) = self.restamped(segment, &hole) {
                 output.keep(&batch).map_err(failed)?;
                 missing.start = missing.end;
@@ -169,7 +174,8 @@ impl Repairer<'_> {
                 {
                     // The following segments are lost too, and don't fit into this one.
                     self.insert_segment(missing.clone(), truncated_at)?;
-                    (end, missing.end) = (missing.start, missing.start);
+                    end = missing.start;
+                    missing.end = missing.start;
                     break;
                 }
                 let batches = supply(missing.clone());
@@ -183,7 +189,8 @@ impl Repairer<'_> {
             if !has_records || !missing.is_empty() {
                 aside::keep_hole(&log.core.dir, segment, &hole, now)?;
             }
-            (position, expected) = (hole.bytes.end, hole.offsets.end);
+            position = hole.bytes.end;
+            expected = hole.offsets.end;
         }
         output.finish(segment.facts().changed.max(segment.facts().begun)).map_err(failed)?;
         let swap = output.swap_for(segment, end);

@@ -142,7 +142,8 @@ pub(super) fn clear(
         }
         Ok(None) if !disk.list(path).is_ok_and(|found| found.iter().all(|entry| is_ours(&entry.name))) => {
             let aside = move_aside(disk, path)?;
-            let (path, aside) = (path.display(), aside.display());
+            let path = path.display();
+            let aside = aside.display();
             tracing::warn!(%path, %aside, "foreign files occupied a replica's path; moved them aside");
             Ok(None)
         }

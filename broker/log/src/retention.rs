@@ -74,7 +74,8 @@ impl Retention<'_> {
         config: &TopicConfig,
         now: Timestamp,
     ) -> Result<Option<Offset>, LogError> {
-        let (facts, upto) = (self.log.segments.facts(), upto.min(self.log.flushed_end()));
+        let facts = self.log.segments.facts();
+        let upto = upto.min(self.log.flushed_end());
         let count = policy::expired(&facts, upto, config, now);
         if count == 0 {
             return Ok(None);
@@ -134,7 +135,8 @@ impl Writer {
     /// Returns whether `offset` moves the log start.
     fn prepare_start(&mut self, log: &Log, offset: Offset) -> Result<bool, LogError> {
         log.core.check()?;
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }

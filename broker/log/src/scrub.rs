@@ -63,7 +63,8 @@ impl Repairer<'_> {
             corrupt_from = Some(slice.position + bytes as u64);
         }
         // This reports the corruption and ends the slice there, unless the page cache has an intact copy.
-        let (next, bytes) = (slice.verify()?, slice.len());
+        let next = slice.verify()?;
+        let bytes = slice.len();
         if let Some(from) = corrupt_from.filter(|from| *from < slice.position + bytes as u64) {
             self.rewrite_from_cache(&slice, from)?;
         }
@@ -72,20 +73,24 @@ impl Repairer<'_> {
 
     /// The offset after the intact batches with which the `stored` bytes of a slice begin, and their length.
     fn intact_prefix(&self, slice: &LogSlice, stored: &[u8]) -> (Offset, usize) {
-        let (epochs, mut next, mut bytes) = (self.log.epochs(), slice.base, 0);
+        let epochs = self.log.epochs();
+        let mut next = slice.base;
+        let mut bytes = 0;
         for view in batch::scan(stored).map_while(Result::ok) {
             let fits = slice.segment.follows(next, view.header.base_offset) && epochs.admits(&view.header);
             if !fits || view.check_crc().is_err() {
                 break;
             }
-            (next, bytes) = (view.header.next_offset(), bytes + view.bytes.len());
+            next = view.header.next_offset();
+            bytes += view.bytes.len();
         }
         (next, bytes)
     }
 
     /// Writes a slice's cached bytes from `position` on over themselves, which needs no other replica.
     fn rewrite_from_cache(&self, slice: &LogSlice, position: u64) -> Result<(), LogError> {
-        let (segment, path) = (&slice.segment, slice.path());
+        let segment = &slice.segment;
+        let path = slice.path();
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
         let locks = (self.log.writer.lock(), self.log.segments.lock_files()?);
         self.log.core.check()?;
@@ -113,7 +118,8 @@ impl Repairer<'_> {
 /// Ends a slice with its synced bytes, and reads them from the disk up to the first unreadable page. `None`
 /// if its first batch is not synced yet, or without direct I/O.
 fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
-    let (segment, position) = (&slice.segment, slice.position);
+    let segment = &slice.segment;
+    let position = slice.position;
     let len = segment.synced_len().saturating_sub(position).min(slice.len as u64);
     if len < slice.first_len || slice.first_len > BATCH_BYTES_MAX {
         return None;
@@ -121,7 +127,8 @@ fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
     let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
     let file = segment.disk().open(segment.path(), mode).ok()?;
     let start = position as usize % DIRECT_ALIGNMENT;
-    let (from, end) = (position - start as u64, start + len as usize);
+    let from = position - start as u64;
+    let end = start + len as usize;
     let mut buffer = Buffer::new(end.next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
     let read = match file.read_at(&mut buffer, from) {
         Err(error) if is_unreadable(&error) => {
@@ -156,7 +163,8 @@ mod tests {
         let requested = [(TopicId::from_bytes([1; 16]), "t".into(), PartitionId::new(0))];
         let log = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
         for _ in 0..5 {
-            let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), Timestamp::new(1));
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let timestamp = Timestamp::new(1);
             builder.push(&RecordView { key: None, value: Some(&[7; 3000]), headers: &[], timestamp });
             log.append_as_leader(builder.build(), LeaderEpoch::new(0), timestamp).expect("appended");
         }

@@ -327,7 +327,8 @@ impl Segments {
 
     /// The point before the batch that contains `offset`. A hole that reaches `offset` is removed entirely.
     pub(super) fn truncation_point(&self, offset: Offset) -> Result<TruncationPoint, LogError> {
-        let (interval, start) = (self.core.index_interval(), self.core.start());
+        let interval = self.core.index_interval();
+        let start = self.core.start();
         let last = self.read().iter().rfind(|segment| segment.base <= offset).cloned();
         let Some(last) = last else {
             return Ok(TruncationPoint { end: offset, segment: offset, position: 0 });

@@ -14,7 +14,9 @@ const BUFFER_BYTES: usize = 16 << 10;
 impl LogSlice {
     /// The header of each whole batch, and its bytes within the slice. The slice must be checked.
     pub fn batches(&self) -> impl Iterator<Item = io::Result<(BatchHeader, Range<usize>)>> {
-        let (mut buffer, mut buffered, mut previous) = (Vec::new(), 0..0usize, 0..0usize);
+        let mut buffer = Vec::new();
+        let mut buffered = 0..0usize;
+        let mut previous = 0..0usize;
         let mut next = move || -> io::Result<Option<(BatchHeader, Range<usize>)>> {
             let start = previous.end;
             if start + HEADER_LEN > self.len {

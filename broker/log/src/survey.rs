@@ -43,7 +43,8 @@ impl Repairer<'_> {
         let Some(at) = segments.partition_point(|segment| segment.base <= offset).checked_sub(1) else {
             return Ok(true);
         };
-        let (segment, epochs) = (Arc::clone(&segments[at]), writer.epochs.clone());
+        let segment = Arc::clone(&segments[at]);
+        let epochs = writer.epochs.clone();
         let end = segments.get(at + 1).map_or(log.log_end(), |next| next.base);
         let (len, truncations) = (segment.len(), segment.index.lock().truncations);
         drop(segments);

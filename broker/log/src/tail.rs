@@ -26,7 +26,9 @@ pub(super) struct BatchLocation {
 
 impl BatchLocation {
     pub(super) const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
-        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
+        let base = header.base_offset;
+        let next = header.next_offset();
+        let len = header.total_len() as u64;
         Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
     }
 }

@@ -27,7 +27,8 @@ impl Segments {
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn offset_at(&self, time: Timestamp, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (interval, start) = (self.core.index_interval(), self.core.start());
+        let interval = self.core.index_interval();
+        let start = self.core.start();
         for segment in self.timed_segments(interval) {
             if segment.facts().max_timestamp.is_some_and(|max| max < time) {
                 continue;
@@ -55,7 +56,8 @@ impl Segments {
     /// # Errors
     /// `Corrupt`, and the disk's.
     pub fn latest_by_time(&self, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
-        let (interval, start) = (self.core.index_interval(), self.core.start());
+        let interval = self.core.index_interval();
+        let start = self.core.start();
         let mut greatest = Timestamp::NONE;
         for segment in self.timed_segments(interval).iter().rev() {
             if segment.base < upto && segment.facts().max_timestamp.is_none_or(|max| max > greatest) {

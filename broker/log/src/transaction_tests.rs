@@ -58,11 +58,14 @@ fn end(log: &Log, producer_id: ProducerId, committed: bool) -> Result<(), LogErr
 
 /// The last stable offset and the aborted transactions by their definitions.
 fn scan(log: &Log, high_watermark: Offset) -> (Offset, Vec<AbortedTransaction>) {
-    let (mut open, mut stable, mut aborted, mut at) =
-        (BTreeMap::new(), high_watermark, Vec::new(), Offset::ZERO);
+    let mut open = BTreeMap::new();
+    let mut stable = high_watermark;
+    let mut aborted = Vec::new();
+    let mut at = Offset::ZERO;
     while let Some(slice) = log.read(at, log.log_end(), (usize::MAX, true)).unwrap() {
         for batch in split(slice.read().unwrap()).map(Result::unwrap) {
-            let (producer_id, offset) = (batch.header.producer_id, batch.header.base_offset);
+            let producer_id = batch.header.producer_id;
+            let offset = batch.header.base_offset;
             at = offset.next();
             let Some(marker) = Marker::of(&batch) else {
                 open.entry(producer_id).or_insert(offset);
@@ -141,7 +144,8 @@ fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
     // In these two, a crash brings back an index from before a truncation.
     let kept = [22, 89].into_iter().filter(|_| !seeds.is_replay());
     seeds.run(seeds.all().chain(kept), |seed| {
-        let (mut random, mut disk) = (StdRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut disk = SimDisk::new(seed, Faults::default());
         let mut high_watermark = Offset::ZERO;
         for _ in 0..5 {
             let (dir, log) = open(&disk);

@@ -56,7 +56,8 @@ impl Writer {
         config: &TopicConfig,
         now: Timestamp,
     ) -> Result<(), LogError> {
-        let (expected, found) = (log.log_end(), batch.header.base_offset);
+        let expected = log.log_end();
+        let found = batch.header.base_offset;
         if batch.header.next_offset() <= expected {
             return Ok(());
         }

@@ -117,7 +117,8 @@ impl SharePartition {
             };
             runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
         }
-        let (writer, tally) = (Writer::new(stored.sequence, node), Tally::default());
+        let writer = Writer::new(stored.sequence, node);
+        let tally = Tally::default();
         // A truncation may have removed some of its records.
         let pending = stored.pending.filter(|pending| are_archiving(&runs, pending, 0));
         Self {
@@ -175,12 +176,14 @@ impl SharePartition {
                 if !portion.is_empty {
                     return false;
                 }
-                (most, portion.left) = (most.min(suspects), 0);
+                most = most.min(suspects);
+                portion.left = 0;
             }
             let offsets = start..start.plus(most.min(len(&(start..end))));
             let count = self.deliver(offsets.clone(), batch.leader_epoch, member, now);
             Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
-            (portion.left, portion.is_empty) = (portion.left - len(&offsets), false);
+            portion.left -= len(&offsets);
+            portion.is_empty = false;
             if suspects.is_some() || portion.is_strict && portion.is_full() {
                 return false;
             }
@@ -208,7 +211,8 @@ impl SharePartition {
 
     fn advance_end(&mut self, end: Offset, epoch: LeaderEpoch) {
         assert!(end > self.end, "the end never moves back under one leader");
-        (self.end, self.end_epoch) = (end, epoch);
+        self.end = end;
+        self.end_epoch = epoch;
     }
 
     fn lock(&self, member: &MemberId, now: Now) -> RecordState {
@@ -477,7 +481,8 @@ impl SharePartition {
             let mut start = range.start;
             for open in open.into_iter().chain(std::iter::once(range.end..range.end)) {
                 if start < open.start {
-                    let (offsets, state) = (start..open.start, RecordState::Available { due: AT_ONCE });
+                    let offsets = start..open.start;
+                    let state = RecordState::Available { due: AT_ONCE };
                     self.store(Run { offsets, count: 0, state, sequence: 0, since: now.wall });
                 }
                 start = open.end;
@@ -500,7 +505,8 @@ impl SharePartition {
 
     pub fn take_write(&mut self) -> Option<Write> {
         debug_assert!(self.pending.iter().all(|batch| are_archiving(&self.runs, batch, u64::MAX)));
-        let (leader_epoch, end_epoch) = (self.leader_epoch, self.end_epoch);
+        let leader_epoch = self.leader_epoch;
+        let end_epoch = self.end_epoch;
         let head = Stored {
             leader_epoch,
             end_epoch,

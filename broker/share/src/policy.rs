@@ -86,7 +86,8 @@ impl Policy {
 
     /// When an extra attempt may be made next, unless this fetch may make one.
     pub(crate) fn next_turn(&self, portion: &Portion, since: Timestamp, now: Now) -> Option<Timestamp> {
-        let (Turn { position, brokers }, wall) = (self.turn, now.wall.raw());
+        let Turn { position, brokers } = self.turn;
+        let wall = now.wall.raw();
         let elapsed = (wall - i64::from(position) * TURN_MS).rem_euclid(self.round_ms());
         let is_trusted =
             portion.session_age_ms >= SESSION_AGE_MIN_MS || wall / self.round_ms() % OPEN_ROUND == 0;

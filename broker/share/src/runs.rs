@@ -133,7 +133,8 @@ impl Runs {
             && (before.count, &before.state, before.sequence) == (run.count, &run.state, run.sequence)
         {
             let before = self.remove(before.offsets.start);
-            (run.offsets.start, run.since) = (before.offsets.start, before.since);
+            run.offsets.start = before.offsets.start;
+            run.since = before.since;
         }
         self.add(run);
     }

@@ -48,7 +48,8 @@ pub struct PendingLetters {
 impl PendingLetters {
     /// The tagged field that ends a node.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut field, mut value) = (Output::default(), Output::default());
+        let mut field = Output::default();
+        let mut value = Output::default();
         value.number(self.producer_id.raw() as u64);
         value.number(self.base_sequence.raw() as u64);
         value.list(&self.fates, |out, (offsets, fate)| {
@@ -62,9 +63,11 @@ impl PendingLetters {
 
     fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let mut input = Input { bytes, position: 0 };
-        let (producer_id, base_sequence) = (ProducerId::new(input.number()?), Sequence::new(input.number()?));
+        let producer_id = ProducerId::new(input.number()?);
+        let base_sequence = Sequence::new(input.number()?);
         let fates = input.list(|input| {
-            let (offsets, code) = (input.offsets()?, input.number::<u64>()?);
+            let offsets = input.offsets()?;
+            let code = input.number::<u64>()?;
             let fate = [Fate::DeadLettered, Fate::Dropped, Fate::Expired]
                 .into_iter()
                 .find(|fate| *fate as u64 == code);
@@ -151,7 +154,8 @@ impl Stored {
     /// Forgets everything from `offset` on, because the log will have other records there.
     pub fn truncate(&mut self, offset: Offset) {
         if offset < self.end {
-            (self.end, self.end_epoch) = (offset.max(Offset::ZERO), LeaderEpoch::NONE);
+            self.end = offset.max(Offset::ZERO);
+            self.end_epoch = LeaderEpoch::NONE;
             self.runs.retain_mut(|run| {
                 run.offsets.end = run.offsets.end.min(offset);
                 !run.offsets.is_empty()
@@ -219,7 +223,8 @@ impl Stored {
 
 /// The parts of `run` outside the ascending ranges `removed`.
 fn without(mut run: OpenRun, removed: &[Offsets]) -> Vec<OpenRun> {
-    let (mut parts, end) = (Vec::new(), run.offsets.end);
+    let mut parts = Vec::new();
+    let end = run.offsets.end;
     let first = removed.partition_point(|range| range.end <= run.offsets.start);
     for range in removed[first..].iter().take_while(|range| range.start < end) {
         parts.push(OpenRun { offsets: run.offsets.start..range.start, ..run });
@@ -243,7 +248,8 @@ impl Output {
     }
 
     fn offsets(&mut self, offsets: &Offsets) {
-        let (start, end) = (offsets.start.raw(), offsets.end.raw());
+        let start = offsets.start.raw();
+        let end = offsets.end.raw();
         assert!(self.position <= start && start < end, "ranges ascend");
         self.number((start - self.position) as u64);
         self.number((end - start) as u64);
@@ -270,15 +276,18 @@ impl Input<'_> {
             FORMAT => {}
             format => return Err(StoredError::Format(format)),
         }
-        let (leader_epoch, sequence) = (input.epoch()?, input.number::<i64>()? as u64);
-        let (end, end_epoch) = (Offset::new(input.number()?), input.epoch()?);
+        let leader_epoch = input.epoch()?;
+        let sequence = input.number::<i64>()? as u64;
+        let end = Offset::new(input.number()?);
+        let end_epoch = input.epoch()?;
         let overlay = match input.number()? {
             0 => None,
             base_sequence => Some(Overlay { base_sequence, replaced: input.list(Input::offsets)? }),
         };
         let mut due = 0i64;
         let runs = input.list(|input| {
-            let (offsets, state) = (input.offsets()?, input.number::<u64>()?);
+            let offsets = input.offsets()?;
+            let state = input.number::<u64>()?;
             let next = match state & 3 {
                 0 => Next::Deliver { due: AT_ONCE },
                 1 => {
@@ -297,15 +306,18 @@ impl Input<'_> {
 
     /// Skips the fields of later versions, which this one drops when it writes.
     fn tagged_fields(&mut self) -> Result<Option<PendingLetters>, StoredError> {
-        let (mut previous, mut pending) = (0, None);
+        let mut previous = 0;
+        let mut pending = None;
         while !self.bytes.is_empty() {
-            let (tag, length) = (self.number::<u64>()?, self.number::<usize>()?);
+            let tag = self.number::<u64>()?;
+            let length = self.number::<usize>()?;
             let (value, rest) =
                 self.bytes.split_at_checked(length).filter(|_| tag > previous).ok_or(StoredError::Corrupt)?;
             if tag == PENDING_TAG {
                 pending = Some(PendingLetters::decode(value)?);
             }
-            (self.bytes, previous) = (rest, tag);
+            self.bytes = rest;
+            previous = tag;
         }
         Ok(pending)
     }
@@ -382,7 +394,8 @@ mod tests {
                 (range(3..4), Fate::Expired),
                 (range(9..12), Fate::Dropped),
             ];
-            let (producer_id, base_sequence) = (ProducerId::new(stored.end.raw()), Sequence::new(i32::MAX));
+            let producer_id = ProducerId::new(stored.end.raw());
+            let base_sequence = Sequence::new(i32::MAX);
             let pending = Some(PendingLetters { producer_id, base_sequence, fates });
             let stored = Stored { pending, ..stored };
             bytes = stored.encode();

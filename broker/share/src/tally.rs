@@ -36,7 +36,8 @@ impl Tally {
             Fate::DeadLettered => self.dead_lettered += records,
             Fate::Discarded => self.discarded += records,
             Fate::Dropped => {
-                (self.dropped, self.last_dropped) = (self.dropped + records, offsets.end.plus(-1))
+                self.dropped += records;
+                self.last_dropped = offsets.end.plus(-1);
             }
             Fate::Expired => self.expired += records,
         }

@@ -92,7 +92,8 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub const fn new(sequence: u64, node: NodeStat) -> Self {
-        let (durable, taken) = (sequence, sequence);
+        let durable = sequence;
+        let taken = sequence;
         Self { durable, taken, is_dirty: true, is_claimed: false, node, base: None }
     }
 
@@ -118,7 +119,8 @@ impl Writer {
                 base.changed.range(..=end).next_back().filter(|(_, to)| **to >= start)
             {
                 base.changed.remove(&from);
-                (start, end) = (start.min(from), end.max(to));
+                start = start.min(from);
+                end = end.max(to);
             }
             base.changed.insert(start, end);
         }
@@ -128,7 +130,8 @@ impl Writer {
     /// The next write, of `head` with these runs.
     pub fn take(&mut self, mut head: Stored, runs: &Runs) -> Write {
         assert!(self.can_write(), "one write is in flight at a time");
-        (self.taken, self.is_dirty) = (self.taken + 1, false);
+        self.taken += 1;
+        self.is_dirty = false;
         head.sequence = self.taken;
         // It changes with each batch, so it stays out of the base and doesn't count towards the node's size.
         let pending = head.pending.take();
@@ -165,7 +168,8 @@ impl Writer {
 
     pub fn written(&mut self, sequence: u64) {
         assert!(sequence == self.taken && sequence == self.durable + 1, "writes complete once and in order");
-        (self.durable, self.is_claimed) = (sequence, true);
+        self.durable = sequence;
+        self.is_claimed = true;
         self.node.version = self.node.version.wrapping_add(1);
     }
 }

@@ -72,7 +72,8 @@ pub(super) async fn handle(
         codes
     } else {
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
-        let (count, id) = (added.len(), &request.v3_and_below_transactional_id);
+        let count = added.len();
+        let id = &request.v3_and_below_transactional_id;
         let result = context.call_transaction_coordinator(id, Operation::Add(producer, added), FENCED).await;
         vec![result.err().unwrap_or_default(); count]
     };

@@ -34,7 +34,8 @@ impl Audited for AlterConfigsRequest {
 }
 
 pub(super) async fn handle(context: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let (all, mut responses) = (Vec::from_iter(request.resources.iter().map(as_sets)), Vec::new());
+    let all = Vec::from_iter(request.resources.iter().map(as_sets));
+    let mut responses = Vec::new();
     for (resource, sets) in request.resources.iter().zip(&all) {
         let replaced = async {
             let sets = changes(&all, sets)?;

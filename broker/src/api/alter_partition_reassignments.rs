@@ -144,7 +144,8 @@ fn targets(
     name: &TopicName,
     may_resize: bool,
 ) -> (BTreeMap<PartitionId, Target>, Results) {
-    let (mut targets, mut errors) = (BTreeMap::new(), BTreeMap::new());
+    let mut targets = BTreeMap::new();
+    let mut errors = BTreeMap::new();
     for partition in &topic.partitions {
         let id = PartitionId::new(partition.partition_index);
         let target: Target = partition

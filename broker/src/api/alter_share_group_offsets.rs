@@ -39,7 +39,8 @@ pub(super) fn guard(
 
 impl Audited for AlterShareGroupOffsetsRequest {
     fn actions(&self) -> Vec<String> {
-        let (group, topics) = (self.group_id.as_str(), self.topics.iter());
+        let group = self.group_id.as_str();
+        let topics = self.topics.iter();
         topics
             .map(|topic| format!("alter offsets of share group {group:.249} in topic {}", topic.topic_name.0))
             .collect()
@@ -55,12 +56,14 @@ pub(super) async fn handle(
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
     let view = context.metadata.view();
-    let (mut starts, mut results) = (BTreeMap::new(), Vec::new());
+    let mut starts = BTreeMap::new();
+    let mut results = Vec::new();
     for topic in request.topics {
         let name = names::topic(&topic.topic_name);
         let known = view.topics.get(&name);
         let partitions = topic.partitions.iter().map(|requested| {
-            let (id, start) = (PartitionId::new(requested.partition_index), requested.start_offset);
+            let id = PartitionId::new(requested.partition_index);
+            let start = requested.start_offset;
             let outcome = match known.filter(|known| known.partitions.contains_key(&id)) {
                 None => Err(AdminError::new(
                     ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

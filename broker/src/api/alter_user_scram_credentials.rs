@@ -73,7 +73,8 @@ pub(super) async fn handle(
             .or_default()
             .push(Alteration { mechanism: one.mechanism, upsertion: Some(one) });
     }
-    let (mut results, mut wait) = (Vec::new(), Duration::ZERO);
+    let mut results = Vec::new();
+    let mut wait = Duration::ZERO;
     for (user, alterations) in users {
         let altered = alter(context, user, &alterations).await.map(|until| wait = wait.max(until));
         results.push(AlterUserScramCredentialsResult::from_result(altered).with_user(names::text(user)));
@@ -89,7 +90,8 @@ async fn alter(
     user: &str,
     alterations: &[Alteration<'_>],
 ) -> Result<Duration, AdminError> {
-    let (store, changes) = (&context.security.store, validate(user, alterations)?);
+    let store = &context.security.store;
+    let changes = validate(user, alterations)?;
     let mut wait = Duration::ZERO;
     // Certificates go first, so that a deletion that fails halfway can be repeated.
     if changes.values().all(Option::is_none) && context.trust.credentials().is_some() {

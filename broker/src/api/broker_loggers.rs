@@ -81,7 +81,8 @@ pub(super) fn alter(
     validate_only: bool,
 ) -> Result<(), AdminError> {
     let levels = changes.iter().map(level_after).collect::<Result<Vec<_>, _>>()?;
-    let (loggers, LogLevels { get, set }) = (describe(context, broker)?, levels_of(context, broker)?);
+    let loggers = describe(context, broker)?;
+    let LogLevels { get, set } = levels_of(context, broker)?;
     if let Some((logger, _)) = changes.iter().find(|(logger, _)| !loggers.contains_key(*logger)) {
         return Err(AdminError::new(
             ErrorCode::INVALID_CONFIG,

@@ -65,7 +65,8 @@ pub async fn begin(
     request: Request,
     permit: &mut Option<Permit>,
 ) -> Progress {
-    let (security, header) = (&broker.security, &request.header);
+    let security = &broker.security;
+    let header = &request.header;
     let (identity, address) =
         delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
     let access = Access::new(security, identity, address, header.client_id.clone());

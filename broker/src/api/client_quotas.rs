@@ -173,7 +173,8 @@ async fn alter_entity(
 
 /// The value as Kafka stores it, or `None` for a removal.
 fn stored_value(entity: &ClientEntity, op: &OpData) -> Result<Option<String>, InvalidQuota> {
-    let (key, value) = (op.key.as_str(), op.value);
+    let key = op.key.as_str();
+    let value = op.value;
     let fits = |quota: &QuotaType| (*quota == QuotaType::Connection) == matches!(entity, ClientEntity::Ip(_));
     let quota = QuotaType::from_key(key)
         .filter(fits)

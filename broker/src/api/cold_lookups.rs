@@ -25,14 +25,16 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
     lookups: Vec<(Result<Arc<Partition>, Absent>, R)>,
     look_up: impl Fn(&ColdReads, &Arc<Partition>, &R) -> Result<T, Unready> + Copy + Send + 'static,
 ) -> Vec<Result<T, ErrorCode>> {
-    let (mut results, mut pending) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut pending = Vec::new();
     for (at, (partition, requested)) in lookups.into_iter().enumerate() {
         results.push(Err(partition
             .as_ref()
             .map_or_else(|absent| absent.code, |_| ErrorCode::KAFKA_STORAGE_ERROR)));
         pending.extend(partition.ok().map(|partition| (at, partition, requested)));
     }
-    let (arrived, mut watch) = (Instant::now(), None::<Arc<FetchWatch>>);
+    let arrived = Instant::now();
+    let mut watch = None::<Arc<FetchWatch>>;
     let mut progressed = arrived;
     loop {
         let cold = Arc::clone(context.tier.cold());

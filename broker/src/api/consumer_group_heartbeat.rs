@@ -79,7 +79,8 @@ pub(super) fn check_enabled(context: &RequestContext, protocol: &str) -> Result<
     if configs.group_coordinator_rebalance_protocols.iter().any(|name| name == protocol) {
         return Ok(());
     }
-    let (code, remedy) = (ErrorCode::UNSUPPORTED_VERSION, "add it to group.coordinator.rebalance.protocols");
+    let code = ErrorCode::UNSUPPORTED_VERSION;
+    let remedy = "add it to group.coordinator.rebalance.protocols";
     context.log_error_with(code, format_args!("the group protocol {protocol}"), remedy);
     Err(code)
 }

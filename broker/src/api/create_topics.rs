@@ -50,8 +50,10 @@ pub(super) fn guard(
     Verdict::amend(move |response: &mut CreateTopicsResponse, access| {
         for topic in &mut response.topics {
             if has_configs && !access.allows(DescribeConfigs, Resource::topic(&topic.name)) {
-                (topic.configs, topic.topic_config_error_code) = (Some(Vec::new()), TOPIC_DENIED);
-                (topic.num_partitions, topic.replication_factor) = (-1, -1);
+                topic.configs = Some(Vec::new());
+                topic.topic_config_error_code = TOPIC_DENIED;
+                topic.num_partitions = -1;
+                topic.replication_factor = -1;
             }
         }
         response.topics.extend(denied);

@@ -28,7 +28,8 @@ pub(super) fn guard(
 
 impl Audited for DeleteShareGroupOffsetsRequest {
     fn actions(&self) -> Vec<String> {
-        let (group, topics) = (self.group_id.as_str(), self.topics.iter());
+        let group = self.group_id.as_str();
+        let topics = self.topics.iter();
         topics
             .map(|topic| {
                 format!("delete offsets of share group {group:.249} in topic {}", topic.topic_name.0)

@@ -102,7 +102,8 @@ impl DepartedBrokers {
     }
 
     async fn probe(self: Arc<Self>, id: BrokerId, broker: BrokerView, dialer: Dialer) {
-        let (client_id, security) = (dialer.client_id(), dialer.security());
+        let client_id = dialer.client_id();
+        let security = dialer.security();
         let later = tokio::time::Instant::now() + 2 * PROBE_TIMEOUT;
         let opening = Connection::open_with_security(&broker.replication, &client_id, &security, later);
         if tokio::time::timeout(PROBE_TIMEOUT, opening).await.is_err()

@@ -40,7 +40,8 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<DescribeConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let kind = resource.resource_type;
+        let name = &resource.resource_name;
         let denial = check.deny(DescribeConfigs, protected_by(kind, name))?;
         let result = DescribeConfigsResult::failed(denial);
         Some(result.with_resource_type(kind).with_resource_name(name.clone()))

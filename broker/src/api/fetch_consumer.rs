@@ -26,7 +26,9 @@ pub(super) fn begin(fetch: Fetch) -> Progress {
 }
 
 async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
-    let (context, arrived, wait) = (&fetch.context, fetch.arrived, fetch.max_wait());
+    let context = &fetch.context;
+    let arrived = fetch.arrived;
+    let wait = fetch.max_wait();
     let RequestContext { connection, throttle, .. } = context;
     let mut session = fetch.session().await?;
     let read_committed = fetch.body.isolation_level == READ_COMMITTED;

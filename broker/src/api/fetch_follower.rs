@@ -20,7 +20,8 @@ pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
 }
 
 async fn handle(fetch: &Fetch, follower: BrokerId, pipelined: Option<u64>) -> Result<Outcome, Outcome> {
-    let (context, pipeline) = (&fetch.context, &fetch.context.connection.fetch_pipeline);
+    let context = &fetch.context;
+    let pipeline = &fetch.context.connection.fetch_pipeline;
     // Pipelined requests wait one after the other, or an idle follower would get all their responses.
     let began = if pipelined.is_some() { Instant::now() } else { fetch.arrived };
     let mut session = fetch.session().await?;

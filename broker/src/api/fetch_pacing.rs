@@ -80,7 +80,8 @@ impl Pacer {
         let turnaround = now.saturating_duration_since(burst.last);
         if turnaround > PAUSE {
             self.pace = self.pace_after(burst, turnaround, requested_bytes() as f64);
-            (self.burst, self.has_given_up) = (None, self.pace.is_none());
+            self.burst = None;
+            self.has_given_up = self.pace.is_none();
             return None;
         }
         self.shortest_turnaround = self.shortest_turnaround.min(turnaround);
@@ -103,7 +104,8 @@ impl Pacer {
     /// Notes a response that has reached [`Pacer::enough_bytes`].
     pub(super) fn on_backlog(&mut self, now: Instant, bytes: usize) {
         let burst = self.burst.get_or_insert(Burst { first: now, last: now, bytes: 0, next_due: now });
-        (burst.last, burst.bytes) = (now, burst.bytes + bytes);
+        burst.last = now;
+        burst.bytes += bytes;
         if let Some(pace) = self.pace {
             let growth = now.saturating_duration_since(pace.since).div_duration_f64(DOUBLING).powi(3);
             let interval = Duration::from_secs_f64(bytes as f64 / (pace.rate * (1.0 + growth)));
@@ -118,12 +120,14 @@ impl Pacer {
 
     /// The pace after `burst` has ended in a pause, if there is one that promises more than whole responses.
     fn pace_after(&self, burst: Burst, pause: Duration, requested_bytes: f64) -> Option<Pace> {
-        let (bytes, seconds) = (burst.bytes as f64, (burst.last - burst.first).as_secs_f64());
+        let bytes = burst.bytes as f64;
+        let seconds = (burst.last - burst.first).as_secs_f64();
         if !BACKOFF.contains(&pause) || burst.bytes < BURST_BYTES_MIN || seconds == 0.0 {
             return None;
         }
         // The consumer's own rate lies between these two.
-        let (peak, average) = (bytes / seconds, bytes / (seconds + pause.as_secs_f64()));
+        let peak = bytes / seconds;
+        let average = bytes / (seconds + pause.as_secs_f64());
         let rate = (peak * average).sqrt().max(peak / 2.0);
         let whole = requested_bytes / (requested_bytes / peak + pause.as_secs_f64());
         let current =
@@ -171,10 +175,14 @@ mod tests {
         fn bytes(self, mut pacer: Pacer) -> f64 {
             let began = Instant::now();
             let at = |seconds: f64| began + Duration::from_secs_f64(seconds);
-            let (mut now, mut queued, mut processed, mut unflushed) = (0.0, 0.0, 0.0, 0.0);
+            let mut now = 0.0;
+            let mut queued = 0.0;
+            let mut processed = 0.0;
+            let mut unflushed = 0.0;
             let mut pass = |seconds: f64, arriving: f64| {
                 let done = f64::min(queued + arriving, seconds * self.processes);
-                (queued, processed) = (queued + arriving - done, processed + done);
+                queued = queued + arriving - done;
+                processed += done;
                 queued
             };
             while now < 60.0 {
@@ -189,12 +197,15 @@ mod tests {
                 let parsing = bytes as f64 / self.parses;
                 pass(wait + self.round_trip, 0.0);
                 let mut waiting = pass(parsing, bytes as f64);
-                (now, unflushed) = (now + wait + self.round_trip + parsing, unflushed + bytes as f64);
+                now = now + wait + self.round_trip + parsing;
+                unflushed += bytes as f64;
                 while waiting > self.queue_bytes {
-                    (now, waiting) = (now + self.backoff, pass(self.backoff, 0.0));
+                    now += self.backoff;
+                    waiting = pass(self.backoff, 0.0);
                 }
                 if unflushed >= self.flush_bytes {
-                    (now, unflushed) = (now + 1.0, 0.0);
+                    now += 1.0;
+                    unflushed = 0.0;
                 }
             }
             processed * 60.0 / now
@@ -254,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_consumer_at_the_log_end_is_never_delayed() {
-        let (mut pacer, now) = (Pacer::new(Some(NEAR)), Instant::now());
+        let mut pacer = Pacer::new(Some(NEAR));
+        let now = Instant::now();
         pacer.on_backlog(now, 10 * MIB);
         pacer.on_backlog(now + Duration::from_millis(100), 10 * MIB);
         let now = now + Duration::from_millis(1100);

@@ -54,7 +54,8 @@ pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: Fetc
     context.far_followers.set(follower, header.is_far);
     for topic in &body.topics {
         for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
-            let (topic, id) = (TopicId::new(topic.topic_id), PartitionId::new(entry.partition));
+            let topic = TopicId::new(topic.topic_id);
+            let id = PartitionId::new(entry.partition);
             if let Some(partition) = context.table.get_by_id(topic, id) {
                 // The follower learns of an error when the partition is read for a response.
                 let epoch = LeaderEpoch::new(entry.current_leader_epoch);

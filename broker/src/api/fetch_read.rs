@@ -93,7 +93,8 @@ pub(super) async fn collect(
 ) -> BTreeMap<PartitionKey, FetchResult> {
     let mut overtaken = std::pin::pin!(overtaken);
     let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
-    let (mut size, mut cold_deadline) = (Size::default(), None);
+    let mut size = Size::default();
+    let mut cold_deadline = None;
     loop {
         let must_respond = read_due(context, session, limits, &mut results, &mut size);
         let is_only_pending = size.is_pending && size.bytes == 0 && !limits.is_over_quota;
@@ -225,7 +226,8 @@ fn read_for_consumer(
         && cached.requested.offset >= partition.log().log_start()
         && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
     {
-        (result.preferred, result.records) = (Some(replica), None);
+        result.preferred = Some(replica);
+        result.records = None;
     }
     read
 }
@@ -285,7 +287,8 @@ fn read(
     }
     let Some(partition) = partition else {
         let absent = context.absent(requested.topic(), requested.partition);
-        (result.error, result.leader) = (absent.code, absent.leader);
+        result.error = absent.code;
+        result.leader = absent.leader;
         return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
     };
     let read_request = partition::ReadRequest {

@@ -51,7 +51,8 @@ impl Fetch {
             Err(error) => Err(error),
         };
         let mut session = session.map_err(|error| {
-            let (topics, endpoints) = (Vec::new(), Vec::new());
+            let topics = Vec::new();
+            let endpoints = Vec::new();
             reply(header, FetchAnswer { error, session_id: 0, topics, endpoints }, Vec::new())
         })?;
         session.is_follower = matches!(origin, FetchOrigin::Follower(..));
@@ -93,7 +94,8 @@ impl Fetch {
     ) -> Outcome {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
         let endpoints = leader_hints::endpoints(&self.context, leaders, leader_hints::node_endpoint);
-        let (error, session_id) = (ErrorCode::NONE, session.id);
+        let error = ErrorCode::NONE;
+        let session_id = session.id;
         let count = results.len();
         let (topics, transactions) = if count > 1 && self.body.session_epoch <= 0 && !session.is_follower {
             group_by_topic(session.in_request_order().filter_map(|key| results.remove_entry(key)), count)
@@ -160,8 +162,8 @@ fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), Er
     if context.connection.identity().principal == Principal::Server || is_older() {
         return Ok(());
     }
-    let (code, remedy) =
-        (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only live brokers may; a consumer's replica id is -1");
+    let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+    let remedy = "only live brokers may; a consumer's replica id is -1";
     let reason =
         Reason::new(Kind::ErrorCode(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
     rejection_log::report(context.connection.peer, context.header.client_id.as_deref(), &reason);

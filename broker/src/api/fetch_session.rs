@@ -116,7 +116,8 @@ impl Session {
                 if let Some(partition) = &partition {
                     partition.watch(&self.watch, cached.token, self.is_follower);
                 }
-                (cached.partition, cached.last_sent) = (partition, None);
+                cached.partition = partition;
+                cached.last_sent = None;
             }
             return;
         }
@@ -200,7 +201,8 @@ impl Session {
     /// Takes the due partitions, in the order of this round.
     pub(super) fn take_due(&mut self) -> impl Iterator<Item = PartitionKey> + use<> {
         let mut due = std::mem::take(&mut self.due);
-        let (mut requested, mut first) = (Vec::new(), BTreeSet::new());
+        let mut requested = Vec::new();
+        let mut first = BTreeSet::new();
         match &self.round_after {
             _ if due.len() <= 1 => {}
             Some(last) => {
@@ -273,7 +275,8 @@ mod tests {
             last_fetched_epoch: LeaderEpoch::NONE,
             log_start: Offset::ZERO,
         };
-        let (mut session, began) = (Session::new(1), Instant::now());
+        let mut session = Session::new(1);
+        let began = Instant::now();
         for partition in (0..=RECHECK_BATCH as i32).map(PartitionId::new) {
             session.set(FetchPartition { partition, ..requested.clone() }, None);
         }

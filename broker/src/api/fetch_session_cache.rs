@@ -107,7 +107,9 @@ pub(super) async fn lock(
     body: &FetchRequest,
     origin: FetchOrigin,
 ) -> Result<OwnedMutexGuard<Session>, ErrorCode> {
-    let (id, epoch, connection) = (body.session_id, body.session_epoch, &context.connection);
+    let id = body.session_id;
+    let epoch = body.session_epoch;
+    let connection = &context.connection;
     if epoch != INITIAL_EPOCH && epoch != FINAL_EPOCH {
         let mut session =
             find(context, origin, id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?.lock_owned().await;

@@ -23,7 +23,8 @@ pub(super) fn guard(
     request: &mut FindCoordinatorRequest,
     check: &mut Check<'_>,
 ) -> Verdict<FindCoordinatorResponse> {
-    let (key_type, version) = (request.key_type, check.version);
+    let key_type = request.key_type;
+    let version = check.version;
     let mut deny = |key: &str| match key_type {
         GROUP => check.deny(Describe, Resource::group(key)),
         TRANSACTION => check.deny(Describe, Resource::transactional_id(key)),

@@ -42,7 +42,8 @@ pub(super) fn check(context: &Context, before: &Configs, after: &Configs) -> Res
     GroupConfig::check(before, after, &broker)?;
     let is_new = |name: &&String| !name.is_empty() && before.get(DEAD_LETTER_TOPIC) != Some(*name);
     let Some(name) = after.get(DEAD_LETTER_TOPIC).filter(is_new) else { return Ok(()) };
-    let (view, prefix) = (context.metadata.view(), &broker.errors_deadletterqueue_topic_name_prefix);
+    let view = context.metadata.view();
+    let prefix = &broker.errors_deadletterqueue_topic_name_prefix;
     let topic = view.topics.get(&TopicName::new(name.as_str()));
     let reason = if !TopicName::is_valid(name) {
         "it is not a valid topic name".to_owned()

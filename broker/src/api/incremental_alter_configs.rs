@@ -37,7 +37,8 @@ pub(super) fn guard(
 }
 
 pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Option<Denial> {
-    let (kind, name) = (resource.resource_type, &resource.resource_name);
+    let kind = resource.resource_type;
+    let name = &resource.resource_name;
     let of_group = resource.configs.iter().filter(|_| kind == GROUP).map(|config| {
         (config.name.as_str(), config.value.as_deref().filter(|_| config.config_operation != DELETE))
     });
@@ -89,7 +90,8 @@ async fn alter(
     request: &IncrementalAlterConfigsRequest,
     resource: &AlterConfigsResource,
 ) -> Result<(), AdminError> {
-    let (changes, validate_only) = (changes(&request.resources, resource)?, request.validate_only);
+    let changes = changes(&request.resources, resource)?;
+    let validate_only = request.validate_only;
     if resource.resource_type == CLIENT_METRICS {
         return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
     }
@@ -105,7 +107,8 @@ async fn alter(
 }
 
 fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {
-    let (name, value) = (config.name.as_str(), config.value.as_deref().unwrap_or_default());
+    let name = config.name.as_str();
+    let value = config.value.as_deref().unwrap_or_default();
     let change = match config.config_operation {
         0 => Change::Set(value),
         DELETE => Change::Delete,

@@ -56,7 +56,8 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         Err(code) => failure(code, member, version),
     };
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
-    let (group, kind) = (group.as_str(), request.protocol_type.as_str());
+    let group = group.as_str();
+    let kind = request.protocol_type.as_str();
     context.log_error(
         ErrorCode::new(response.error_code),
         format_args!("a member of group {group:?} ({kind}, strategies {offered:?}, session timeout {session_timeout:?})"),

@@ -31,7 +31,8 @@ pub(super) fn brokers(ids: &[BrokerId]) -> Vec<messages::BrokerId> {
 }
 
 pub(super) fn caller(member: &str, instance: &Option<StrBytes>, generation: i32) -> Caller {
-    let (member, generation) = (MemberId::new(member), Generation::new(generation));
+    let member = MemberId::new(member);
+    let generation = Generation::new(generation);
     Caller { member, instance: instance.as_deref().map(str::to_owned), generation }
 }
 

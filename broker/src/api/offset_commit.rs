@@ -34,7 +34,8 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 
 /// Gives the denied partitions their errors. Returns whether any topic is allowed.
 fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
-    let (whole, mut is_any_allowed) = (check.deny(Read, Resource::group(commit.group.as_str())), false);
+    let whole = check.deny(Read, Resource::group(commit.group.as_str()));
+    let mut is_any_allowed = false;
     for topic in &mut commit.topics {
         match whole.clone().or_else(|| check.deny_topic(Read, topic.name.as_str())) {
             Some(denial) => {
@@ -52,7 +53,8 @@ async fn store(context: RequestContext, commit: Commit) -> Outcome {
     let Commit { group, generation, member, instance, mut topics } = commit;
     let caller = Caller { member, instance, generation };
     let accepting = || {
-        let (offsets, presence) = (valid_offsets(&context, &mut topics), context.connection.presence.clone());
+        let offsets = valid_offsets(&context, &mut topics);
+        let presence = context.connection.presence.clone();
         context.groups.accept_commit(&group, &caller, context.version() >= MEMBER_EPOCHS, presence, offsets)
     };
     let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {

@@ -44,7 +44,8 @@ pub(super) async fn handle(
     let mut ends = cold_lookups::run(context, lookups, end_of).await.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut ends).map(|(requested, end)| {
-            let (code, end) = (end.err().unwrap_or_default(), end.unwrap_or_default());
+            let code = end.err().unwrap_or_default();
+            let end = end.unwrap_or_default();
             let (epoch, end) = end.map_or((-1, -1), |(epoch, end)| (epoch.raw(), end.raw()));
             OffsetForLeaderTopicResult::partition(requested.partition, code)
                 .with_leader_epoch(epoch)

@@ -7,9 +7,11 @@ pub(super) const TOPIC: i32 = bits(ResourceType::Topic);
 pub(super) const CLUSTER: i32 = bits(ResourceType::Cluster);
 
 const fn bits(resource_type: ResourceType) -> i32 {
-    let (mut bits, mut operations) = (0, resource_type.operations());
+    let mut bits = 0;
+    let mut operations = resource_type.operations();
     while let [first, rest @ ..] = operations {
-        (bits, operations) = (bits | (1 << first.code()), rest);
+        bits |= 1 << first.code();
+        operations = rest;
     }
     bits
 }

@@ -67,7 +67,8 @@ fn read(
     reader: ProduceReader<'_>,
     mut check: Option<&mut Check<'_>>,
 ) -> Result<(Terms, Vec<Requested>), WireError> {
-    let (id, acks) = (reader.transactional_id.filter(|id| !id.is_empty()), Acks::from_wire(reader.acks));
+    let id = reader.transactional_id.filter(|id| !id.is_empty());
+    let acks = Acks::from_wire(reader.acks);
     let timeout = Duration::from_millis(u64::try_from(reader.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let whole = id.and_then(|id| check.as_mut()?.deny(Write, Resource::transactional_id(id)));
     let whole = whole.map(|denial| ErrorCode::new(denial.code));
@@ -171,11 +172,13 @@ impl Appender<'_> {
         policy: &AppendPolicy,
         state: CheckStage,
     ) -> Result<Accepted, Rejection> {
-        let (Self { context, terms, now }, acks) = (*self, self.terms.acks);
+        let Self { context, terms, now } = *self;
+        let acks = self.terms.acks;
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
         let mut batch = state.into_batch(partition)?;
         policy.imply_offset(&mut batch.header, || context.connection.client.software());
-        let (records, bytes) = (batch.header.record_count, batch.len());
+        let records = batch.header.record_count;
+        let bytes = batch.len();
         let accepted = if batch.header.is_transactional() {
             let batch = Transaction::batch(transaction, context, target, partition, batch, acks)?;
             Accepted::Transactional(partition.appender.append_transactional(batch))

@@ -169,7 +169,8 @@ impl Checks {
         });
         let mut next = 0;
         while next < self.batches.len() {
-            let (validation, throttle) = (Arc::clone(&context.validation), context.throttle.clone());
+            let validation = Arc::clone(&context.validation);
+            let throttle = context.throttle.clone();
             let work = move || (throttling::timed(&throttle, || self.check_from(next, &validation)), self);
             (next, self) = if is_slow {
                 let permit = Arc::clone(&context.validation.threads).acquire_owned().await.ok()?;

@@ -63,7 +63,8 @@ pub(super) fn respond(
 
 /// Every batch that is still accepted has been acknowledged.
 fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
-    let (mut results, mut leaders) = (Vec::<PartitionResult>::with_capacity(appended.len()), Vec::new());
+    let mut results = Vec::<PartitionResult>::with_capacity(appended.len());
+    let mut leaders = Vec::new();
     for Appended { target, result, partition } in appended {
         let result = match result {
             Ok(Accepted::Plain(Ticket { appended, append_time, log_start, response: None })) => {

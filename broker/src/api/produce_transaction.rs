@@ -72,7 +72,9 @@ impl Transaction {
     }
 
     fn verifier(&self, context: &Context, partition: &Partition, header: &BatchHeader) -> Verify {
-        let (transactions, id, version) = (Arc::clone(&context.transactions), self.id.clone(), self.version);
+        let transactions = Arc::clone(&context.transactions);
+        let id = self.id.clone();
+        let version = self.version;
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
@@ -81,8 +83,9 @@ impl Transaction {
         let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
         Box::new(move || {
             let _held = &permit;
-            let (transactions, id, participant) =
-                (Arc::clone(&transactions), id.clone(), participant.clone());
+            let transactions = Arc::clone(&transactions);
+            let id = id.clone();
+            let participant = participant.clone();
             let enlisted = async move { transactions.enlist(&id, producer, participant, mode).await };
             enlisted.map(move |result| result.map_err(|code| produce_code(code, version))).boxed()
         })

@@ -80,7 +80,8 @@ mod tests {
 
     /// A commit that never becomes durable, and whether it was accepted.
     fn commit(order: &RequestOrder) -> (Progress, oneshot::Receiver<bool>) {
-        let (turn, (sender, accepted)) = (order.take_turn(), oneshot::channel());
+        let turn = order.take_turn();
+        let (sender, accepted) = oneshot::channel();
         let progress = Progress::pending(async move {
             let _ = sender.send(turn.run(|| ready(())).await.is_some());
             pending().await
@@ -92,7 +93,8 @@ mod tests {
     async fn commits_wait_for_other_requests_but_not_for_earlier_writes() {
         let order = RequestOrder::default();
         let heartbeat = || order.schedule(ApiKey::Heartbeat, Progress::pending(ready(Outcome::NoResponse)));
-        let (mut first, mut second) = (commit(&order), commit(&order));
+        let mut first = commit(&order);
+        let mut second = commit(&order);
         assert_eq!((first.1.try_recv(), second.1.try_recv()), (Ok(true), Ok(true)));
 
         let (Progress::Pending(between), third) = (heartbeat(), commit(&order)) else { panic!("a future") };

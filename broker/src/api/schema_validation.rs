@@ -124,12 +124,13 @@ impl Pass {
         batch: &Batch,
         nameable: usize,
     ) -> Result<Vec<BatchIndexAndErrorMessage>, Stopped> {
-        let (config, deadline) =
-            (&partition.config(), Instant::now() + CHECK_TIMEOUT.saturating_sub(self.spent));
+        let config = &partition.config();
+        let deadline = Instant::now() + CHECK_TIMEOUT.saturating_sub(self.spent);
         let is_slow = parses(config);
         let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(Stopped::Timeout) };
         in_time()?;
-        let (mut check, mut invalid) = (validator.record_check(partition.topic(), config), Vec::new());
+        let mut check = validator.record_check(partition.topic(), config);
+        let mut invalid = Vec::new();
         let mut records = RecordStream::new(batch, DEFAULT_RECORDS_LIMIT)?;
         for index in 0.. {
             let Some(record) = records.next_record()? else { break };

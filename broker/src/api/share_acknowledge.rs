@@ -27,11 +27,13 @@ pub(super) fn guard(
 /// Only a redrive is audited.
 impl Audited for ShareAcknowledgeRequest {
     fn actions(&self) -> Vec<String> {
-        let (group, mut actions) = (self.group_id.as_ref().map_or("", |group| group.as_str()), Vec::new());
+        let group = self.group_id.as_ref().map_or("", |group| group.as_str());
+        let mut actions = Vec::new();
         for topic in self.topics.iter().filter(|_| self.unknown_tagged_fields.contains_key(&redrive::TAG)) {
             let batches = topic.partitions.iter().flat_map(|partition| &partition.acknowledgement_batches);
             let records = batches.map(|one| one.last_offset.abs_diff(one.first_offset).saturating_add(1));
-            let (records, id) = (records.fold(0, u64::saturating_add), TopicId::new(topic.topic_id));
+            let records = records.fold(0, u64::saturating_add);
+            let id = TopicId::new(topic.topic_id);
             actions.push(format!("redrive {records} records to share group {group:.249} in topic {id}"));
         }
         actions
@@ -53,7 +55,8 @@ enum Work {
 /// Acknowledgements apply at once, so that they don't wait behind a fetch on the same connection.
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
-    let (context, arrived) = (call.context.clone(), Instant::now());
+    let context = call.context.clone();
+    let arrived = Instant::now();
     let work = apply(&context, &request);
     Ok(Progress::pending(async move {
         let response = match work {
@@ -81,7 +84,8 @@ fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<
             requested.push((key, Acknowledgements::parse(batches, request.is_renew_ack)));
         }
     }
-    let (group, epoch) = (share_requests::group_id(request.group_id.as_ref())?, request.share_session_epoch);
+    let group = share_requests::group_id(request.group_id.as_ref())?;
+    let epoch = request.share_session_epoch;
     if request.unknown_tagged_fields.contains_key(&redrive::TAG) {
         return Ok((group, Work::Redrive(requested)));
     }
@@ -117,7 +121,8 @@ async fn reopen(
 }
 
 fn respond(context: &RequestContext, group: &GroupId, results: Results) -> ShareAcknowledgeResponse {
-    let (mut partitions, mut leaders) = (Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut leaders = Vec::new();
     for (key @ (topic, partition), result) in results {
         let data = PartitionData::from_result(result).with_partition_index(partition.raw());
         let leader = context.share_leader(key, &[data.error_code]);

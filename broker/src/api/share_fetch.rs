@@ -40,7 +40,8 @@ pub(super) fn guard(request: &ShareFetchRequest, check: &mut Check<'_>) -> Verdi
 
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (request, responder) = call.admit::<ShareFetchRequest>()?;
-    let (context, arrived) = (call.context.clone(), Instant::now());
+    let context = call.context.clone();
+    let arrived = Instant::now();
     let deadline =
         arrived + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut applied = apply(&context, &request);
@@ -70,13 +71,14 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 /// Updates the session and applies the acknowledgements, in the order of the connection's requests.
 fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<Session>, Applied), Failure> {
     let group = share_requests::group_id(request.group_id.as_ref())?;
-    let (member, epoch) =
-        (share_requests::member_id(request.member_id.as_ref())?, request.share_session_epoch);
+    let member = share_requests::member_id(request.member_id.as_ref())?;
+    let epoch = request.share_session_epoch;
     let limits = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
     if request.is_renew_ack && limits != [0; 4] {
         return Err(invalid("with IsRenewAck, MaxBytes, MinBytes, MaxRecords and MaxWaitMs must be 0"));
     }
-    let (mut added, mut requested) = (Vec::new(), Vec::new());
+    let mut added = Vec::new();
+    let mut requested = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             let key = share_requests::key(topic.topic_id, partition.partition_index);
@@ -121,14 +123,15 @@ async fn fetch(
     let is_strict = request.share_acquire_mode == RECORD_LIMIT
         || context.shares.group_config(&session.group).loggos_share_acquire_mode == AcquireMode::RecordLimit;
     let mut budget = Budget::new(request.max_records, request.batch_size, is_strict, max_bytes);
-    let (partitions, pending_deadline) =
-        (session.partitions(), deadline.max(Instant::now() + PENDING_WAIT_MIN));
+    let partitions = session.partitions();
+    let pending_deadline = deadline.max(Instant::now() + PENDING_WAIT_MIN);
     let mut fetched = Fetched::new();
     // The client may lose its rights while it waits.
     while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
         session.watch.take_moved();
         fetched.clear();
-        let (mut is_pending, mut has_new_error) = (false, false);
+        let mut is_pending = false;
+        let mut has_new_error = false;
         for &key in &partitions {
             if budget.is_spent() {
                 break;
@@ -146,7 +149,8 @@ async fn fetch(
                 Err(Unready::Pending) => is_pending = true,
             }
         }
-        let (now, deadline) = (Instant::now(), if is_pending { pending_deadline } else { deadline });
+        let now = Instant::now();
+        let deadline = if is_pending { pending_deadline } else { deadline };
         let is_enough = budget.bytes > 0 || budget.is_spent() || request.min_bytes <= 0 && !is_pending;
         if is_enough || has_new_error || partitions.is_empty() || now >= deadline {
             break;
@@ -168,7 +172,9 @@ fn respond(
     for key in acknowledged.keys() {
         fetched.entry(*key).or_insert_with(|| Ok(Delivery::default()));
     }
-    let (mut partitions, mut records, mut leaders) = (Vec::new(), Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut records = Vec::new();
+    let mut leaders = Vec::new();
     for (key @ (topic, partition), result) in fetched {
         let code = result.as_ref().map_or_else(|code| code.raw(), |_| 0);
         let error = acknowledged.remove(&key).and_then(Result::err).map(ApiError::from).unwrap_or_default();

@@ -111,7 +111,8 @@ impl RequestContext {
         requested: Vec<Requested>,
     ) -> Applied {
         let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
-            let (acknowledgements, partition) = (acknowledgements?, self.readable_replica(key)?);
+            let acknowledgements = acknowledgements?;
+            let partition = self.readable_replica(key)?;
             let claim = self.shares.existing_claim(&session.group, &partition)?;
             let sequence = claim.acknowledge(&session.member, &acknowledgements)?;
             Ok::<_, Failure>((claim, sequence))

@@ -114,7 +114,8 @@ async fn create_topics(
 }
 
 async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName, Result<(), AdminError>) {
-    let (name, access) = (names::topic(&topic.name), &context.access);
+    let name = names::topic(&topic.name);
+    let access = &context.access;
     let creation = async {
         let resource = access.cluster_or_topic(Create, name.as_str());
         if !access.is_granted(Create, resource) {

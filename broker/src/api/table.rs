@@ -144,7 +144,8 @@ mod tests {
         let (introduction, _) = page.split_once(TABLE_HEAD).expect("the page ends with the table");
         let mut expected = format!("{introduction}{TABLE_HEAD}");
         for api in crate::api::served() {
-            let (min, max) = (api.versions.min, api.versions.max);
+            let min = api.versions.min;
+            let max = api.versions.max;
             let versions = if min == max { min.to_string() } else { format!("{min} to {max}") };
             expected += &format!(
                 "| {} | {} | {versions} |\n",

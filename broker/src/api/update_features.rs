@@ -56,7 +56,8 @@ async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Re
 
 /// Validates an update, and returns what it waits for.
 fn gate_of(update: &FeatureUpdateKey) -> Result<Option<Feature>, AdminError> {
-    let (name, requested) = (update.feature.as_str(), update.max_version_level);
+    let name = update.feature.as_str();
+    let requested = update.max_version_level;
     let problem = match FEATURE_LEVELS.iter().find(|(known, ..)| *known == name) {
         Some((_, level, gate)) if *level == requested => return Ok(*gate),
         Some((_, level, _)) => format!("Loggos runs this feature only at level {level}."),

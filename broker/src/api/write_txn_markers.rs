@@ -58,8 +58,9 @@ impl Audited for WriteTxnMarkersRequest {
         let mut actions = Vec::new();
         for marker in &self.markers {
             for topic in &marker.topics {
-                let (producer, name, partitions) =
-                    (marker.producer_id.0, &topic.name.0, &topic.partition_indexes);
+                let producer = marker.producer_id.0;
+                let name = &topic.name.0;
+                let partitions = &topic.partition_indexes;
                 actions.push(format!("end the transaction of producer {producer} in {name} {partitions:?}"));
             }
         }

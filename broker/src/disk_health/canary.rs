@@ -20,7 +20,8 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
     loop {
         let (run, has_run) = mpsc::channel::<()>();
         network.spawn(async { drop(run) });
-        let (mut before, mut stalled) = (None, 0);
+        let mut before = None;
+        let mut stalled = 0;
         for check in 1.. {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if has_run.try_recv() == Err(TryRecvError::Disconnected) {

@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn a_paused_process_does_not_blame_its_disk() {
-        let (mut run, signs) =
-            (Run::new(), DiskStatus { waits: [Some(1), None, None], ..DiskStatus::default() });
+        let mut run = Run::new();
+        let signs = DiskStatus { waits: [Some(1), None, None], ..DiskStatus::default() };
         run.pass(100, &signs);
         run.now += 60_000;
         run.pass(100, &signs);

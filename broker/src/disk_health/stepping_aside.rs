@@ -35,7 +35,8 @@ impl SteppingAside {
     pub async fn run(self) {
         let mut samples = self.shared.fault.subscribe();
         // The fault and the view with which there was nothing left to do.
-        let (mut handled, mut has_disconnected) = (None, false);
+        let mut handled = None;
+        let mut has_disconnected = false;
         while samples.changed().await.is_ok() {
             let state = self.table.disk_health().borrow().state;
             let healthy = if matches!(state, DiskState::Slow | DiskState::Hung) {
@@ -62,7 +63,8 @@ impl SteppingAside {
 
     /// Leaves the ISRs that it can; returns true if the view showed none.
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
-        let (view, configs) = (self.metadata.view(), self.table.configs());
+        let view = self.metadata.view();
+        let configs = self.table.configs();
         let due = departures(self.table.me(), fault, &view, &configs, |broker| healthy.contains(&broker));
         if due.is_empty() {
             return true;
@@ -70,7 +72,8 @@ impl SteppingAside {
         match self.admin.write_elections(&view, due).await {
             Ok(written) if written.is_empty() => {}
             Ok(written) => {
-                let (table, partitions) = (Arc::clone(&self.table), written.len());
+                let table = Arc::clone(&self.table);
+                let partitions = written.len();
                 // This fails waiting producers even if the disk delays the next view, and may itself wait for
                 // the disk.
                 tasks::spawn_blocking(move || table.learn(&written));
@@ -87,7 +90,8 @@ impl SteppingAside {
 
     /// The other brokers that report a healthy disk.
     async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
-        let (view, request) = (self.metadata.view(), &DiskHealth::request().with_topics(Some(Vec::new())));
+        let view = self.metadata.view();
+        let request = &DiskHealth::request().with_topics(Some(Vec::new()));
         let others = view.brokers.keys().copied().filter(|broker| *broker != self.table.me());
         let calls = others.map(|broker| async move {
             let response = tokio::time::timeout(PEER_TIMEOUT, self.peers.call(broker, request, VERSION))

@@ -49,7 +49,8 @@ impl Watchdog {
     pub fn start(table: &Arc<Table>, disconnect: Box<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let fault = watch::Sender::new(None);
         let shared = Arc::new(Shared { fault, others_are_slow: AtomicBool::new(false), disconnect });
-        let ((stop, stopped), (probe, probes)) = (mpsc::channel(), mpsc::sync_channel(1));
+        let (stop, stopped) = mpsc::channel();
+        let (probe, probes) = mpsc::sync_channel(1);
         let probed = Arc::clone(table);
         let prober = thread::Builder::new()
             .name("disk-probe".to_owned())
@@ -82,7 +83,9 @@ impl Sampler {
         let mut monitor = Monitor::new(clock::moment());
         let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
         set_gauges(DiskState::Healthy);
-        let (mut journal_end, mut idle_samples, mut pause) = (None, 0u32, SAMPLE_EVERY);
+        let mut journal_end = None;
+        let mut idle_samples = 0u32;
+        let mut pause = SAMPLE_EVERY;
         while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
             let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
@@ -120,7 +123,8 @@ impl Sampler {
     }
 
     fn log(&self, before: DiskState, DiskHealth { state, cause }: &DiskHealth) {
-        let (broker, path) = (self.table.me(), self.table.dir().path().display());
+        let broker = self.table.me();
+        let path = self.table.dir().path().display();
         match state {
             DiskState::Failed => tracing::error!(
                 %broker, %path, cause,

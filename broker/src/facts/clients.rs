@@ -36,7 +36,8 @@ impl Client {
     /// Notes the library that ApiVersions names.
     pub(crate) fn set_software(&self, name: &str, version: &str) {
         let facts = &mut self.0.lock().facts;
-        (facts.software, facts.version) = (bounded(name), bounded(version));
+        facts.software = bounded(name);
+        facts.version = bounded(version);
     }
 
     pub(crate) fn set_user(&self, principal: String) {
@@ -61,7 +62,8 @@ impl Client {
             state.positions.clear();
         }
         state.positions.extend(positions);
-        (state.fetched_at, state.read_committed) = (Some(at), read_committed);
+        state.fetched_at = Some(at);
+        state.read_committed = read_committed;
     }
 
     /// Where it fetches a partition, if it does.
@@ -91,7 +93,8 @@ impl Clients {
         }
         let client_id = bounded(header.client_id.as_deref().unwrap_or_default());
         facts.name = ClientName { client_id, host: address.to_string() };
-        (facts.since, facts.connections) = (clock::now(), 1);
+        facts.since = clock::now();
+        facts.connections = 1;
         let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|client| client.strong_count() > 0);

@@ -53,7 +53,8 @@ impl Writer {
         self.count += 1;
         for (series, value) in sample {
             let (sum, known) = self.sums.entry(series).or_default();
-            (*sum, *known) = (*sum + value, *known + 1);
+            *sum += value;
+            *known += 1;
         }
         Ok(())
     }
@@ -143,7 +144,8 @@ mod tests {
     #[test]
     fn a_line_torn_anywhere_loses_only_itself() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, name) = (dir.path(), "é\t.\n=");
+        let dir = dir.path();
+        let name = "é\t.\n=";
         let append = |at, value| FINE.append(dir, at, &Sample::from([(lag(name), value)])).unwrap();
         let [_, file] = FINE.files(dir, 0);
         append(1, 10.0);
@@ -159,7 +161,8 @@ mod tests {
 
     #[test]
     fn an_unknown_lag_is_a_gap_and_not_zero() {
-        let (dir, mut writer) = (tempfile::tempdir().unwrap(), Writer::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::default();
         for (at, value) in [(1, Some(8.0)), (2, None), (3, Some(0.0)), (COARSE_STEP_MS, None)] {
             let sample = Sample::from_iter(value.map(|value| (lag("g"), value)));
             writer.append(dir.path(), Timestamp::new(at), sample).unwrap();
@@ -170,7 +173,8 @@ mod tests {
 
     #[test]
     fn old_samples_are_averaged_and_then_deleted() {
-        let (dir, mut writer) = (tempfile::tempdir().unwrap(), Writer::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::default();
         let mut append = |at, value| {
             writer.append(dir.path(), Timestamp::new(at), Sample::from([(lag("g"), value)])).unwrap()
         };

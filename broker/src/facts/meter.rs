@@ -66,7 +66,8 @@ impl Meter {
 
     fn drain_traffic(&mut self, table: &Table) {
         for partition in table.all() {
-            let (name, traffic) = (partition.topic(), partition.traffic.drain());
+            let name = partition.topic();
+            let traffic = partition.traffic.drain();
             if traffic != Traffic::default() {
                 self.totals.topics.entry(name.clone()).or_default().traffic += traffic;
                 self.totals.traffic += traffic;

@@ -29,7 +29,8 @@ pub(super) struct NextRecords {
 impl NextRecords {
     /// The first record at or after `from`. Waits for the disk.
     pub(super) fn find(&self, partition: &Partition, from: Offset) -> NextRecord {
-        let (log, end) = (partition.log(), partition.high_watermark());
+        let log = partition.log();
+        let end = partition.high_watermark();
         let from = from.max(log.log_start());
         let is_lasting =
             from < end && !log.config().cleanup_policy.compact && !log.integrity().needs_repair();

@@ -65,7 +65,8 @@ impl Collector {
     fn overview(&self, query: &Query, may: &MayDescribe) -> Facts {
         let mut facts = Facts { now: clock::local(), ..Facts::default() };
         if may(Resource::CLUSTER) {
-            let (version, connections) = (env!("CARGO_PKG_VERSION").to_owned(), self.clients.open().len());
+            let version = env!("CARGO_PKG_VERSION").to_owned();
+            let connections = self.clients.open().len();
             facts.broker = Some(BrokerFacts { version, started: self.started, connections });
             facts.clients = (query.clients && self.shows_clients()).then(|| self.clients());
         }

@@ -8,18 +8,23 @@ use crate::share_delivery::ShareStatus;
 pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     let ShareStatus { partition, status, dead_letter_error, is_over_budget, idle_ms } = share;
     let mut facts = ShareFacts::default();
-    (facts.start_offset, facts.delivery_end) = (status.start, status.end);
+    facts.start_offset = status.start;
+    facts.delivery_end = status.end;
     [facts.acquired, facts.waiting, facts.archiving] =
         [status.acquired, status.waiting, status.archiving].map(i64::unsigned_abs);
     let undelivered = partition.high_watermark().raw() - facts.delivery_end.max(partition.log_start()).raw();
     facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
-    (facts.is_window_full, facts.is_waiting_full) = (status.is_window_full, status.is_waiting_full);
-    (facts.dead_letter_error, facts.is_over_budget, facts.idle_ms) =
-        (dead_letter_error, is_over_budget, idle_ms);
+    facts.is_window_full = status.is_window_full;
+    facts.is_waiting_full = status.is_waiting_full;
+    facts.dead_letter_error = dead_letter_error;
+    facts.is_over_budget = is_over_budget;
+    facts.idle_ms = idle_ms;
     facts.oldest = status.oldest.map(|open| {
         let mut record = OpenRecord::default();
-        (record.offset, record.timestamp) = (open.offset, Some(open.since));
-        (record.holder, record.delivery_count) = (open.holder.map(|id| id.to_string()), open.delivery_count);
+        record.offset = open.offset;
+        record.timestamp = Some(open.since);
+        record.holder = open.holder.map(|id| id.to_string());
+        record.delivery_count = open.delivery_count;
         record
     });
     (TopicPartition::new(partition.topic().clone(), partition.id()), facts)

@@ -53,7 +53,8 @@ pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bo
 
 /// Returns when no log is deferred any more.
 pub async fn run(table: Arc<Table>) {
-    let (began, logs) = (Instant::now(), table.dir().deferred_count());
+    let began = Instant::now();
+    let logs = table.dir().deferred_count();
     if logs == 0 {
         return;
     }
@@ -70,7 +71,8 @@ pub async fn run(table: Arc<Table>) {
 async fn recover_all(table: &Arc<Table>) -> Result<(), LogError> {
     let mut outcome = Ok(());
     for partitions in table.dir().deferred().chunks(RECOVERED_AT_ONCE) {
-        let (table, partitions) = (Arc::clone(table), partitions.to_vec());
+        let table = Arc::clone(table);
+        let partitions = partitions.to_vec();
         let recover = move || match table.dir().recover(&partitions) {
             Err(LogError::Closed) => Err(LogError::Closed),
             recovered => recovered.and(table.add_recovered(&partitions)),

@@ -36,7 +36,9 @@ pub async fn await_vacancy(
     me: BrokerId,
     first: &BrokerNumber,
 ) -> Result<(), BrokerError> {
-    let (mut number, mut since, mut logged) = (first.clone(), Instant::now(), None::<Instant>);
+    let mut number = first.clone();
+    let mut since = Instant::now();
+    let mut logged = None::<Instant>;
     while let Some(holder) = number.holder.clone() {
         let address = holder.address.clone().unwrap_or_else(|| "an address that it doesn't say".to_owned());
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -54,7 +56,8 @@ pub async fn await_vacancy(
         };
         let now = registry.number(me).await?;
         if now.holder.as_ref().map(|holder| holder.session) != Some(holder.session) {
-            (number, since) = (now, Instant::now());
+            number = now;
+            since = Instant::now();
             continue;
         }
         if responds || since.elapsed() >= MAX_WAIT {
@@ -89,14 +92,17 @@ async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
 /// restarting.
 /// Fails with `DuplicateId` if that broker is alive.
 pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -> Result<(), BrokerError> {
-    let (mut seen, mut since, mut logged) = (None, Instant::now(), false);
+    let mut seen = None;
+    let mut since = Instant::now();
+    let mut logged = false;
     loop {
         let number = registry.number(me).await?;
         if number.holder.is_some() {
             await_vacancy(registry, trust, me, &number).await?;
         }
         if number.holder.is_some() || seen != Some(number.lives) {
-            (seen, since) = (Some(number.lives), Instant::now());
+            seen = Some(number.lives);
+            since = Instant::now();
         }
         if since.elapsed() >= PRECEDENCE {
             return Ok(());

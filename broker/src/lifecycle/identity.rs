@@ -279,15 +279,16 @@ mod tests {
 
     #[test]
     fn a_copy_is_detected_and_trusted_only_after_a_clean_shutdown() {
-        let (dir, copy) =
-            (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let copy = tempfile::tempdir().expect("a directory");
         let copied = || {
             let mut cp = std::process::Command::new("cp");
             let done = cp.arg("-a").arg(dir.path().join(FILE)).arg(copy.path()).status();
             assert!(done.expect("cp").success());
             known(copy.path()).expect("it has the file").incarnations
         };
-        let (files, identity) = (IdentityFiles::new(dir.path()), identity(&["a"]));
+        let files = IdentityFiles::new(dir.path());
+        let identity = identity(&["a"]);
         files.prepare(&identity).and_then(|()| files.commit()).expect("registered");
         assert!(!copied().contains("a") && known(dir.path()).expect("registered").incarnations.contains("a"));
         files.complete(&identity).expect("stopped");
@@ -318,7 +319,9 @@ mod tests {
     fn an_imported_directory_holds_the_unnamed_incarnation() {
         use crate::log::import::{Import, import};
         let dir = tempfile::tempdir().expect("a directory");
-        let (broker_id, cluster_id, now) = (BrokerId::new(3), "c".to_owned(), Default::default());
+        let broker_id = BrokerId::new(3);
+        let cluster_id = "c".to_owned();
+        let now = Default::default();
         let request = Import { broker_id, cluster_id, partitions: Vec::new(), copies: false, now };
         let path = dir.path().join("broker");
         import(&loggos_storage::disk::FsDisk, &path, &request, &|_| {}).expect("imported");

@@ -91,7 +91,9 @@ async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
 /// Joins the cluster. Retries while the ensemble forms, elects a leader or expires the session of a stalled
 /// machine, each time with a longer session timeout.
 pub async fn join(start: &Startup<'_>, registry: &Registry) -> Result<Joined, BrokerError> {
-    let (deadline, mut attempts, mut assigned) = (Instant::now() + JOIN_DEADLINE, 1, None);
+    let deadline = Instant::now() + JOIN_DEADLINE;
+    let mut attempts = 1;
+    let mut assigned = None;
     loop {
         match try_join(start, registry, &mut assigned).await {
             Err(BrokerError::Registry(error)) if error.retriable() && Instant::now() < deadline => {
@@ -157,7 +159,8 @@ async fn try_join(
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
     let mut early = None;
     if start.dir.deferred_count() > 0 {
-        let (dir, view) = (Arc::clone(start.dir), early.insert(read_metadata().await?).view());
+        let dir = Arc::clone(start.dir);
+        let view = early.insert(read_metadata().await?).view();
         let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
         if let Err(error) = renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)? {
             let view = early.as_ref().map(Metadata::view);
@@ -232,7 +235,8 @@ fn known_id(
 ) -> Result<Option<BrokerId>, BrokerError> {
     let Some(known) = known else { return Ok(options.broker_id) };
     if known.cluster_id != cluster_id {
-        let (theirs, ours) = (known.cluster_id.clone(), cluster_id.to_owned());
+        let theirs = known.cluster_id.clone();
+        let ours = cluster_id.to_owned();
         return Err(BrokerError::OtherCluster { path: options.data_dir.clone(), theirs, ours });
     }
     match options.broker_id {
@@ -257,7 +261,8 @@ fn incarnations(
         let own = identity.as_ref().filter(|identity| identity.broker_id == id);
         own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
     };
-    let (mut known, next) = (of(&found.known), of(&found.next));
+    let mut known = of(&found.known);
+    let next = of(&found.next);
     // Before incarnations had names, the file was written before the registration, so without a log it proves
     // nothing.
     if !has_logs && known.is_unnamed() {
@@ -288,7 +293,8 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
         inter_broker: named.map(|listener| listener.name.clone()),
         token_digest: Some(start.token_digest.clone()),
     };
-    let (replication, rack) = (options.replication_advertise.clone(), options.rack.clone());
+    let replication = options.replication_advertise.clone();
+    let rack = options.rack.clone();
     let session_file = PreviousSession::open(&options.data_dir).map(|file| Arc::new(Mutex::new(file)));
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
     Registration {

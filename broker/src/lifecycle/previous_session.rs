@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_copy_proves_nothing() {
-        let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
         PreviousSession::open(dir.path()).unwrap().store(7);
         std::fs::copy(dir.path().join(FILE), copy.path().join(FILE)).unwrap();
         assert_eq!(PreviousSession::open(copy.path()).unwrap().session(), None);

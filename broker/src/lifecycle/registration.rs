@@ -85,7 +85,8 @@ impl Registration {
         registry: &Registry,
         corrupt: &Distrusted,
     ) -> Result<Option<(BrokerEpoch, i64)>, RegistryError> {
-        let (id, incarnations) = (self.identity.broker_id, &self.identity.incarnations);
+        let id = self.identity.broker_id;
+        let incarnations = &self.identity.incarnations;
         let session = registry.session().id();
         if let Some(file) = self.session_file.clone() {
             let _ = tasks::spawn_blocking(move || file.lock().store(session)).await;
@@ -168,11 +169,13 @@ impl LeaseRenewer {
     /// Registers in a new session, and returns it. Leaderships of the previous broker epoch end.
     async fn register_again(&self) -> i64 {
         let id = self.registration.identity.broker_id;
-        let (since, mut is_logged) = (Instant::now(), false);
+        let since = Instant::now();
+        let mut is_logged = false;
         loop {
             match self.registration.try_to_register(&self.registry, &Distrusted::default()).await {
                 Ok(Some((epoch, session))) => {
-                    let (table, view) = (Arc::clone(&self.table), self.metadata.clone());
+                    let table = Arc::clone(&self.table);
+                    let view = self.metadata.clone();
                     let registered = tasks::spawn_blocking(move || {
                         table.set_epoch(epoch);
                         table.apply(&view.view())

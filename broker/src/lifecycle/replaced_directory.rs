@@ -151,7 +151,8 @@ pub(crate) async fn disown(
     // these writes.
     let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
     let vacant = Registry::check_vacant(me, count);
-    let (mut left, mut awaited) = (0, BTreeMap::new());
+    let mut left = 0;
+    let mut awaited = BTreeMap::new();
     for name in registry.topic_names().await? {
         loop {
             let Some(topic) = registry.topic(&name).await? else { break };

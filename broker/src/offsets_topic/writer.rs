@@ -75,7 +75,8 @@ impl OffsetsTopic {
     /// Returns once there are no readers, or retention has removed records that have to be written again.
     async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
         let epoch = partition.leader.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
-        let (log, log_start) = (Arc::clone(partition.log()), partition.log().log_start());
+        let log = Arc::clone(partition.log());
+        let log_start = partition.log().log_start();
         let written = tasks::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
         let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
         let mut read_at = Instant::now();
@@ -89,7 +90,8 @@ impl OffsetsTopic {
             }
             self.completed.send_replace(requested);
             *is_failing = false;
-            let (now, mut has_changed) = (Instant::now(), false);
+            let now = Instant::now();
+            let mut has_changed = false;
             while self.requested.load(Ordering::Acquire) == requested {
                 let deadline = now + if has_changed { LINGER } else { CHECK_INTERVAL };
                 tokio::select! {
@@ -110,7 +112,8 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
     if records.is_empty() {
         return Ok(());
     }
-    let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), clock::now());
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let timestamp = clock::now();
     for (key, value) in records {
         builder.push(&RecordView { timestamp, key: Some(key), value: value.as_deref(), headers: &[] });
     }
@@ -120,7 +123,9 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
 
 /// Reads the whole log. Waits for the disk.
 fn replay(log: &Log) -> Result<Written, WriteError> {
-    let (mut written, mut next, end) = (Written::default(), log.log_start(), log.log_end());
+    let mut written = Written::default();
+    let mut next = log.log_start();
+    let end = log.log_end();
     while let Some(mut slice) = log.read(next, end, (READ_BYTES, true))? {
         slice.check()?;
         let from = next;

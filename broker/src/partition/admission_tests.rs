@@ -116,7 +116,8 @@ impl Leader {
 #[tokio::test]
 async fn parked_batches_keep_their_order_and_hold_up_no_other_producer() {
     let mut leader = Leader::new();
-    let (first, second) = (leader.send(1, 0), leader.send(1, 1));
+    let first = leader.send(1, 0);
+    let second = leader.send(1, 1);
     let slow = leader.verification().await;
     let other = leader.send(2, 0);
     leader.verification().await.send(Ok(())).unwrap();
@@ -142,7 +143,8 @@ async fn a_verification_that_crossed_a_marker_or_an_election_is_void() {
 #[tokio::test]
 async fn no_batch_overtakes_one_whose_coordinator_was_unavailable() {
     let mut leader = Leader::new();
-    let (first, parked) = (leader.send(1, 0), leader.send(1, 1));
+    let first = leader.send(1, 0);
+    let parked = leader.send(1, 1);
     leader.verification().await.send(Err(RETRY_BATCH)).unwrap();
     assert_eq!([first.await, parked.await], [Err(RETRY_BATCH); 2]);
     for (sequence, expected) in [(2, Err(RETRY_BATCH)), (0, Ok(0))] {

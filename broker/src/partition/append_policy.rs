@@ -176,8 +176,11 @@ impl AppendPolicy {
         times: RangeInclusive<i64>,
         limit: usize,
     ) -> Result<Option<Rejection>, BatchError> {
-        let (mut records, mut keyless, mut mistimed) = (Vec::new(), 0_usize, 0_usize);
-        let ((oldest, newest), mut stream) = (times.into_inner(), RecordStream::keys(batch, limit)?);
+        let mut records = Vec::new();
+        let mut keyless = 0_usize;
+        let mut mistimed = 0_usize;
+        let (oldest, newest) = times.into_inner();
+        let mut stream = RecordStream::keys(batch, limit)?;
         for index in 0.. {
             let Some(record) = stream.next_record()? else { break };
             let time = record.created().raw();
@@ -238,7 +241,8 @@ mod tests {
     fn a_check_that_decompresses_much_is_known_in_advance() {
         let batch = |compression, bytes, time| {
             let mut builder = BatchBuilder::new(BatchOptions { compression, ..Default::default() });
-            let (timestamp, value) = (Timestamp::new(time), vec![0; bytes]);
+            let timestamp = Timestamp::new(time);
+            let value = vec![0; bytes];
             builder.push(&RecordView { timestamp, key: Some(b"k"), value: Some(&value), headers: &[] });
             builder.build().to_bytes()
         };

@@ -52,7 +52,8 @@ mod tests {
     /// Catches up on a partition that grows by `produced` in each step. Returns whether it was outpaced.
     fn catch_up(produced: i64, is_busy: fn(u32) -> bool) -> bool {
         let mut now = Position { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
-        let (mut state, mut was_outpaced) = (CatchUp::default(), false);
+        let mut state = CatchUp::default();
+        let mut was_outpaced = false;
         let has_caught_up = (0..20_000).any(|step| {
             now.log_end = now.log_end.plus(if state.is_yielding() { 10 } else { 100 });
             now.high_watermark = now.high_watermark.plus(produced);

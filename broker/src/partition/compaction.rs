@@ -57,7 +57,8 @@ impl Cleaner {
 
     fn cleaning_bounds(&self) -> CleaningBounds {
         // The offset is read first: replicas that are in sync afterwards have everything before it.
-        let (stable, role) = (self.replica.last_stable_offset(), self.replica.role());
+        let stable = self.replica.last_stable_offset();
+        let role = self.replica.role();
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
         let (tiered_end, may_remove) = self.remote.cleaning_bounds();
         let confirmed = clock::confirmed();
@@ -90,7 +91,8 @@ impl Cleaner {
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.
     pub fn status(&self) -> Option<CompactionStatus> {
-        let (status, bounds) = (self.log.compaction().status()?, self.cleaning_bounds());
+        let status = self.log.compaction().status()?;
+        let bounds = self.cleaning_bounds();
         let stable = self.replica.last_stable_offset();
         let cleaner = self.state.lock();
         let state = match cleaner.activity {
@@ -152,8 +154,10 @@ impl Cleaner {
             return Ok(None);
         };
         self.state.lock().failure = None;
-        let (bytes_before, bytes_after) = (cleaned.bytes_before, cleaned.bytes_after);
-        let (elapsed_ms, offset_map_full) = (began.elapsed().as_millis() as u64, cleaned.has_backlog());
+        let bytes_before = cleaned.bytes_before;
+        let bytes_after = cleaned.bytes_after;
+        let elapsed_ms = began.elapsed().as_millis() as u64;
+        let offset_map_full = cleaned.has_backlog();
         tracing::info!(topic = %self.log.id().topic, partition = %self.log.id().partition, bytes_before, bytes_after, elapsed_ms, offset_map_full, "compacted a log");
         COMPACTION_PASSES_TOTAL.increment(1);
         COMPACTION_RECLAIMED_BYTES_TOTAL.increment(bytes_before.saturating_sub(bytes_after));

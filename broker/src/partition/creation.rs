@@ -37,7 +37,8 @@ pub(super) fn open_or_create(
 
 /// The existing logs of these partitions, and the partitions that have none.
 fn find_logs(dir: &LogDir, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
-    let (mut logs, mut absent) = (Vec::new(), Vec::new());
+    let mut logs = Vec::new();
+    let mut absent = Vec::new();
     for missing in partitions {
         match dir.log(missing.0, missing.2) {
             Some(log) => logs.push(log),

@@ -228,10 +228,13 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
         tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
         Outcome::Failed
     };
-    let (mut outcomes, mut moved, mut starts) = (Vec::with_capacity(parts.len()), Vec::new(), Vec::new());
+    let mut outcomes = Vec::with_capacity(parts.len());
+    let mut moved = Vec::new();
+    let mut starts = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         let outcome = take_one(part).unwrap_or_else(|error| failed(part, error));
-        let (log, start): (&Log, _) = (part.partition.log(), Offset::new(part.data.log_start_offset));
+        let log: &Log = part.partition.log();
+        let start = Offset::new(part.data.log_start_offset);
         let is_served = matches!(outcome, Outcome::Empty | Outcome::Appended { .. });
         if is_served && start > log.log_start() && start <= log.log_end() {
             moved.push(index);

@@ -223,7 +223,8 @@ impl FollowerSession {
         {
             if let Some(start) = self.start(key, now, &may_fetch_throttled) {
                 add_partition(&mut topics, key, start);
-                (news, room) = (News::Starts, room - 1);
+                news = News::Starts;
+                room -= 1;
             }
         }
         let mut terms = self.window.send(news, now)?;
@@ -363,14 +364,16 @@ impl FollowerSession {
                 Outcome::Empty => {}
                 Outcome::Appended { bytes, .. } if member.catch_up.is_yielding() => {
                     let until = now + loggos_scheduler::pause_after(now - stream.started_at, bytes, None);
-                    (member.stream, member.backoff) = (None, Some(Retry { until, pause: BACKOFF.first }));
+                    member.stream = None;
+                    member.backoff = Some(Retry { until, pause: BACKOFF.first });
                 }
                 Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
                     stream.next = partition.follower.end_position();
                 }
                 Outcome::Appended { .. } | Outcome::Restart => member.stream = None,
                 Outcome::Failed => {
-                    (member.stream, member.backoff) = (None, Some(Retry { until: now + pause, pause }));
+                    member.stream = None;
+                    member.backoff = Some(Retry { until: now + pause, pause });
                 }
             }
             if member.stream.is_some() {
@@ -399,8 +402,8 @@ impl Member {
     /// The entry for a flushed end or log start that the leader doesn't know yet.
     fn report(&mut self) -> Option<FetchPartition> {
         let mut stream = self.stream?;
-        let (flushed, log_start) =
-            (self.partition.follower.reportable_end(), self.partition.log().log_start());
+        let flushed = self.partition.follower.reportable_end();
+        let log_start = self.partition.log().log_start();
         let reported = (flushed.min(stream.next.offset), log_start);
         if std::mem::replace(&mut stream.reported, reported) == reported {
             return None;

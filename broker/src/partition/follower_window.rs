@@ -115,7 +115,8 @@ impl Window {
         } else {
             Terms { header: None, max_bytes: UNPIPELINED_BYTES, min_bytes: 1, max_wait: FETCH_WAIT }
         };
-        let (allows_records, has_starts) = (terms.max_bytes > 0, news == News::Starts);
+        let allows_records = terms.max_bytes > 0;
+        let has_starts = news == News::Starts;
         self.in_flight.push_back(InFlight { sent: now, allows_records, has_starts });
         Some(terms)
     }
@@ -188,7 +189,8 @@ mod tests {
     }
 
     fn after_round_trip(is_pipelined: bool, ms: u64) -> (Window, Instant) {
-        let (mut window, began) = (Window::new(is_pipelined), Instant::now());
+        let mut window = Window::new(is_pipelined);
+        let began = Instant::now();
         assert_eq!(fill(&mut window, News::Starts, began), (1, 1));
         let now = began + Duration::from_millis(ms);
         assert_eq!(window.receive(now), 0);

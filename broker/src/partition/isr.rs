@@ -44,18 +44,24 @@ const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
-    let (mut applied, subscription) = (table.applied(), table.subscribe());
-    let (mut pending, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
-    let (mut next_check, mut swept, mut sweep_rest) = (Instant::now(), Instant::now(), Duration::ZERO);
+    let mut applied = table.applied();
+    let subscription = table.subscribe();
+    let mut pending = PartitionSet::new();
+    let mut brokers = metadata.view().brokers.clone();
+    let mut next_check = Instant::now();
+    let mut swept = Instant::now();
+    let mut sweep_rest = Duration::ZERO;
     let mut idle = Idle { partitions: Vec::new(), until: Instant::now() };
-    let (mut followed, mut pause) = (PartitionSet::new(), Duration::ZERO);
+    let mut followed = PartitionSet::new();
+    let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause.max(next_check.duration_since(Instant::now()))) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
         let lag = table.configs().replica_lag_time_max;
-        let (mut candidates, view) = (subscription.take(), metadata.view());
+        let mut candidates = subscription.take();
+        let view = metadata.view();
         for (key, partition) in &candidates {
             let role = partition.replica.role();
             if role.leader == table.me() && role.replicas.len() > 1 {
@@ -79,7 +85,8 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         let mut candidates: Vec<_> = if is_sweep {
             let is_whole = began < idle.until || !idle.partitions.is_empty();
             idle.partitions.clear();
-            (brokers, swept) = (view.brokers.clone(), Instant::now());
+            brokers = view.brokers.clone();
+            swept = Instant::now();
             if is_whole {
                 table.all()
             } else {
@@ -158,7 +165,8 @@ async fn check(
     lag: Duration,
     pending: &mut PartitionSet,
 ) -> Vec<Due> {
-    let (lag_ms, mut found) = (i64::try_from(lag.as_millis()).unwrap_or(i64::MAX), Vec::new());
+    let lag_ms = i64::try_from(lag.as_millis()).unwrap_or(i64::MAX);
+    let mut found = Vec::new();
     for partition in partitions {
         let change = due(view, &partition, lag_ms);
         if change.is_some() || partition.leader.awaits_follower(|broker| view.brokers.contains_key(broker)) {
@@ -245,11 +253,14 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         tracing::info!(partitions = taken.len(), "ISR changed");
     }
     for one in with(Fate::Written) {
-        let (topic, partition, leader) = (&one.state.topic, one.state.partition, one.state.state.leader);
+        let topic = &one.state.topic;
+        let partition = one.state.partition;
+        let leader = one.state.state.leader;
         if leader != one.unchanged.state.leader {
             tracing::warn!(%topic, %partition, %leader, "handed a partition over: its followers can't reach this broker, or one has a longer log");
         }
-        let (before, after) = (&one.unchanged.state.isr, &one.state.state.isr);
+        let before = &one.unchanged.state.isr;
+        let after = &one.state.state.isr;
         for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {
             let replicas = has.iter().filter(|replica| !lacks.contains(replica)).count();
             ISR_CHANGES_TOTAL.with([("change", change)]).increment(replicas as u64);

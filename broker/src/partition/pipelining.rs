@@ -168,7 +168,8 @@ mod tests {
     fn a_cursor_stays_ahead_of_reports_and_restarts_at_a_start() {
         let at = |offset| FetchPartition::default().with_fetch_offset(offset);
         let next = |cursor: Cursor| cursor.position().map(Offset::raw);
-        let (mut cursor, mut start) = (Cursor::default(), at(3));
+        let mut cursor = Cursor::default();
+        let mut start = at(3);
         assert!(!cursor.advance(None));
         mark_start(&mut start, true);
         cursor.update(&start);

@@ -247,7 +247,8 @@ impl Partition {
 
     /// The partition's offsets, without records.
     fn empty_read(&self) -> Read {
-        let (log_start, high_watermark) = (self.log.log_start(), self.high_watermark());
+        let log_start = self.log.log_start();
+        let high_watermark = self.high_watermark();
         let last_stable_offset =
             self.log.producer_store().last_stable_offset(high_watermark).min(high_watermark);
         Read {

@@ -54,11 +54,14 @@ impl Partition {
         if self.remote.must_upload_before_repair() {
             return Ok(false);
         }
-        let (role, mut has_changed) = (self.replica.role(), false);
+        let role = self.replica.role();
+        let mut has_changed = false;
         has_changed |= self.remote.evict_holes()?;
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.follower.is_candidate();
         if role.leader == me && self.log.integrity().is_suspect() {
-            let (topic, partition, end) = (self.topic(), self.id(), self.log.log_end());
+            let topic = self.topic();
+            let partition = self.id();
+            let end = self.log.log_end();
             tracing::warn!(%topic, %partition, %end, "no other replica can confirm the end of a log that was recovered from corruption; leading with it");
             self.log.repairer().trust();
         } else if follows && self.log.integrity().is_corrupt() {
@@ -104,7 +107,10 @@ impl Partition {
     }
 
     fn give_up(&self, missing: Range<Offset>) -> Vec<Batch> {
-        let (topic, partition, first, next) = (self.topic(), self.id(), missing.start, missing.end);
+        let topic = self.topic();
+        let partition = self.id();
+        let first = missing.start;
+        let next = missing.end;
         tracing::error!(%topic, %partition, %first, %next, "data loss: no replica has these offsets, and unclean.leader.election.enable gives them up");
         self.log.repairer().placeholders(missing, clock::now())
     }

@@ -196,7 +196,9 @@ impl Replica {
     /// change. That is known only if a leader has sent its high watermark since this process started.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
-        let (start, end, acknowledged) = (self.log.log_start(), self.log.log_end(), self.high_watermark());
+        let start = self.log.log_start();
+        let end = self.log.log_end();
+        let acknowledged = self.high_watermark();
         if offset >= end || (acknowledged > start && offset >= acknowledged) {
             return Ok(());
         }

@@ -219,7 +219,8 @@ impl Replication {
         if self.pending.is_none() {
             let isr: BTreeSet<BrokerId> = self.in_sync_followers().chain([by.broker]).collect();
             let elr = self.role.elr.filtered(|broker| *broker != by.broker && isr.len() < self.min_in_sync());
-            let (joining, version) = (vec![(by.broker, by.broker_epoch)], self.role.version);
+            let joining = vec![(by.broker, by.broker_epoch)];
+            let version = self.role.version;
             self.pending = Some(IsrChange { leader: by.broker, isr, elr, joining, version });
         }
         true
@@ -279,7 +280,8 @@ impl Replication {
             self.followers.clear();
             self.pending = None;
             self.epoch_start = self.own_end;
-            (self.led_since, self.fetched_at) = (now, now);
+            self.led_since = now;
+            self.fetched_at = now;
             if !(self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next())
             {
                 self.inherited_end = self.own_end;
@@ -346,7 +348,8 @@ impl Replication {
 
     /// Our own log was replaced from the tier before we served, and ends at `end`.
     pub fn inherits(&mut self, end: Offset) {
-        (self.epoch_start, self.inherited_end) = (end, end);
+        self.epoch_start = end;
+        self.inherited_end = end;
     }
 
     /// Notes the fetch of a follower whose log agrees with ours.
@@ -372,12 +375,14 @@ impl Replication {
         if known.broker_epoch < by.broker_epoch {
             *known = fresh;
         }
-        (known.flushed, self.fetched_at) = (by.end, now);
+        known.flushed = by.end;
+        self.fetched_at = now;
         if by.end >= self.own_end {
             known.caught_up = now;
         }
         if by.end >= known.goal.0 {
-            (known.caught_up, known.goal) = (known.caught_up.max(known.goal.1), (self.own_end, now));
+            known.caught_up = known.caught_up.max(known.goal.1);
+            known.goal = (self.own_end, now);
         }
         self.advance_high_watermark();
     }
@@ -433,7 +438,8 @@ impl Replication {
         if isr == self.role.isr
             && let Some(successor) = self.successor(now, lag_ms, is_alive)
         {
-            (leader, isr) = (successor, BTreeSet::from([successor]));
+            leader = successor;
+            isr = BTreeSet::from([successor]);
         }
         let elr = self.elr_beside(&isr, now, is_alive);
         if isr == self.role.isr && elr == self.role.elr {

@@ -183,7 +183,8 @@ fn a_lone_successor_serves_what_may_have_been_acknowledged() {
             .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark }, ..role(1, 4, &[1], 5) }, AT);
         replica
     };
-    let (alone, later) = (|broker| (broker == ME).then_some(BROKER_EPOCH), Moment::new(9000));
+    let alone = |broker| (broker == ME).then_some(BROKER_EPOCH);
+    let later = Moment::new(9000);
     let mut knows = elected(Some(Offset::new(10)));
     assert_eq!((knows.high_watermark(), knows.knows_high_watermark()), (Offset::new(10), true));
     assert_eq!(knows.isr_change(later, 500, alone), None);

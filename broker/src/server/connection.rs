@@ -51,7 +51,8 @@ impl Port {
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();
-        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, local, round_trip)));
+        let context = &self.context;
+        let connection = &Arc::new(Connection::new(address, local, round_trip));
         let client = Client {
             context,
             listener: &self.authenticator,

@@ -57,7 +57,8 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
         }
         WireError::UnsupportedVersion { key, version, .. } => {
             let Some(api) = api::find(*key) else { return malformed(error) };
-            let (min, max) = (api.versions.min, api.versions.max);
+            let min = api.versions.min;
+            let max = api.versions.max;
             let what = format!("it requests {} in version {version}, served are {min} to {max}", api.name);
             let remedy = if *version < min {
                 "the client is older than Kafka 2.1, or configured as such: update it"

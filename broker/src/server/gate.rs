@@ -106,7 +106,8 @@ impl<'a> Gate<'a> {
             LOGINS_TOTAL.with([("listener", listener.clone()), ("mechanism", mechanism.into())]).increment(1);
         }
         connection.set_identity(Identity { principal, listener, mechanism, is_encrypted });
-        (self.is_accepted, self.turn) = (grant.is_some(), None);
+        self.is_accepted = grant.is_some();
+        self.turn = None;
         if grant.is_some() {
             self.grant.send_replace(grant);
         }
@@ -245,8 +246,8 @@ impl<'a> Gate<'a> {
             event = match self.login.step(event) {
                 Action::LookUp { user, hash } => {
                     listener.users().sync(&user).await;
-                    let (found, decoy) =
-                        (listener.users().credential(&user, hash), listener.users().decoy(&user, hash));
+                    let found = listener.users().credential(&user, hash);
+                    let decoy = listener.users().decoy(&user, hash);
                     Event::Found {
                         is_decoy: found.is_none(),
                         credential: found.unwrap_or(decoy),
@@ -267,7 +268,8 @@ impl<'a> Gate<'a> {
     }
 
     fn logged_in(&mut self, grant: Grant) -> Result<Option<Instant>, Failure> {
-        let (listener, now) = (self.client.listener, Instant::now());
+        let listener = self.client.listener;
+        let now = Instant::now();
         if let Some(why) = listener.withdrawal(&grant) {
             return Err(Failure::new(why, "let it log in again"));
         }

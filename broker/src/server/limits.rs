@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn each_limit_applies_and_a_closed_connection_frees_its_slot() {
-        let (limits, now) = (Limits::new(), Instant::now());
+        let limits = Limits::new();
+        let now = Instant::now();
         let allowed =
             Allowance { total: 3, descriptors: 9, of_listener: 2, of_address: 1, address_rate: None };
         let admit = |(listener, host)| limits.admit(listener, [10, 0, 0, host].into(), &allowed, now);
@@ -231,7 +232,8 @@ mod tests {
 
     #[test]
     fn a_client_that_retries_gets_exactly_its_rate() {
-        let (limits, start) = (Limits::new(), Instant::now());
+        let limits = Limits::new();
+        let start = Instant::now();
         let allowed =
             Allowance { total: 9, descriptors: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
         let admit =

@@ -58,7 +58,9 @@ impl Listeners {
         stop: &watch::Receiver<bool>,
     ) -> Result<BoxFuture<'static, ()>, BrokerError> {
         warn_of_gaps(&context, authentication);
-        let (limits, broker_rate, mut accepting) = (Limits::new(), Arc::default(), Vec::new());
+        let limits = Limits::new();
+        let broker_rate = Arc::default();
+        let mut accepting = Vec::new();
         for (index, socket) in self.0.into_iter().enumerate() {
             let spec = &context.listeners[index];
 
@@ -136,7 +138,8 @@ struct Acceptor {
 
 impl Acceptor {
     async fn run(mut self, socket: TcpListener) {
-        let (port, open) = (Arc::clone(&self.port), CONNECTIONS.handle());
+        let port = Arc::clone(&self.port);
+        let open = CONNECTIONS.handle();
         let mut last_logged: Option<Instant> = None;
         loop {
             tokio::select! {
@@ -168,7 +171,8 @@ impl Acceptor {
 
     /// Starts to serve a connection, unless a limit closes it.
     async fn admit(&mut self, tcp: TcpStream, peer: SocketAddr) -> bool {
-        let (configs, host) = (self.port.context.table.configs(), peer.ip().to_canonical());
+        let configs = self.port.context.table.configs();
+        let host = peer.ip().to_canonical();
         self.wait_for_rate(&configs).await;
         let allowed = Allowance {
             of_address: self.override_for(host, &configs).await.unwrap_or(configs.max_connections_per_ip),

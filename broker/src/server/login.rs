@@ -81,7 +81,8 @@ impl Login {
                 "let it reconnect instead",
             ));
         }
-        (self.stage, self.is_raw) = (Stage::First(mechanism), version == 0);
+        self.stage = Stage::First(mechanism);
+        self.is_raw = version == 0;
         Ok(())
     }
 
@@ -247,7 +248,8 @@ mod tests {
 
     #[test]
     fn an_expired_session_is_renewed_only_by_the_same_user_and_mechanism() {
-        let (credential, now) = (Credential::decoy(HASH, b"", "", 4096), Instant::now());
+        let credential = Credential::decoy(HASH, b"", "", 4096);
+        let now = Instant::now();
         for (mechanism, user, is_renewed) in
             [("PLAIN", "ann", true), ("PLAIN", "bob", false), ("OAUTHBEARER", "ann", false)]
         {

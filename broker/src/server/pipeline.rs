@@ -198,7 +198,8 @@ impl Reader<'_, '_> {
         if api::must_reconnect(self.context, self.connection, &request) {
             return Err(End::Quiet("another broker is silent, so the client needs new metadata".to_owned()));
         }
-        let (key, bytes) = (request.header.key(), PREFIX_LEN + frame.len());
+        let key = request.header.key();
+        let bytes = PREFIX_LEN + frame.len();
         drop(frame);
         if bytes > SMALL_BYTES {
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);

@@ -106,14 +106,16 @@ impl Sender<'_> {
         if slice.file().descriptor().is_none() {
             return self.send_bytes(&slice.read()?, false).await;
         }
-        let (mut offset, end) = (slice.position(), slice.position() + slice.len() as u64);
+        let mut offset = slice.position();
+        let end = slice.position() + slice.len() as u64;
         while offset < end {
             let count = usize::try_from(end - offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
             offset += if is_cached(&slice, offset, count) || load(&slice, offset, count).await {
                 self.send_file(&slice, offset, count).await?
             } else {
                 // The bytes may be unwritten or uncached, and a network thread must not block.
-                let (file, theirs) = (Arc::clone(slice.file()), slice.clone());
+                let file = Arc::clone(slice.file());
+                let theirs = slice.clone();
                 let read = move || {
                     let mut bytes = vec![0; count];
                     let read = file.read_exact_at(&mut bytes, offset);

@@ -51,7 +51,8 @@ impl<T> Window<T> {
                 state.reader = Some(task.waker().clone());
                 return Poll::Pending;
             }
-            (state.requests, state.kib) = (state.requests + 1, state.kib + kib);
+            state.requests += 1;
+            state.kib += kib;
             Poll::Ready(Slot { kib })
         })
     }
@@ -73,7 +74,8 @@ impl<T> Window<T> {
 
     pub(super) fn release(&self, slot: Slot) {
         let mut state = self.0.lock();
-        (state.requests, state.kib) = (state.requests - 1, state.kib - slot.kib);
+        state.requests -= 1;
+        state.kib -= slot.kib;
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
@@ -98,10 +100,12 @@ mod tests {
     fn requests_are_bounded_by_bytes_and_by_count() {
         let window = Window::<()>::new();
         let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10).now_or_never();
-        let (fetch, large) = (reserve(0).expect("empty"), reserve(20).expect("beside a small one"));
+        let fetch = reserve(0).expect("empty");
+        let large = reserve(20).expect("beside a small one");
         assert!(reserve(1).is_none());
         window.release(large);
-        let (first, second) = (reserve(5).expect("fits"), reserve(20).expect("one beyond the bound"));
+        let first = reserve(5).expect("fits");
+        let second = reserve(20).expect("one beyond the bound");
         assert!(reserve(4).is_none() && reserve(20).is_none());
         [first, second, fetch].into_iter().for_each(|slot| window.release(slot));
         assert!(window.is_idle());

@@ -105,7 +105,9 @@ impl Account {
 
     /// Counts records, and logs those that ended without being processed.
     pub fn record(&self, partition: &Partition, tally: &Tally) {
-        let (group, topic, partition) = (&self.group, partition.topic(), partition.id());
+        let group = &self.group;
+        let topic = partition.topic();
+        let partition = partition.id();
         self.totals.lock().entry(topic.clone()).or_default().add(tally);
         if tally.dropped > 0 {
             tracing::warn!(%group, %topic, %partition, records = tally.dropped, last_offset = tally.last_dropped.raw(), "dropped records at the delivery count limit or after their rejection; no dead letter keeps them");
@@ -148,7 +150,8 @@ impl Shares {
 
     /// A group's facts, as far as they concern topics that are visible.
     pub(crate) fn queue_facts(&self, group: &GroupId, is_visible: &dyn Fn(&str) -> bool) -> QueueFacts {
-        let (config, mut facts) = (self.group_config(group), QueueFacts::default());
+        let config = self.group_config(group);
+        let mut facts = QueueFacts::default();
         let visible =
             |name: &String| (!name.is_empty() && is_visible(name)).then(|| TopicName::new(name.as_str()));
         let held = config.loggos_share_retention_hold_topics.iter().filter_map(visible);

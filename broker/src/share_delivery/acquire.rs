@@ -111,7 +111,8 @@ impl Shares {
         let now = now();
         claim.touch(now);
         budget.portion.session_age_ms = now.ms_since(session.opened_at);
-        let (mut delivery, bytes_before) = (Delivery::default(), budget.bytes);
+        let mut delivery = Delivery::default();
+        let bytes_before = budget.bytes;
         let result = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
             return match result {
@@ -161,7 +162,8 @@ impl Shares {
         from: Offset,
         budget: &mut Budget,
     ) -> Result<Option<Window>, Unready> {
-        let (partition, now) = (&claim.partition, now());
+        let partition = &claim.partition;
+        let now = now();
         let log_start = partition.log_start();
         let mut offset = claim.change(|state| {
             state.advance(now);
@@ -185,7 +187,8 @@ impl Shares {
         budget.reads += 1;
         if !slice.trim() {
             let partition = Arc::clone(partition);
-            let (is_backlog, bytes) = (slice.has_more(), slice.len());
+            let is_backlog = slice.has_more();
+            let bytes = slice.len();
             let check = move || partition.check(&mut slice).map(|()| slice);
             let checked = if is_backlog {
                 loggos_scheduler::spawn_blocking(move || loggos_scheduler::paced(bytes, check))
@@ -209,7 +212,8 @@ fn walk(
     acquired: &mut Vec<Acquired>,
     pieces: &mut Vec<Piece>,
 ) -> Result<Option<Offset>, ErrorCode> {
-    let (mut position, now) = (window.offset, now());
+    let mut position = window.offset;
+    let now = now();
     for batch in window.slice.batches() {
         let (header, bytes) = batch.map_err(|_| {
             // The next read then checks the bytes, and reports the corruption.
@@ -219,10 +223,12 @@ fn walk(
         if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
             return Ok(None);
         }
-        let (offsets, leader_epoch) = (header.base_offset..header.next_offset(), header.leader_epoch);
+        let offsets = header.base_offset..header.next_offset();
+        let leader_epoch = header.leader_epoch;
         let is_deliverable = window.is_deliverable(&header);
         let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
-        let (batch, mut taken) = (LogBatch { offsets: offsets.clone(), leader_epoch }, Vec::new());
+        let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
+        let mut taken = Vec::new();
         let next = claim.change(|state| {
             if !skipped.is_empty() {
                 state.skip(&LogBatch { offsets: skipped, leader_epoch });

@@ -200,7 +200,8 @@ impl Claim {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
         let next = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
-        let (before, result) = (next(state), change(state));
+        let before = next(state);
+        let result = change(state);
         let has_more = next(state) < before;
         if state.can_write() && !std::mem::replace(&mut inner.is_queued, true) {
             // The receiver is gone only at shutdown.

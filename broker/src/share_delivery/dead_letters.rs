@@ -130,7 +130,9 @@ impl DeadLetters {
 fn end_turn(claim: &Claim, error: Option<&LetterError>) {
     let (error, mut attempts) = (error.map(LetterError::to_string), claim.letters.lock());
     if let Some(error) = error.as_ref().filter(|_| error != attempts.error) {
-        let (group, topic, partition) = (&claim.group, claim.partition.topic(), claim.partition.id());
+        let group = &claim.group;
+        let topic = claim.partition.topic();
+        let partition = claim.partition.id();
         tracing::warn!(%group, %topic, %partition, error, "can't write dead letters; keeping their records and retrying");
     }
     *attempts = Attempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
@@ -193,8 +195,9 @@ impl Writer {
     }
 
     async fn build(&self, claim: &Arc<Claim>, max_bytes: usize) -> Result<Option<LetterBatch>, LetterError> {
-        let (_permit, shares, claim) =
-            (self.builders.acquire().await, Arc::clone(&self.shares), Arc::clone(claim));
+        let _permit = self.builders.acquire().await;
+        let shares = Arc::clone(&self.shares);
+        let claim = Arc::clone(claim);
         let batch_bytes = ALL_BATCHES_BYTES / self.targets.load(Ordering::Relaxed).max(1);
         // Not a child of the task: a panic over a client's record would end each of its leaders in turn.
         let built = tokio::task::spawn_blocking(move || shares.build_letters(&claim, batch_bytes, max_bytes));

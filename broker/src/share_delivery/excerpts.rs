@@ -82,8 +82,8 @@ impl Window {
             }
             if raw.offset >= self.offsets.start {
                 let [key, value] = [raw.key, raw.value()].map(|bytes| bytes.map(Bytes::copy_from_slice));
-                let (headers, len) =
-                    (raw.headers(HEADERS_MAX)?, |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len));
+                let headers = raw.headers(HEADERS_MAX)?;
+                let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
                 let each =
                     headers.iter().map(|one| size_of::<RecordHeader>() + one.key.len() + len(&one.value));
                 self.bytes += size_of::<Record>() + len(&key) + len(&value) + each.sum::<usize>();
@@ -110,7 +110,8 @@ impl Excerpts {
     /// A batch with only the excerpt's records; `None` if the whole batch, `slice`, must be sent after all.
     pub async fn encode(&self, partition: &Partition, slice: &LogSlice, excerpt: &Excerpt) -> Option<Bytes> {
         let header = excerpt.header;
-        let (mut builder, mut next) = (BatchBuilder::new(BatchOptions::default()), header.base_offset);
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let mut next = header.base_offset;
         for mut range in excerpt.ranges.clone() {
             while !range.is_empty() {
                 let window =
@@ -120,7 +121,8 @@ impl Excerpts {
                 for record in records[first..].iter().take_while(|record| record.offset < range.end) {
                     builder
                         .skip(i32::try_from(record.offset.raw() - next.raw()).ok().filter(|gap| *gap >= 0)?);
-                    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+                    let key = record.key.as_deref();
+                    let value = record.value.as_deref();
                     let view =
                         RecordView { timestamp: record.timestamp, key, value, headers: &record.headers };
                     (builder.len() + builder.record_len(&view) < slice.len()).then(|| builder.push(&view))?;
@@ -130,7 +132,8 @@ impl Excerpts {
             }
         }
         let mut batch = (!builder.is_empty()).then(|| builder.build())?;
-        (batch.header.base_offset, batch.header.leader_epoch) = (header.base_offset, header.leader_epoch);
+        batch.header.base_offset = header.base_offset;
+        batch.header.leader_epoch = header.leader_epoch;
         if matches!(header.timestamp_type(), TimestampType::LogAppendTime) {
             batch.restamp_append_time(header.max_timestamp);
         }
@@ -152,7 +155,8 @@ impl Excerpts {
         if let Some(window) = cached() {
             return Some(window);
         }
-        let (permit, slice) = (Arc::clone(&self.decoders).acquire_owned().await, slice.clone());
+        let permit = Arc::clone(&self.decoders).acquire_owned().await;
+        let slice = slice.clone();
         // Another member may have decoded it meanwhile.
         if let Some(window) = cached() {
             return Some(window);

@@ -22,10 +22,13 @@ use crate::tasks;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Arc<Partition>]) {
-    let (view, broker, deadline) = (table.view(), table.configs(), Instant::now() + READ_TIMEOUT);
+    let view = table.view();
+    let broker = table.configs();
+    let deadline = Instant::now() + READ_TIMEOUT;
     let holders = view.group_configs.iter().filter(|(_, configs)| configs.contains_key(TOPICS.name));
     let holders: Vec<GroupId> = holders.map(|(group, _)| group.clone()).collect();
-    let (mut local, mut is_disk_filling) = (ByTopic::new(), false);
+    let mut local = ByTopic::new();
+    let mut is_disk_filling = false;
     if !holders.is_empty() {
         partitions.iter().for_each(|one| local.entry(one.topic_id()).or_default().push(one.id()));
         let directory = table.dir().path().to_owned();

@@ -209,7 +209,8 @@ impl Draft<'_> {
             let mut builder =
                 BatchBuilder::new(BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() });
             builder.push(&letter);
-            let (plain_bytes, batch) = (builder.len(), builder.build());
+            let plain_bytes = builder.len();
+            let batch = builder.build();
             if record.is_some() && (batch.len() > self.max_bytes || plain_bytes > DEFAULT_RECORDS_LIMIT) {
                 let Claim { group, partition, .. } = self.claim;
                 tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset = offset.raw(), "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");

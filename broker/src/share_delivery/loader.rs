@@ -35,7 +35,8 @@ pub(super) async fn run(
     registry: &Registry,
     mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
 ) {
-    let (mut claims, mut lines) = (Vec::new(), LineBudget::default());
+    let mut claims = Vec::new();
+    let mut lines = LineBudget::default();
     while queue.recv_many(&mut claims, ROUND_CLAIMS).await > 0 {
         let claims = std::mem::take(&mut claims);
         let nodes = match read(registry, &claims).await {
@@ -94,7 +95,9 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
         paths.iter().flatten().flat_map(|path| [path.clone(), path::share_base(path)]).collect();
     let mut found = if both.is_empty() { Vec::new() } else { session.get_many(&both).await? }.into_iter();
     let nodes = paths.into_iter().map(|path| {
-        let (path, node, base) = (path?, found.next()?, found.next()?);
+        let path = path?;
+        let node = found.next()?;
+        let base = found.next()?;
         Some(Nodes { path, node: node?, base })
     });
     Ok(nodes.collect())
@@ -161,7 +164,8 @@ fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Un
         if !partition.replica.knows_high_watermark() {
             return Err(Unready::Pending);
         }
-        let (group, topic) = (&claim.group, partition.topic());
+        let group = &claim.group;
+        let topic = partition.topic();
         tracing::warn!(%group, %topic, partition = %partition.id(), stored = stored.end.raw(), log = %end, "a share group is ahead of the log, which was truncated; delivery continues at the truncation");
         stored.truncate(end);
     }

@@ -110,7 +110,8 @@ fn now() -> Now {
 
 impl Shares {
     pub fn new(table: Arc<Table>, cold: Arc<ColdReads>, quarantine: Arc<Quarantine>) -> (Arc<Self>, Inbox) {
-        let ((loads, to_load), (writes, to_write)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (loads, to_load) = mpsc::unbounded_channel();
+        let (writes, to_write) = mpsc::unbounded_channel();
         let shares = Arc::new(Self {
             table,
             cold,
@@ -135,7 +136,8 @@ impl Shares {
         let registry = &services.registry;
         // A task of its own, so that its scans delay no acknowledgement.
         let mut upkeep = tokio::task::JoinSet::new();
-        let (shares, own) = (Arc::clone(&self), Arc::clone(&services));
+        let shares = Arc::clone(&self);
+        let own = Arc::clone(&services);
         upkeep.spawn(crate::tasks::child(async move {
             tokio::join!(
                 sweep::run(&shares, &own),
@@ -239,7 +241,8 @@ impl Shares {
     }
 
     fn policy(&self, claim: &Claim) -> Policy {
-        let (config, view) = (claim.account.config(&self.table), self.table.view());
+        let config = claim.account.config(&self.table);
+        let view = self.table.view();
         let millis = |duration: Duration| i64::from(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX));
         Policy {
             lock_ms: millis(config.share_record_lock_duration),

@@ -68,8 +68,8 @@ impl Drop for SessionGuard {
 impl Shares {
     /// Opens a session. One that it replaces leaves the member its locks.
     pub fn open_session(self: &Arc<Self>, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
-        let (key, limit) =
-            ((group.clone(), member.clone()), self.table.configs().group_share_max_share_sessions);
+        let key = (group.clone(), member.clone());
+        let limit = self.table.configs().group_share_max_share_sessions;
         let mut sessions = self.sessions.lock();
         if sessions.len() >= limit && !sessions.contains_key(&key) {
             let message =

@@ -89,7 +89,8 @@ pub(crate) async fn log_offsets(
     peers: &Peers,
     partitions: &[PartitionKey],
 ) -> BTreeMap<PartitionKey, Offsets> {
-    let (mut offsets, mut remote) = (BTreeMap::new(), Vec::new());
+    let mut offsets = BTreeMap::new();
+    let mut remote = Vec::new();
     for &key @ (topic, id) in partitions {
         match table.get_by_id(topic, id) {
             Some(own)

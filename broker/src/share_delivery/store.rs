@@ -41,10 +41,13 @@ pub(super) async fn run(
     registry: &Registry,
     mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
 ) {
-    let (mut budget, mut lines) = (TokenBucket::paced(CLUSTER_BUDGET, Instant::now()), LineBudget::default());
+    let mut budget = TokenBucket::paced(CLUSTER_BUDGET, Instant::now());
+    let mut lines = LineBudget::default();
     let mut round_nodes = ROUND_NODES;
     while let Some(first) = queue.recv().await {
-        let (mut round, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+        let mut round = Vec::new();
+        let mut bytes = 0;
+        let mut next = Some(first);
         while let Some(claim) = next.take() {
             if let Some((write, path)) = claim.take_write() {
                 bytes += write.bytes() + path.len();
@@ -54,7 +57,8 @@ pub(super) async fn run(
                 next = queue.try_recv().ok();
             }
         }
-        let (began, cost) = (Instant::now(), round.len().max(bytes * ROUND_NODES / ROUND_BYTES));
+        let began = Instant::now();
+        let cost = round.len().max(bytes * ROUND_NODES / ROUND_BYTES);
         while !round.is_empty() {
             match attempt(registry, &mut round).await {
                 Ok(()) => {}
@@ -83,7 +87,9 @@ pub(super) async fn run(
 /// Sends a round once, and removes the writes whose outcome is then known. A repetition is safe, because each
 /// write needs its node's version.
 async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), RegistryError> {
-    let (session, mut ops, mut owners) = (registry.session(), Vec::new(), Vec::new());
+    let session = registry.session();
+    let mut ops = Vec::new();
+    let mut owners = Vec::new();
     for (at, pending) in round.iter().enumerate() {
         ops.extend(pending.ops());
         owners.resize(ops.len(), at);
@@ -123,7 +129,8 @@ impl Pending {
             BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
         };
         let leadership = write.is_claim.then(|| {
-            let (partition, role) = (&claim.partition, claim.partition.replica.role());
+            let partition = &claim.partition;
+            let role = claim.partition.replica.role();
             // No node has the version that a claim of an earlier epoch asks for.
             let version = if role.leader_epoch == claim.epoch() { role.version } else { i32::MAX };
             Op::Check { path: path::state(partition.topic(), partition.id()), version }

@@ -22,7 +22,8 @@ const EXPIRIES_PER_PRUNING: usize = 1000;
 
 pub(super) async fn run(table: &Table, services: &Services) {
     let lend = async {
-        let (mut logs, mut partitions) = (BTreeMap::new(), 0);
+        let mut logs = BTreeMap::new();
+        let mut partitions = 0;
         loop {
             tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
             // A group that panics again is quarantined, so it can't cut every survey short.
@@ -56,7 +57,8 @@ async fn find_backlogs(
     services: &Services,
     logs: &mut BTreeMap<PartitionKey, Offsets>,
 ) -> u32 {
-    let (mut partitions, mut count) = (BTreeSet::new(), 0);
+    let mut partitions = BTreeSet::new();
+    let mut count = 0;
     for group in services.groups.lending_share_groups() {
         let Ok(paths) = services.groups.share_partitions(&group).await else { continue };
         partitions.extend(paths.keys().copied());

@@ -24,7 +24,8 @@ const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const LIST_GROUPS_VERSION: i16 = 5;
 
 pub(super) async fn run(shares: &Shares, services: &Services) {
-    let (mut applied, mut known) = (shares.table.applied(), BTreeSet::new());
+    let mut applied = shares.table.applied();
+    let mut known = BTreeSet::new();
     loop {
         tokio::time::sleep(PAUSE).await;
         applied.mark_unchanged();
@@ -76,8 +77,8 @@ async fn sweep(
         None => services.registry.groups().group_ids().await?,
     };
     // A group that is moving to another coordinator may be in no listing.
-    let (session, all) =
-        (services.registry.session(), Vec::from_iter(&BTreeSet::from_iter(listed) | &*known));
+    let session = services.registry.session();
+    let all = Vec::from_iter(&BTreeSet::from_iter(listed) | &*known);
     *known = states::share_groups(session, &all).await?;
     for group in known.iter() {
         for ((topic, id), state) in states::of_group(session, group, &by_topic).await? {

@@ -14,7 +14,8 @@ use crate::tasks;
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
 
 pub(super) async fn run(tier: Arc<Tier>) {
-    let (cold, mut running) = (tier.cold(), JoinSet::new());
+    let cold = tier.cold();
+    let mut running = JoinSet::new();
     loop {
         let pause = cold.next_plan();
         tokio::select! {

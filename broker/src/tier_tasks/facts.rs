@@ -70,10 +70,12 @@ impl Reporter {
         led.retain(|partition| query.topic.as_ref().is_none_or(|topic| topic == partition.topic()));
         let upload = query.upload;
         let measure = move || Vec::from_iter(led.into_iter().map(|one| (measure(&one, upload), one)));
-        let (mut backlog_bytes, mut lost) = (0, Vec::new());
+        let mut backlog_bytes = 0;
+        let mut lost = Vec::new();
         for (measured, partition) in tokio::task::spawn_blocking(measure).await.unwrap_or_default() {
             backlog_bytes += measured.backlog_bytes;
-            let (topic, losses) = (partition.topic(), partition.remote.losses());
+            let topic = partition.topic();
+            let losses = partition.remote.losses();
             if (query.partitions || measured.obstacle.is_some() || !losses.is_empty())
                 && may_describe(Resource::topic(topic.as_str()))
             {
@@ -98,8 +100,9 @@ impl Reporter {
         }
         let (catalog, status) = self.last_read.lock().clone();
         let mut store = StoreFacts::default();
-        (store.url, store.is_in_data_dir, store.backlog_bytes) =
-            (self.url.clone(), self.is_in_data_dir, backlog_bytes);
+        store.url = self.url.clone();
+        store.is_in_data_dir = self.is_in_data_dir;
+        store.backlog_bytes = backlog_bytes;
         match &*self.tier.ownership.borrow() {
             Ownership::Owner { .. } => store.is_owner = true,
             Ownership::Refused(why) => store.refusal = Some(why.clone()),
@@ -128,20 +131,26 @@ impl Reporter {
 
 pub(super) fn snapshot_facts(summary: &Summary) -> SnapshotFacts {
     let mut facts = SnapshotFacts::default();
-    (facts.number, facts.time, facts.is_exact) = (summary.number, summary.time, summary.is_exact);
+    facts.number = summary.number;
+    facts.time = summary.time;
+    facts.is_exact = summary.is_exact;
     facts
 }
 
 /// May wait for the disk.
 fn measure(partition: &Partition, upload: bool) -> PartitionTier {
-    let (mut facts, log) = (PartitionTier::default(), partition.log());
+    let mut facts = PartitionTier::default();
+    let log = partition.log();
     facts.is_serving = partition.remote.led_head().is_some();
     let head = partition.remote.head().unwrap_or_default();
-    (facts.log_start, facts.local_start) = (partition.log_start(), log.log_start());
-    (facts.tiered_end, facts.high_watermark) = (head.end, partition.high_watermark());
+    facts.log_start = partition.log_start();
+    facts.local_start = log.log_start();
+    facts.tiered_end = head.end;
+    facts.high_watermark = partition.high_watermark();
     facts.stable_end =
         if upload { partition.remote.request_upload() } else { partition.remote.uploadable_end() };
-    (facts.tiered_bytes, facts.local_bytes) = (head.bytes, log.size());
+    facts.tiered_bytes = head.bytes;
+    facts.local_bytes = log.size();
     facts.untiered_bytes = log.bytes_from(head.end.max(facts.local_start)).unwrap_or_default();
     let backlog = partition.remote.backlog(clock::now()).unwrap_or_default();
     facts.backlog_bytes = backlog.due.map_or(0, |_| backlog.bytes);

@@ -257,7 +257,8 @@ async fn join<T, E: Into<TieringError>>(
 
 /// Records and logs why a partition makes no progress.
 fn report(partition: &Partition, what: &str, error: &TaskError) {
-    let (topic, id) = (partition.topic(), partition.id());
+    let topic = partition.topic();
+    let id = partition.id();
     if !error.is_expected() && partition.remote.set_obstacle(Some(format!("can't {what}: {error}"))) {
         tracing::warn!(%topic, partition = %id, %error, "tiered storage can't {what}; retrying");
     }

@@ -29,7 +29,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
             let disabled = disabled.filter(|partition| partition.remote.is_tiered());
             tier.expire(disabled.cloned().collect(), locally).await;
-            let (table, is_owner) = (Arc::clone(&tier.table), tier.generation().is_some());
+            let table = Arc::clone(&tier.table);
+            let is_owner = tier.generation().is_some();
             let (used, disk_bytes) =
                 tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
@@ -100,7 +101,8 @@ impl Tier {
     }
 
     async fn inherit_producers(&self, partition: Arc<Partition>) {
-        let (replica, history) = (Arc::clone(&partition), Arc::clone(&self.history));
+        let replica = Arc::clone(&partition);
+        let history = Arc::clone(&self.history);
         match blocking(move || replica.remote.inherit_producers(&history)).await {
             Ok(()) => _ = partition.remote.set_obstacle(None),
             Err(error) => report(&partition, "read the state of producers", &error),
@@ -109,7 +111,8 @@ impl Tier {
 
     async fn expire_one(&self, partition: &Arc<Partition>, rule: Rule) -> Result<(), TaskError> {
         let Some((epoch, head)) = partition.remote.led_head() else { return Ok(()) };
-        let (leader, history) = (Arc::clone(partition), Arc::clone(&self.history));
+        let leader = Arc::clone(partition);
+        let history = Arc::clone(&self.history);
         let Some(expired) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
         self.change_head(partition, epoch, |current| current.expired_like(&head, expired)).await
     }

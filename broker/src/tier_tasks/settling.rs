@@ -29,8 +29,10 @@ const RESTARTS_MAX: usize = 32;
 const DOWNLOADS_MAX: usize = 4;
 
 pub(super) async fn run(tier: Arc<Tier>) {
-    let (changes, mut applied) = (tier.table.subscribe(), tier.table.applied());
-    let (restarts, downloads) = (Semaphore::new(RESTARTS_MAX), Semaphore::new(DOWNLOADS_MAX));
+    let changes = tier.table.subscribe();
+    let mut applied = tier.table.applied();
+    let restarts = Semaphore::new(RESTARTS_MAX);
+    let downloads = Semaphore::new(DOWNLOADS_MAX);
     let (finished, mut settled) = tokio::sync::mpsc::unbounded_channel();
     // Each partition is in `busy` from its read until its one message, which bounds the channel.
     let (jobs, mut queued) = tokio::sync::mpsc::unbounded_channel();
@@ -47,7 +49,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
         }
     };
     let follow = async {
-        let (mut busy, mut refreshed) = (BTreeSet::new(), Instant::now());
+        let mut busy = BTreeSet::new();
+        let mut refreshed = Instant::now();
         loop {
             applied.mark_unchanged();
             track(&tier, changes.take());
@@ -129,7 +132,8 @@ async fn settle(
     let _turn = if partition.config().cleanup_policy.compact { downloads } else { restarts }.acquire().await;
     let settled: Result<(), TaskError> = async {
         loop {
-            let (settling, history) = (settler.clone(), Arc::clone(&tier.history));
+            let settling = settler.clone();
+            let history = Arc::clone(&tier.history);
             match blocking(move || settling.settle(&history, clock::now())).await? {
                 Settling::Done => return Ok(()),
                 Settling::Downloading => {}

@@ -57,9 +57,12 @@ pub(super) async fn run(tier: Arc<Tier>) {
         is_link_fast: Arc::default(),
         slow_link: Arc::new(Semaphore::new(1)),
     });
-    let (tier, mut turns) = (&uploader.tier, JoinSet::new());
-    let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
-    let (mut limit, mut backoff) = (PARTITIONS_MAX, BACKOFF.first);
+    let tier = &uploader.tier;
+    let mut turns = JoinSet::new();
+    let mut queue = VecDeque::new();
+    let mut queued = BTreeSet::new();
+    let mut limit = PARTITIONS_MAX;
+    let mut backoff = BACKOFF.first;
     let key = |partition: &Partition| (partition.topic_id(), partition.id());
     let mut check = Box::pin(tier.next_round(CHECK_INTERVAL));
     loop {
@@ -131,7 +134,8 @@ impl Uploader {
 
     async fn upload(&self, partition: &Arc<Partition>) -> Result<bool, TaskError> {
         let Some(generation) = self.tier.generation() else { return Ok(false) };
-        let (leader, history) = (Arc::clone(partition), Arc::clone(&self.tier.history));
+        let leader = Arc::clone(partition);
+        let history = Arc::clone(&self.tier.history);
         let begun = blocking(move || {
             let Backlog { bytes, due: Some(kind) } = leader.remote.backlog(clock::now())? else {
                 return Ok(None);
@@ -142,7 +146,8 @@ impl Uploader {
             )
         });
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
-        let (mut in_flight, mut has_uploaded) = (VecDeque::new(), false);
+        let mut in_flight = VecDeque::new();
+        let mut has_uploaded = false;
         for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
             let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
                 Ok(memory) => memory,
@@ -183,8 +188,10 @@ impl Uploader {
         built: Built,
         memory: Reservation,
     ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
-        let (history, is_large) = (Arc::clone(&self.tier.history), built.content.len() as u64 >= LARGE_BYTES);
-        let (is_fast, slow_link) = (Arc::clone(&self.is_link_fast), Arc::clone(&self.slow_link));
+        let history = Arc::clone(&self.tier.history);
+        let is_large = built.content.len() as u64 >= LARGE_BYTES;
+        let is_fast = Arc::clone(&self.is_link_fast);
+        let slow_link = Arc::clone(&self.slow_link);
         let timeout = if history.store().has_timeouts() { Duration::MAX } else { WORK_DEADLINE };
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;

@@ -161,7 +161,8 @@ pub async fn write(
     catalog: &Catalog,
     version: Option<i32>,
 ) -> Result<i32, RegistryError> {
-    let (path, data) = (CATALOG.to_owned(), catalog.to_bytes());
+    let path = CATALOG.to_owned();
+    let data = catalog.to_bytes();
     if version.is_none() {
         registry.session().create_path(TIER).await?;
     }

@@ -76,7 +76,8 @@ pub fn choose(
         Wanted::UpTo(time) => summary.time <= time,
         Wanted::Number(number) => summary.number == number,
     };
-    let (mut unreadable, mut newest) = (Vec::new(), None::<(Choice, String)>);
+    let mut unreadable = Vec::new();
+    let mut newest = None::<(Choice, String)>;
     for summary in kept.iter().rev().filter(fits) {
         let mut choice = match Choice::load(store, *summary, selects, secret) {
             Err(SnapshotError::Tier(error)) if error.is_data_loss() => {
@@ -114,7 +115,8 @@ impl Choice {
         let skipped = snapshot.topics.keys().filter(|name| !selects(name)).cloned().collect();
         snapshot.topics.retain(|name, _| selects(name));
         snapshot.inexact.retain(|one| one.partition.as_ref().is_none_or(|(topic, _)| selects(topic)));
-        let (mut missing, mut paused) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut paused = Vec::new();
         for inexact in &snapshot.inexact {
             if let Some(((topic, id), loss)) = inexact.partition.clone().zip(snapshot.shortfall(inexact)) {
                 let list = if inexact.is_paused() { &mut paused } else { &mut missing };
@@ -161,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_long_setback_needs_a_choice_and_a_lost_snapshot_is_listed() {
-        let (store, rest) =
-            (MemoryStore::default(), Some(Rest { end: Offset::new(1), has_transactions: true }));
+        let store = MemoryStore::default();
+        let rest = Some(Rest { end: Offset::new(1), has_transactions: true });
         let short =
             Inexact { partition: Some(("a".into(), PartitionId::new(0))), reason: PAUSED.into(), rest };
         let kept = [(1, Vec::new()), (2, vec![short])].map(|(number, inexact)| {

@@ -124,7 +124,8 @@ impl Collector {
         self.removed.extend(roots.removed.iter().filter(|(_, head)| head.root.is_some()));
         let done = self.release(&mut pass).and_then(|()| if scans { self.scan(&mut pass) } else { Ok(()) });
         if let Err(error) = done {
-            (pass.outcome.has_more, pass.outcome.obstacle) = (!error.is_data_loss(), Some(error));
+            pass.outcome.has_more = !error.is_data_loss();
+            pass.outcome.obstacle = Some(error);
         }
         Outcome { obstacle: pass.outcome.obstacle.or_else(|| self.lost.clone()), ..pass.outcome }
     }
@@ -144,7 +145,8 @@ impl Collector {
     }
 
     fn release(&mut self, pass: &mut Pass<'_>) -> Result<(), TierError> {
-        let (store, roots) = (pass.history.store().as_ref(), pass.roots);
+        let store = pass.history.store().as_ref();
+        let roots = pass.roots;
         let kept: BTreeSet<u64> = roots.newest.kept.iter().map(|summary| summary.number).collect();
         let mut dropped = snapshot::numbers(store)?;
         dropped.retain(|number| {
@@ -195,8 +197,10 @@ impl Collector {
     }
 
     fn scan(&mut self, pass: &mut Pass<'_>) -> Result<(), TierError> {
-        let (store, roots) = (pass.history.store(), pass.roots);
-        let (mut reached, mut unknown) = (Reached::default(), BTreeSet::new());
+        let store = pass.history.store();
+        let roots = pass.roots;
+        let mut reached = Reached::default();
+        let mut unknown = BTreeSet::new();
         let mut lost = None;
         // Heads with gaps go last, so that they don't hide a loss that another head hasn't accepted.
         let with_gaps = self.heads(roots).filter(|(_, head)| head.gaps.is_some());
@@ -213,7 +217,9 @@ impl Collector {
                 added => added?,
             }
         }
-        let (mut listed, mut orphans, mut repeats) = (BTreeSet::new(), Vec::new(), false);
+        let mut listed = BTreeSet::new();
+        let mut orphans = Vec::new();
+        let mut repeats = false;
         let mut missing = reached.starts.len() - reached.accepted.len();
         store.list(PARTS, &mut |object| {
             let Some(part) = PartName::parse(&object.name) else { return };
@@ -231,15 +237,19 @@ impl Collector {
             }
         })?;
         let has_more = repeats || orphans.len() >= ORPHANS_MAX;
-        (self.listed, self.repeats, self.lost) = (listed, repeats, lost.or(reached.lost.clone()));
-        let (packs, numbers) = (pack::list(store.as_ref())?, snapshot::numbers(store.as_ref())?);
+        self.listed = listed;
+        self.repeats = repeats;
+        self.lost = lost.or(reached.lost.clone());
+        let packs = pack::list(store.as_ref())?;
+        let numbers = snapshot::numbers(store.as_ref())?;
         let needed: BTreeSet<_> = self.kept.values().flat_map(|kept| &kept.packs).collect();
         missing += needed.into_iter().filter(|pack| !packs.contains_key(pack)).count();
         missing += self.kept.keys().filter(|number| !numbers.contains(number)).count();
         pass.outcome.missing = Some(missing.max(reached.lost.is_some().into()));
         pass.delete_parts(orphans)?;
         pass.delete(packs.keys().filter(|pack| self.is_garbage(pack, roots)))?;
-        (pass.outcome.has_scanned, pass.outcome.has_more) = (!has_more, pass.outcome.has_more || has_more);
+        pass.outcome.has_scanned = !has_more;
+        pass.outcome.has_more = pass.outcome.has_more || has_more;
         Ok(())
     }
 }
@@ -288,7 +298,8 @@ impl Manifest<'_> {
     /// The parts that only released heads reach. It reads nothing unless their offsets suggest some.
     fn garbage(mut self, history: &History) -> Result<BTreeSet<PartName>, TierError> {
         self.kept.sort_by_key(|(_, head)| head.start);
-        let (mut parts, mut span) = (BTreeSet::new(), Offset::new(i64::MAX)..Offset::ZERO);
+        let mut parts = BTreeSet::new();
+        let mut span = Offset::new(i64::MAX)..Offset::ZERO;
         for (topic_id, head) in &self.released {
             let mut rest = head.start..head.end;
             for (_, kept) in self.kept.iter().filter(|(id, _)| id == topic_id) {

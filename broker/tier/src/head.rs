@@ -112,7 +112,8 @@ impl Head {
     /// The entry that stands for its whole manifest.
     pub fn entry(&self) -> Option<Entry> {
         let Self { end, bytes, newest, origin, .. } = *self;
-        let (level, location) = (Entry::ROOT, self.root?);
+        let level = Entry::ROOT;
+        let location = self.root?;
         Some(Entry {
             level,
             location,

@@ -46,7 +46,8 @@ pub async fn read(
     partitions: &[(TopicId, PartitionId)],
 ) -> Result<Vec<StoredHead>, RegistryError> {
     let session = registry.session();
-    let (connection, mut heads) = (session.connection(), Vec::with_capacity(partitions.len()));
+    let connection = session.connection();
+    let mut heads = Vec::with_capacity(partitions.len());
     session.sync().await?;
     for batch in partitions.chunks(READ_BATCH) {
         let paths: Vec<_> = batch.iter().map(|(topic_id, partition)| path(*topic_id, *partition)).collect();
@@ -73,7 +74,8 @@ pub async fn commit(
     version: Option<i32>,
     head: Head,
 ) -> Result<StoredHead, RegistryError> {
-    let (path, data) = (path(leader.topic_id, leader.partition), head.to_bytes());
+    let path = path(leader.topic_id, leader.partition);
+    let data = head.to_bytes();
     if version.is_none() {
         registry.session().create_path(&topic_path(leader.topic_id)).await?;
     }

@@ -51,7 +51,8 @@ impl PageCache {
 
     fn insert(&mut self, location: Location, page: Arc<Page>) {
         if self.young_bytes + location.len > CACHE_BYTES / 2 {
-            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+            self.old = std::mem::take(&mut self.young);
+            self.young_bytes = 0;
         }
         self.young_bytes += location.len;
         self.young.insert(location, page);
@@ -122,7 +123,8 @@ impl History {
         if self.checked.lock().contains(location) {
             return Ok(());
         }
-        let (name, mut crc) = (location.part.to_string(), crc32fast::Hasher::new());
+        let name = location.part.to_string();
+        let mut crc = crc32fast::Hasher::new();
         self.store.read(&name, Some(location.range()), &mut |chunk| {
             crc.update(chunk);
             ControlFlow::Continue(())
@@ -243,7 +245,8 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn builder() -> Builder {
-        let (topic_id, partition) = (TopicId::from_bytes([7; 16]), PartitionId::new(3));
+        let topic_id = TopicId::from_bytes([7; 16]);
+        let partition = PartitionId::new(3);
         Builder {
             topic_id,
             partition,
@@ -274,7 +277,9 @@ pub(crate) mod tests {
     fn a_manifest_finds_every_live_part_without_the_expired_ones() {
         for seed in 0..30 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (store, mut builder, mut live) = (Arc::new(MemoryStore::default()), builder(), Vec::new());
+            let store = Arc::new(MemoryStore::default());
+            let mut builder = builder();
+            let mut live = Vec::new();
             for _ in 0..60 {
                 let body = upload(&mut builder, &store, random.random_range(1..4));
                 live.push((builder.head, body));
@@ -297,7 +302,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_seek_reads_one_page_per_level() {
-        let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+        let store = Arc::new(MemoryStore::default());
+        let mut builder = builder();
         (0..80).for_each(|_| drop(upload(&mut builder, &store, 1)));
         let found = History::new(store.clone()).parts_from(&builder.head, Offset::new(13), 1).expect("parts");
         assert_eq!((found[0].start, store.reads.load(Ordering::Relaxed)), (Offset::new(13), 4));
@@ -306,7 +312,8 @@ pub(crate) mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_noticed() {
-        let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+        let store = Arc::new(MemoryStore::default());
+        let mut builder = builder();
         upload(&mut builder, &store, 2);
         let (name, intact) = store.objects.lock().pop_first().expect("a part");
         for at in 0..intact.len() {

@@ -49,7 +49,8 @@ pub fn unaccepted(head: &Head, losses: Vec<Loss>) -> Vec<Loss> {
 
 /// Batches without records that stand for lost offsets.
 pub fn placeholders(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<Batch> {
-    let (end, step) = (offsets.end.raw(), i64::from(i32::MAX));
+    let end = offsets.end.raw();
+    let step = i64::from(i32::MAX);
     let bases = (offsets.start.raw()..end).step_by(step as usize);
     bases
         .map(|base| Batch::placeholder(Offset::new(base), (end - base).min(step) as i32 - 1, epoch))
@@ -58,7 +59,9 @@ pub fn placeholders(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<Batch> {
 
 /// Compares a head's parts with a listing. It finds a new corrupt body only if it `reads_all`.
 pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>, TierError> {
-    let (leaves, store, mut lengths) = (history.leaves(head, head.start)?, history.store(), BTreeMap::new());
+    let leaves = history.leaves(head, head.start)?;
+    let store = history.store();
+    let mut lengths = BTreeMap::new();
     for directory in BTreeSet::from_iter(leaves.iter().map(|leaf| leaf.location.part.directory())) {
         store.list(&directory, &mut |object| {
             lengths.extend(PartName::parse(&object.name).map(|part| (part, object.len)))
@@ -75,7 +78,8 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
         });
     }
     // A listing doesn't show the storage class, but lifecycle rules archive the oldest objects first.
-    let (mut losses, mut readable_len) = (Vec::new(), 0);
+    let mut losses = Vec::new();
+    let mut readable_len = 0;
     for leaf in leaves {
         let name = leaf.location.part.to_string();
         let probe = || store.get(&name, Some(0..1)).map(drop).map_err(TierError::from);
@@ -127,7 +131,8 @@ mod tests {
     #[test]
     fn any_lost_part_costs_only_its_offsets_until_it_is_uploaded_again_or_put_back() {
         for lost in 0..11 {
-            let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+            let store = Arc::new(MemoryStore::default());
+            let mut builder = builder();
             (0..11).for_each(|_| drop(upload(&mut builder, &store, 2)));
             let history = || History::new(store.clone());
             let found = |head: &Head| {

@@ -80,7 +80,8 @@ impl Topic {
             let mut builder = BatchBuilder::new(BatchOptions::default());
             builder.push(&RecordView { timestamp, ..RecordView::default() });
             let mut batch = builder.build();
-            (batch.header.base_offset, batch.header.leader_epoch) = (offset, EPOCH);
+            batch.header.base_offset = offset;
+            batch.header.leader_epoch = EPOCH;
             batch.to_bytes()
         });
         batches.flatten().collect()
@@ -155,8 +156,8 @@ impl World {
     }
 
     fn add(&mut self, topic: Topic) {
-        let (id, head) =
-            (TopicId::from_bytes(self.random.random()), Head { stamp: Stamp::default(), ..topic.head });
+        let id = TopicId::from_bytes(self.random.random());
+        let head = Head { stamp: Stamp::default(), ..topic.head };
         self.topics.insert(TopicName::new(id.to_string()), Topic { id, head, ..topic });
     }
 
@@ -178,10 +179,12 @@ impl World {
     fn round(&mut self, is_for_shutdown: bool) {
         let mut draft = Draft { is_for_shutdown, ..Draft::default() };
         draft.snapshot.header.time = self.tick();
-        let (store, number) = (&*self.store, self.newest.number + 1);
-        let (previous, packs) = (snapshot::load(store, number - 1).unwrap(), pack::list(store).unwrap());
-        let (mut packer, mut report) =
-            (Packer::new(store, PackName { number, broker: LEADER, random: 0 }), Report::default());
+        let store = &*self.store;
+        let number = self.newest.number + 1;
+        let previous = snapshot::load(store, number - 1).unwrap();
+        let packs = pack::list(store).unwrap();
+        let mut packer = Packer::new(store, PackName { number, broker: LEADER, random: 0 });
+        let mut report = Report::default();
         for (name, topic @ &Topic { id, head, end, .. }) in &self.topics {
             let partitions =
                 [(PARTITION, PartitionSnapshot { leader_epoch: EPOCH, head, tail: Tail::empty(&head) })]
@@ -206,8 +209,8 @@ impl World {
             };
             let first = reused_end.unwrap_or(head.end);
             if first < end && topic.is_paused {
-                (led.shortfall, led.rest) =
-                    (Some(PAUSED.to_owned()), Some(Rest { end, has_transactions: false }));
+                led.shortfall = Some(PAUSED.to_owned());
+                led.rest = Some(Rest { end, has_transactions: false });
             } else if first < end {
                 led.added.push(packer.push(&topic.batches_from(first), first..end).unwrap());
             }
@@ -329,7 +332,8 @@ impl World {
 
     fn restore(&mut self, wanted: Wanted) -> Result<(), Invariant> {
         self.topics = self.convert(wanted, false, None)?;
-        let (kept, now) = (self.newest.kept.clone(), self.tick());
+        let kept = self.newest.kept.clone();
+        let now = self.tick();
         self.promised.extend(kept.iter().map(|one| (one.number, self.now + PROMISED_MS)));
         self.newest = ownership::claim_for_restore(&*self.store, &now.to_string(), 1, now).unwrap();
         if self.bug == Some(Bug::RestorePinsNothing) {
@@ -366,13 +370,16 @@ impl World {
                 self.promise_newest();
                 let start =
                     Offset::new(self.random.random_range(topic.head.start.raw()..topic.end.raw())).next();
-                (topic.head, topic.local_start) =
-                    (topic.head.deleting_before(start), topic.local_start.max(start));
+                topic.head = topic.head.deleting_before(start);
+                topic.local_start = topic.local_start.max(start);
                 topic.records.retain(|offset, _| *offset >= start);
             }
             2 => topic.is_paused = true,
             3 => topic.is_leaderless = true,
-            4..7 => (topic.is_paused, topic.is_leaderless) = (false, false),
+            4..7 => {
+                topic.is_paused = false;
+                topic.is_leaderless = false;
+            }
             7 | 8 => {
                 topic.local_start =
                     Offset::new(self.random.random_range(topic.local_start.raw()..=topic.head.end.raw()))

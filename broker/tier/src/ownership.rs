@@ -88,7 +88,8 @@ pub fn has_parts(store: &dyn Store) -> Result<bool, TierError> {
 /// The header after which a cluster may [`claim`] a store that lacks its newest snapshot. Unless that
 /// `is_reset` by an operator, the store must lack only this one, or be empty with nothing to lose.
 pub fn after_loss(store: &dyn Store, known: &Header, is_reset: bool) -> Result<Option<Header>, TierError> {
-    let (numbers, mut before) = (snapshot::numbers(store)?, known.clone());
+    let numbers = snapshot::numbers(store)?;
+    let mut before = known.clone();
     before.kept.retain(|summary| numbers.contains(&summary.number));
     // The claim then has the same generation, so running uploads stay valid.
     before.generation = known.generation.saturating_sub(1);
@@ -130,7 +131,8 @@ pub fn claim(
     time: Timestamp,
 ) -> Result<(), TierError> {
     let number = before.number + 1;
-    let (mut kept, hours) = (before.kept.clone(), before.owner.map_or(0, |owner| owner.hours));
+    let mut kept = before.kept.clone();
+    let hours = before.owner.map_or(0, |owner| owner.hours);
     kept.iter_mut().for_each(|summary| summary.add_pin(PinCause::Restore, time, hours));
     let header = Header {
         number,
@@ -214,7 +216,8 @@ mod tests {
         }
 
         fn write(&mut self, store: &MemoryStore, token: u64) {
-            let (token, newest) = (*self.catalog.pending.get_or_insert(token), &self.catalog.newest);
+            let token = *self.catalog.pending.get_or_insert(token);
+            let newest = &self.catalog.newest;
             if newest.number == 0 {
                 return claim(store, newest, &self.id, token, Timestamp::NONE).unwrap();
             }
@@ -235,7 +238,8 @@ mod tests {
     #[test]
     fn of_racing_cloned_restored_and_paused_clusters_one_writes_each_number() {
         for seed in 0..200 {
-            let (mut random, store) = (StdRng::seed_from_u64(seed), MemoryStore::default());
+            let mut random = StdRng::seed_from_u64(seed);
+            let store = MemoryStore::default();
             let mut clusters = vec![Cluster::named("a"), Cluster::named("b")];
             let mut highest = 0;
             for step in 0..100 {
@@ -283,8 +287,8 @@ mod tests {
                 kept.iter().map(|&number| snapshot::Summary { number, ..Default::default() }).collect();
             Header { number, kept, ..Header::default() }
         };
-        let (store, old) =
-            (MemoryStore::default(), Snapshot { header: header(2, &[2]), ..Snapshot::default() });
+        let store = MemoryStore::default();
+        let old = Snapshot { header: header(2, &[2]), ..Snapshot::default() };
         store.put(&snapshot::name(2), old.encode(&Nodes::new(), None)).unwrap();
         assert_eq!(after_loss(&store, &header(5, &[4, 5]), false).unwrap(), None);
         assert_eq!(after_loss(&store, &header(5, &[4, 5]), true).unwrap(), Some(header(5, &[2])));
@@ -292,7 +296,8 @@ mod tests {
 
     #[test]
     fn each_refusal_names_its_cause() {
-        let (store, mut owner) = (MemoryStore::default(), Cluster::named("a"));
+        let store = MemoryStore::default();
+        let mut owner = Cluster::named("a");
         assert_eq!(owner.check(&store), Verdict::Unclaimed);
         let mut old_registry = Cluster::default();
         for token in 0..2 {

@@ -110,8 +110,9 @@ impl<'a> Packer<'a> {
         if self.content.len() + batches.len() > PACK_BYTES {
             self.flush()?;
         }
-        let (position, len, crc) =
-            (self.content.len() as u64, batches.len() as u64, crc32fast::hash(batches));
+        let position = self.content.len() as u64;
+        let len = batches.len() as u64;
+        let crc = crc32fast::hash(batches);
         self.content.extend_from_slice(batches);
         Ok(PackRange { pack: self.name, position, len, crc, start: offsets.start, end: offsets.end })
     }
@@ -161,7 +162,8 @@ impl Tail {
             && last.len <= 2 * bytes
             && bytes + last.len <= PACK_BYTES as u64
         {
-            (ranges, bytes) = (earlier, bytes + last.len);
+            ranges = earlier;
+            bytes += last.len;
         }
         ranges.last().map_or(tiered_end, |last| last.end)
     }
@@ -184,7 +186,9 @@ impl Tail {
             .packs
             .iter()
             .map(|range| (range.pack.to_string(), range.end, range.read(history.store().as_ref())));
-        let (mut batches, mut losses, mut next) = (Vec::<Batch>::new(), Vec::new(), head.end);
+        let mut batches = Vec::<Batch>::new();
+        let mut losses = Vec::new();
+        let mut next = head.end;
         for (name, end, read) in parts.chain(packs) {
             let start = next;
             match read.and_then(|bytes| continuation(&bytes, &mut next).ok_or(TierError::Corrupt(name))) {
@@ -209,7 +213,8 @@ impl Tail {
 
 /// Empties the transactions that are open before a loss, since a later marker may be that of another.
 fn drop_undecided(batches: &mut [Batch]) -> Vec<Loss> {
-    let (mut decided, mut losses) = (BTreeSet::new(), Vec::new());
+    let mut decided = BTreeSet::new();
+    let mut losses = Vec::new();
     for batch in batches.iter_mut().rev() {
         let header = batch.header;
         if header.is_control() {
@@ -226,7 +231,8 @@ fn drop_undecided(batches: &mut [Batch]) -> Vec<Loss> {
 
 /// The batches that end after `next`, which moves behind them; `None` if one is corrupt or missing.
 fn continuation(batches: &Bytes, next: &mut Offset) -> Option<Bytes> {
-    let (mut skipped, mut len) = (0, 0);
+    let mut skipped = 0;
+    let mut len = 0;
     for view in batch::scan(batches) {
         let view = view.ok().filter(|view| view.check_crc().is_ok() && view.header.base_offset <= *next)?;
         len += view.bytes.len();

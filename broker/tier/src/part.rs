@@ -80,8 +80,10 @@ impl Builder {
     ) -> Option<Built> {
         let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
         let mut epochs = Epochs::new(self.root.epochs.iter().copied());
-        let (mut end, mut last_epoch, mut max_timestamp, mut bytes) =
-            (head.end, head.last_epoch, Timestamp::NONE, 0);
+        let mut end = head.end;
+        let mut last_epoch = head.last_epoch;
+        let mut max_timestamp = Timestamp::NONE;
+        let mut bytes = 0;
         for view in batch::scan(&batches) {
             let view = view.ok()?;
             let header = view.header;
@@ -90,8 +92,10 @@ impl Builder {
                 return None;
             }
             epochs.assign(header.leader_epoch, end);
-            (end, last_epoch) = (header.next_offset(), header.leader_epoch);
-            (max_timestamp, bytes) = (max_timestamp.max(greatest_time(&view)), bytes + view.bytes.len());
+            end = header.next_offset();
+            last_epoch = header.leader_epoch;
+            max_timestamp = max_timestamp.max(greatest_time(&view));
+            bytes += view.bytes.len();
         }
         if bytes == 0 || bytes != batches.len() {
             return None;
@@ -107,12 +111,14 @@ impl Builder {
             content.put_i64(aborted.first_offset.raw());
             content.put_i64(aborted.last_offset.raw());
         }
-        let (location, bytes) = (located(name, 0, &content), bytes as u64);
+        let location = located(name, 0, &content);
+        let bytes = bytes as u64;
         self.root.producers = producers.as_ref().map(|copy| located(name, location.len, copy));
         content.extend(producers.into_iter().flatten());
         let newest = if max_timestamp.raw() >= 0 { max_timestamp } else { now };
         let mut write = |page: &Page| {
-            let (position, encoded) = (content.len() as u64, page.encode());
+            let position = content.len() as u64;
+            let encoded = page.encode();
             content.extend_from_slice(&encoded);
             located(name, position, &encoded)
         };

@@ -20,7 +20,8 @@ pub fn effective_retention(own: &Configs, broker: &BrokerConfig) -> Configs {
 
 /// Adds the values of a snapshot's `retention` that a topic wouldn't inherit from `broker`, and returns them.
 pub fn keep_retention(own: &mut Configs, retention: &Configs, broker: &BrokerConfig) -> Configs {
-    let (effective, mut added) = (effective_retention(own, broker), retention.clone());
+    let effective = effective_retention(own, broker);
+    let mut added = retention.clone();
     added.retain(|key, value| !own.contains_key(key) && effective.get(key) != Some(value));
     own.extend(added.clone());
     added
@@ -65,7 +66,8 @@ impl Retention {
         let oldest = history.walk(&head, |entry| {
             let is_whole = !entry.is_page() || entry.start >= head.start;
             if is_whole && (self.is_old(entry.newest) || self.excess(bytes) >= entry.bytes) {
-                (start, bytes) = (entry.end, bytes.saturating_sub(entry.bytes));
+                start = entry.end;
+                bytes = bytes.saturating_sub(entry.bytes);
                 ControlFlow::Continue(false)
             } else if entry.is_page() {
                 ControlFlow::Continue(true)
@@ -99,9 +101,11 @@ mod tests {
 
     #[test]
     fn it_removes_the_parts_that_a_plain_list_would() {
-        let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
+        let store = Arc::new(MemoryStore::default());
+        let mut builder = builder();
         (0..50).for_each(|at| drop(upload(&mut builder, &store, 1 + at % 3)));
-        let (history, mut random) = (History::new(store), StdRng::seed_from_u64(1));
+        let history = History::new(store);
+        let mut random = StdRng::seed_from_u64(1);
         for _ in 0..2000 {
             let head = builder.head.starting_at(Offset::new(random.random_range(0..60)));
             let retention = Retention {

@@ -199,14 +199,16 @@ impl PartitionSnapshot {
         if later.start > self.head.end {
             self.head = Head { deleted_end: later.deleted_end, ..self.head.emptied(later.start) };
         }
-        let (head, before) = (self.head, before.zip(led.reused_end));
+        let head = self.head;
+        let before = before.zip(led.reused_end);
         let reused = before
             .into_iter()
             .flat_map(|(before, end)| before.tail.packs.iter().filter(move |range| range.end <= end));
         self.leader_epoch = led.leader_epoch;
         self.tail = Tail::empty(&head);
         if later.end > head.end {
-            (self.tail.parts, self.tail.end) = (Some(later), later.end);
+            self.tail.parts = Some(later);
+            self.tail.end = later.end;
         }
         let is_whole = self.extend(reused.chain(&led.added), led.last_epoch);
         self.tail.previous_end =
@@ -238,7 +240,8 @@ impl PartitionSnapshot {
                 return false;
             } else if range.end > self.tail.end {
                 self.tail.packs.push(*range);
-                (self.tail.end, self.tail.last_epoch) = (range.end, last_epoch);
+                self.tail.end = range.end;
+                self.tail.last_epoch = last_epoch;
             }
         }
         true
@@ -282,7 +285,8 @@ impl Keeping {
             // Of the older half, that of the smallest topics goes, or else the one closest to another.
             while pins.len() > PINS_MAX
                 && let Some(at) = (1..pins.len() - PINS_MAX / 2).min_by_key(|at| {
-                    let (one, before) = (pins[*at], pins[at - 1]);
+                    let one = pins[*at];
+                    let before = pins[at - 1];
                     (one.pin.map(|pin| pin.offsets), one.time.raw().abs_diff(before.time.raw()))
                 })
             {
@@ -336,9 +340,12 @@ mod tests {
     fn a_tail_has_every_record_once_in_a_bounded_number_of_ranges() {
         for seed in 0..12 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (store, mut builder) = (Arc::new(MemoryStore::default()), builder());
-            let (key, history) = ((builder.topic_id, builder.partition), History::new(store.clone()));
-            let (mut previous, mut end) = (Snapshot::default(), Offset::ZERO);
+            let store = Arc::new(MemoryStore::default());
+            let mut builder = builder();
+            let key = (builder.topic_id, builder.partition);
+            let history = History::new(store.clone());
+            let mut previous = Snapshot::default();
+            let mut end = Offset::ZERO;
             for number in 1..80 {
                 let mut draft = draft_of(key, builder.head);
                 end = end.plus(random.random_range(0..4));
@@ -390,7 +397,8 @@ mod tests {
 
     #[test]
     fn a_corrupt_pack_is_never_read() {
-        let (store, head) = (Arc::new(MemoryStore::default()), Head::default());
+        let store = Arc::new(MemoryStore::default());
+        let head = Head::default();
         let mut packer = Packer::new(store.as_ref(), PackName { number: 1, broker: LEADER, random: 0 });
         let end = Offset::new(2);
         let tail = Tail {
@@ -413,7 +421,9 @@ mod tests {
 
     #[test]
     fn it_keeps_the_newest_one_per_hour_and_the_last_exact_one() {
-        let (mut random, mut kept, mut last_exact) = (StdRng::seed_from_u64(1), Vec::new(), None);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut kept = Vec::new();
+        let mut last_exact = None;
         for minute in 0..4000 {
             let is_exact = minute < 2000 && random.random_bool(0.7);
             let time = Timestamp::new(minute as i64 * 60_000);
@@ -448,7 +458,8 @@ mod tests {
 
     #[test]
     fn deleting_many_small_topics_leaves_the_pin_of_a_large_one() {
-        let (mut previous, partition) = (Snapshot::default(), PartitionId::new(0));
+        let mut previous = Snapshot::default();
+        let partition = PartitionId::new(0);
         for number in 1..=200 {
             let head = Head { end: Offset::new(if number == 2 { 1000 } else { 1 }), ..Head::default() };
             let mut draft = draft_of((TopicId::from_bytes([number; 16]), partition), head);
@@ -490,7 +501,8 @@ mod tests {
 
     #[test]
     fn an_idle_cluster_writes_snapshots_only_to_drop_those_from_before_its_last_change() {
-        let (mut newest, mut written) = (Header::default(), Vec::new());
+        let mut newest = Header::default();
+        let mut written = Vec::new();
         for minute in 0..3000 {
             let mut draft =
                 Draft { nodes: [("/a".to_owned(), vec![u8::from(minute > 0)])].into(), ..Draft::default() };

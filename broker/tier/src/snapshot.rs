@@ -322,7 +322,8 @@ fn decode_header(bytes: &[u8], number: u64) -> Result<Header, TierError> {
 
 fn decode_nodes(compressed: &[u8]) -> Option<Nodes> {
     let plain = zstd::decode_all(compressed).ok()?;
-    let (mut rest, mut nodes) = (plain.as_slice(), Nodes::new());
+    let mut rest = plain.as_slice();
+    let mut nodes = Nodes::new();
     while !rest.is_empty() {
         let len = take_u32(&mut rest)?;
         let path = str::from_utf8(rest.split_off(..len as usize)?).ok()?;
@@ -351,7 +352,8 @@ fn read_sections<const N: usize>(store: &dyn Store, number: u64) -> Result<[Vec<
 
 /// The first sections, each with its CRC-32.
 fn split<const N: usize>(content: &[u8]) -> Option<[(u32, &[u8]); N]> {
-    let (mut rest, mut sections) = (content.strip_prefix(MAGIC)?, [(0, &content[..0]); N]);
+    let mut rest = content.strip_prefix(MAGIC)?;
+    let mut sections = [(0, &content[..0]); N];
     for section in &mut sections {
         let len = take_u32(&mut rest)?;
         *section = (take_u32(&mut rest)?, rest.split_off(..len as usize)?);
@@ -422,7 +424,8 @@ mod tests {
     #[test]
     fn it_is_read_back_and_every_flipped_bit_and_truncation_is_noticed() {
         for seed in 0..4 {
-            let (store, secret) = (MemoryStore::default(), (seed % 2 == 0).then(ClusterSecret::generate));
+            let store = MemoryStore::default();
+            let secret = (seed % 2 == 0).then(ClusterSecret::generate);
             let (snapshot, nodes) = example(&mut StdRng::seed_from_u64(seed), secret.as_ref());
             let intact = snapshot.encode(&nodes, secret.as_ref());
             for at in 0..intact.len() {
@@ -444,7 +447,8 @@ mod tests {
 
     #[test]
     fn sealed_nodes_need_the_secret_or_one_that_has_replaced_it() {
-        let (store, first) = (MemoryStore::default(), ClusterSecret::generate());
+        let store = MemoryStore::default();
+        let first = ClusterSecret::generate();
         let second = first.replacing(Default::default()).supersede_previous();
         let third = second.rotated().without_previous();
         let (snapshot, nodes) = example(&mut StdRng::seed_from_u64(1), Some(&second));

@@ -114,7 +114,8 @@ impl Converter {
 
     /// The head that ends with the tail, as far as that agrees with the snapshot's transactions.
     pub fn convert(&self, conversion: &Conversion, random: u64) -> Result<Converted, TierError> {
-        let (Self { history, decisions, is_read_only }, now) = (self, clock::now());
+        let Self { history, decisions, is_read_only } = self;
+        let now = clock::now();
         let &Conversion { partition: TopicPartition { ref topic, partition }, topic_id, writer, .. } =
             conversion;
         let PartitionSnapshot { head, tail, .. } = &conversion.old;
@@ -153,7 +154,8 @@ impl Converter {
         let mut builder = Builder { topic_id, partition, writer, head, root };
         let mut batches = finished.batches.iter().peekable();
         while let Some(first) = batches.next() {
-            let (mut content, mut end) = (first.to_bytes().to_vec(), first.header.next_offset());
+            let mut content = first.to_bytes().to_vec();
+            let mut end = first.header.next_offset();
             while let Some(next) = batches.next_if(|next| content.len() + next.len() <= PART_BYTES) {
                 content.extend_from_slice(&next.to_bytes());
                 end = next.header.next_offset();

@@ -180,7 +180,8 @@ async fn transactions_and_groups(session: &Session) -> Result<(Tree, Option<Stri
             }
             return Ok((transactions, None));
         }
-        (transactions, groups) = (later_transactions, later_groups);
+        transactions = later_transactions;
+        groups = later_groups;
     }
     let reason = match session.reads_many_atomically() {
         true => "more transactions and offsets change at once than one request can read",
@@ -199,9 +200,11 @@ fn is_transactional(path: &str) -> bool {
 fn last_changed<'a>(nodes: impl Iterator<Item = (&'a String, &'a Znode)>) -> Vec<String> {
     let mut nodes: Vec<_> = nodes.filter(|(path, _)| is_transactional(path)).collect();
     nodes.sort_by_key(|(_, node)| Reverse(node.modified));
-    let (mut paths, mut data) = (0, 0);
+    let mut paths = 0;
+    let mut data = 0;
     let fitting = nodes.into_iter().take_while(|(path, node)| {
-        (paths, data) = (paths + path.len() + OVERHEAD.0, data + node.data.len() + OVERHEAD.1);
+        paths = paths + path.len() + OVERHEAD.0;
+        data = data + node.data.len() + OVERHEAD.1;
         paths <= PATH_BYTES_MAX && data <= DATA_BYTES_MAX
     });
     fitting.map(|(path, _)| path.clone()).collect()
@@ -214,10 +217,11 @@ fn is_same_except(earlier: &Tree, later: &Tree, busy: &BTreeSet<&String>) -> boo
 
 /// The persistent nodes of subtrees, a level at a time.
 async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> {
-    let (mut tree, mut level) =
-        (Tree::new(), roots.iter().map(|root| (*root).to_owned()).collect::<Vec<_>>());
+    let mut tree = Tree::new();
+    let mut level = roots.iter().map(|root| (*root).to_owned()).collect::<Vec<_>>();
     while !level.is_empty() {
-        let (nodes, mut parents) = (get(session, std::mem::take(&mut level)).await?, Vec::new());
+        let nodes = get(session, std::mem::take(&mut level)).await?;
+        let mut parents = Vec::new();
         for path in nodes.keys() {
             match segments(path)[..] {
                 ["brokers", "topics", _, "partitions", _] => level.push(format!("{path}/state")),
@@ -247,7 +251,8 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
 
 /// Those of these nodes that exist and are persistent.
 async fn get(session: &Session, paths: Vec<String>) -> Result<Tree, RegistryError> {
-    let (mut tree, mut batches) = (Tree::new(), paths.chunks(READ_BATCH).collect::<Vec<_>>());
+    let mut tree = Tree::new();
+    let mut batches = paths.chunks(READ_BATCH).collect::<Vec<_>>();
     while let Some(batch) = batches.pop() {
         let fits = batch.iter().map(|path| path.len() + OVERHEAD.0).sum::<usize>() <= PATH_BYTES_MAX;
         let nodes = if fits || batch.len() == 1 { Some(session.get_many(batch).await) } else { None };

@@ -114,7 +114,8 @@ impl Registry {
         broker: BrokerId,
         report: &ClientReport,
     ) -> Result<(), RegistryError> {
-        let (path, data) = (format!("{CLIENT_REPORTS}/{broker}"), report.to_bytes());
+        let path = format!("{CLIENT_REPORTS}/{broker}");
+        let data = report.to_bytes();
         match self.session.set(&path, &data, None).await {
             Err(RegistryError::Absent) => {
                 self.create_parents(&path).await?;
@@ -130,7 +131,8 @@ impl Registry {
     /// `Malformed`.
     #[boxed]
     pub async fn client_reports(&self) -> Result<BTreeMap<BrokerId, ClientReport>, RegistryError> {
-        let (mut reports, now) = (BTreeMap::new(), clock::now().raw());
+        let mut reports = BTreeMap::new();
+        let now = clock::now().raw();
         for name in self.session.children(CLIENT_REPORTS).await? {
             let found = self.record::<ClientReport>(&format!("{CLIENT_REPORTS}/{name}")).await?;
             let (Ok(id), Some((mut report, _))) = (name.parse(), found) else { continue };

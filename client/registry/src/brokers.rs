@@ -114,7 +114,8 @@ impl Registry {
         let paths = [path::lives(id), path::broker(id)];
         loop {
             let mut nodes = self.session().get_many(&paths).await?.into_iter();
-            let (counted, registered) = (nodes.next().flatten(), nodes.next().flatten());
+            let counted = nodes.next().flatten();
+            let registered = nodes.next().flatten();
             let Some(counted) = counted else {
                 self.session().create_if_absent(path::BROKER_LIVES, b"").await?;
                 self.session().create_if_absent(&path::lives(id), b"").await?;

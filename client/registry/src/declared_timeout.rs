@@ -48,7 +48,8 @@ impl DeclaredTimeout {
     /// distance.
     pub fn measured(&mut self, latency: Duration, now: Moment) {
         if now >= self.period_ends {
-            (self.peaks, self.period_ends) = ([self.peaks[1], Duration::ZERO], now.plus(PERIOD));
+            self.peaks = [self.peaks[1], Duration::ZERO];
+            self.period_ends = now.plus(PERIOD);
         }
         let sustained = latency.min(std::mem::replace(&mut self.last_latency, latency));
         self.peaks[1] = self.peaks[1].max(sustained);
@@ -80,7 +81,8 @@ impl DeclaredTimeout {
 
     /// The ensemble has acknowledged the write.
     pub const fn written(&mut self, timeout: Duration) {
-        (self.declared, self.relied) = (Some(timeout), timeout);
+        self.declared = Some(timeout);
+        self.relied = timeout;
     }
 
     /// The timeout that a probe sent now may rely on.

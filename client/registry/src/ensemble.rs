@@ -45,7 +45,8 @@ impl Registry {
     /// Queries the state of every server.
     #[boxed]
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
-        let (config, given) = (self.session().membership().await?, self.session().first_server());
+        let config = self.session().membership().await?;
+        let given = self.session().first_server();
         let security = self.session().security();
         let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));
         if servers.is_empty() {

@@ -100,7 +100,8 @@ impl Registry {
             Ok::<_, RegistryError>((self.session().get(&path).await?, partition))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(READS);
-        let (mut mine, mut others) = (BTreeSet::new(), BTreeSet::new());
+        let mut mine = BTreeSet::new();
+        let mut others = BTreeSet::new();
         while let Some(read) = reads.next().await {
             match read? {
                 (Some(node), partition) if node.owner == me => mine.insert(partition),

@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn a_machine_that_stalls_requests_longer_sessions_for_a_while() {
-        let (base, mut stalls) = (Duration::from_millis(600), Stalls::default());
+        let base = Duration::from_millis(600);
+        let mut stalls = Stalls::default();
         let session_timeout = |stalls: &Stalls, at| stalls.session_timeout(Moment::new(at), base).as_millis();
         assert_eq!(session_timeout(&stalls, 0), 600);
         stalls.measured(Moment::new(1_000), 30);

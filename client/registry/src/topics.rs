@@ -116,7 +116,8 @@ impl Registry {
             let of = |lists: &BTreeMap<PartitionId, Vec<BrokerId>>| {
                 lists.get(&partition).cloned().unwrap_or_default()
             };
-            let (adding, removing) = (of(&record.adding_replicas), of(&record.removing_replicas));
+            let adding = of(&record.adding_replicas);
+            let removing = of(&record.removing_replicas);
             partitions.insert(partition, StoredPartition { replicas, adding, removing, state });
         }
         let topic = StoredTopic {

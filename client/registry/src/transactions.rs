@@ -117,7 +117,8 @@ fn stored(node: &Znode) -> Result<StoredTransaction, RecordError> {
 }
 
 fn operation(write: &TransactionWrite) -> Op {
-    let (path, data) = (path::transaction(&write.id), write.record.to_bytes());
+    let path = path::transaction(&write.id);
+    let data = write.record.to_bytes();
     match write.expected {
         Some(_) => Op::Set { path, data, version: write.expected },
         None => Op::create(path, data),

@@ -379,7 +379,9 @@ impl BrokerAdmin<'_> {
             .with_resources(owners.iter().map(ConfigOwner::resource).map(resource).collect())
             .with_include_documentation(with_documentation);
         let results = self.call(&request).await?.results.into_iter().map(|found| {
-            let (name, code, message) = (found.resource_name, found.error_code, found.error_message);
+            let name = found.resource_name;
+            let code = found.error_code;
+            let message = found.error_message;
             let result = check_with(code, message, format_args!("describing the configuration of '{name}'"));
             (name.to_string(), result.map(|()| found.configs))
         });

@@ -74,8 +74,8 @@ impl Admin {
         });
         let request =
             AlterShareGroupOffsetsRequest::default().with_group_id(wire_text(group.as_str()).into());
-        let (request, what) =
-            (&request.with_topics(topics), &format!("setting the offsets of group '{group}'"));
+        let request = &request.with_topics(topics);
+        let what = &format!("setting the offsets of group '{group}'");
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
             check_with(response.error_code, response.error_message, what)?;

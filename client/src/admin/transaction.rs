@@ -96,7 +96,8 @@ impl Admin {
         &self,
         id: &TransactionalId,
     ) -> Result<TransactionDescription, ClientError> {
-        let (key, ids) = (Key::Transaction(id.clone()), std::slice::from_ref(id));
+        let key = Key::Transaction(id.clone());
+        let ids = std::slice::from_ref(id);
         self.on_coordinator(key, |broker| async move { only(broker.describe_transactions(ids).await?) }).await
     }
 
@@ -272,7 +273,8 @@ fn description_of(
         .topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|index| partition_of(&topic.topic, *index)));
-    let (producer_id, state) = (ProducerId::new(found.producer_id.0), found.transaction_state.to_string());
+    let producer_id = ProducerId::new(found.producer_id.0);
+    let state = found.transaction_state.to_string();
     TransactionDescription {
         listing: TransactionListing { id, coordinator, producer_id, state },
         producer_epoch: ProducerEpoch::new(found.producer_epoch),

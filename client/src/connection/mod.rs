@@ -474,8 +474,8 @@ mod tests {
     async fn a_cancelled_call_still_detects_a_dead_connection() {
         let (stream, _silent) = tokio::io::duplex(1024);
         let connection = Connection::start(tokio::io::split(stream), "a:1", "test", IDLE_LIMIT);
-        let (request, limit) =
-            (loggos_protocol::kafka::messages::ApiVersionsRequest::default(), Duration::from_millis(5));
+        let request = loggos_protocol::kafka::messages::ApiVersionsRequest::default();
+        let limit = Duration::from_millis(5);
         drop(connection.begin_at(&request, 0, limit).await.expect("sent"));
         tokio::time::sleep(limit).await;
         assert!(connection.is_broken());

@@ -88,7 +88,8 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
             let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
             let waiting = {
                 let mut state = shared.state.lock();
-                (state.used, state.has_response) = (Instant::now(), true);
+                state.used = Instant::now();
+                state.has_response = true;
                 state.waiting.remove(&correlation)
             };
             match waiting {

@@ -198,7 +198,8 @@ impl Cache {
     /// Reads the node, and keeps a copy unless a write is pending.
     async fn read(&self) -> Result<Option<Arc<Znode>>, RegistryError> {
         let Shared { service, paths, entry, filling } = &*self.shared;
-        let (mut filling, generation) = (filling.try_lock(), service.view().generation);
+        let mut filling = filling.try_lock();
+        let generation = service.view().generation;
         if let Some(value) = self.cached() {
             return Ok(value);
         }
@@ -228,7 +229,8 @@ impl Cache {
 
     /// Creates a node that all later writers wait for. `None` if no copy may be kept.
     async fn register_reader(&self) -> Result<Option<(String, OwnedNode)>, RegistryError> {
-        let (session, paths) = (self.shared.service.session(), &self.shared.paths);
+        let session = self.shared.service.session();
+        let paths = &self.shared.paths;
         // Caching all children of a node must not add ever more of them.
         if paths.node.contains(SUFFIX) {
             return Ok(None);
@@ -251,7 +253,8 @@ impl Cache {
 
     /// Creates a writer's node, and waits until no client has a copy.
     async fn invalidate_all(&self) -> Result<(String, OwnedNode), RegistryError> {
-        let (session, paths) = (self.shared.service.session(), &self.shared.paths);
+        let session = self.shared.service.session();
+        let paths = &self.shared.paths;
         self.shared.entry.lock().take();
         let writer = self.register(&paths.writers).await?;
         // Later readers see our node, so they can't starve us.

@@ -66,7 +66,8 @@ impl Election {
     }
 
     async fn wait_for_leader(&self, known: Option<&Leader>, deadline: Instant) -> Result<Leader, LockError> {
-        let (session, path) = (self.service.session(), self.lock.path());
+        let session = self.service.session();
+        let path = self.lock.path();
         loop {
             let waited = match self.leader().await? {
                 Some(found) if known != Some(&found) => return Ok(found),

@@ -23,7 +23,8 @@ impl Guard {
     /// # Errors
     /// `Registry`.
     pub async fn watch(service: &LockService, sequencer: Sequencer) -> Result<Option<Self>, LockError> {
-        let (session, generation) = (service.session(), service.view().generation);
+        let session = service.session();
+        let generation = service.view().generation;
         // A server that lags could show a holder that is gone.
         session.sync().await?;
         let found = session.get(&sequencer.path()).await?;

@@ -120,7 +120,8 @@ impl Contender<'_> {
 
     /// Waits for the contenders ahead of us.
     async fn wait(&self, own: String, deadline: Instant) -> Result<Sequencer, LockError> {
-        let (session, path) = (self.lock.service.session(), self.lock.path.as_str());
+        let session = self.lock.service.session();
+        let path = self.lock.path.as_str();
         loop {
             let names = session.children(path).await?;
             // Our node was deleted, so the retry queues up again.
@@ -189,7 +190,8 @@ impl Held {
 
     /// Waits until the lock is lost. Jeopardy is no loss yet: see [`LockService::lease`].
     pub async fn lost(&self) {
-        let (mut lease, mut gone) = (self.service.lease(), self.gone.clone());
+        let mut lease = self.service.lease();
+        let mut gone = self.gone.clone();
         let generation = self.generation;
         let expired =
             lease.wait_for(|view| view.generation != generation || view.state == LeaseState::Expired);

@@ -37,10 +37,12 @@ impl Monitor {
         let view = watch::Sender::new(LeaseView { generation, state: LeaseState::Safe });
         let lease = GracedLease::new(session.timeout(), grace, began);
         let current = Arc::new(Mutex::new(Current { generation, lease, view }));
-        let (shared, mut task) = (Arc::clone(&current), JoinSet::new());
+        let shared = Arc::clone(&current);
+        let mut task = JoinSet::new();
         let mut id = session.id();
         task.spawn(async move {
-            let (mut keep_alive, mut generations) = (KeepAlive::new(session.clone()), session.generation());
+            let mut keep_alive = KeepAlive::new(session.clone());
+            let mut generations = session.generation();
             loop {
                 tokio::select! {
                     biased;
@@ -85,7 +87,8 @@ impl Current {
 
     /// Publishes the present state, and returns how long it lasts without a renewal.
     fn publish(&mut self) -> Duration {
-        let (now, generation) = (clock::moment(), self.generation);
+        let now = clock::moment();
+        let generation = self.generation;
         let (state, until) = self.lease.state(now);
         let view = LeaseView { generation, state };
         if self.view.send_if_modified(|published| std::mem::replace(published, view) != view) {

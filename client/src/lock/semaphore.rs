@@ -42,7 +42,8 @@ impl Semaphore {
     }
 
     async fn take(&self, turn: &Held, identifier: &[u8], deadline: Instant) -> Result<Place, LockError> {
-        let (holder, generation) = (Uuid::new_v4().simple().to_string(), self.service.view().generation);
+        let holder = Uuid::new_v4().simple().to_string();
+        let generation = self.service.view().generation;
         let path = format!("{}/{holder}", self.path);
         // The guard exists before the node, so neither a lost response nor a dropped future leaks a permit.
         let permit = OwnedNode::at(&self.service, path.clone());

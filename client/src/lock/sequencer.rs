@@ -98,8 +98,10 @@ impl FromStr for Sequencer {
             "s" => Mode::Shared,
             _ => return Err(malformed),
         };
-        let (generation, session) = (Zxid::new(number(word()?)?), number(word()?)?);
-        let (holder, lock) = (word()?.to_owned(), word()?.to_owned());
+        let generation = Zxid::new(number(word()?)?);
+        let session = number(word()?)?;
+        let holder = word()?.to_owned();
+        let lock = word()?.to_owned();
         if holder.is_empty() || holder.contains('/') || !lock.starts_with('/') {
             return Err(malformed);
         }
@@ -133,7 +135,8 @@ impl Highest {
             Mode::Shared => exclusive,
         };
         if shown.generation < seen {
-            let (lock, shown) = (shown.lock.clone(), shown.generation);
+            let lock = shown.lock.clone();
+            let shown = shown.generation;
             return Err(SequencerError::Stale { lock, shown, seen });
         }
         let exclusive = match shown.mode {
@@ -175,7 +178,8 @@ mod tests {
     use super::*;
 
     fn sequencer(mode: Mode, generation: i64) -> Sequencer {
-        let (lock, holder) = ("/a lock/x".to_owned(), "0f__lock__0000000007".to_owned());
+        let lock = "/a lock/x".to_owned();
+        let holder = "0f__lock__0000000007".to_owned();
         Sequencer { lock, holder, mode, generation: Zxid::new(generation), session: 0x4c00_0000_0000_0001 }
     }
 

@@ -291,7 +291,8 @@ impl Accumulator {
 
     /// Takes one batch from each queue that is ready at `broker`, up to `max_bytes` in all but at least one.
     pub fn drain(&mut self, now: Duration, broker: BrokerId, max_bytes: usize) -> Vec<OutgoingBatch> {
-        let (mut drained, mut total) = (Vec::new(), 0);
+        let mut drained = Vec::new();
+        let mut total = 0;
         let producer = self.identity.filter(|_| self.settings.idempotent);
         while let Some(id) = self.next_ready(broker) {
             if let Ok(bytes) = self.sendable(&self.queues[id], now) {
@@ -303,7 +304,8 @@ impl Accumulator {
                 if queue.restart {
                     if producer.is_some_and(|(id, _)| queue.has_used_up(id)) {
                         // The other queues go on with the old id once there is a new one.
-                        (self.identity, self.ledger.effects.wake_supervisor) = (None, true);
+                        self.identity = None;
+                        self.ledger.effects.wake_supervisor = true;
                         break;
                     }
                     queue.start_over(&mut self.ledger);
@@ -326,7 +328,9 @@ impl Accumulator {
 
     /// Handles a failed attempt: the batch is queued for a retry, split or failed.
     pub fn failed(&mut self, now: Duration, outgoing: OutgoingBatch, failure: Failure) {
-        let (id, options, error) = (outgoing.queue, self.batch_options(), failure.error().clone());
+        let id = outgoing.queue;
+        let options = self.batch_options();
+        let error = failure.error().clone();
         let Some(queue) = self.queues.get_mut(id) else { return };
         let Some(index) = queue.returned(outgoing.batch) else { return };
         self.batches += 1;

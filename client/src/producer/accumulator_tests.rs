@@ -55,7 +55,8 @@ impl BrokerLog {
         batch.check_crc().expect("a good checksum");
         let header = &batch.header;
         if header.has_producer() {
-            let (epoch, sequence) = (header.producer_epoch.raw(), header.base_sequence.raw());
+            let epoch = header.producer_epoch.raw();
+            let sequence = header.base_sequence.raw();
             if let Some(known) = self.recent.iter().find(|known| (known.0, known.1) == (epoch, sequence)) {
                 return Ok(Offset::new(known.2));
             }
@@ -153,7 +154,8 @@ impl World {
 
     /// Returns whether the buffer had space.
     fn push(&mut self, partition: i32, offset: Option<GivenOffset>, value: u64) -> Result<bool, ClientError> {
-        let (bytes, at) = (value.to_be_bytes(), at(partition));
+        let bytes = value.to_be_bytes();
+        let at = at(partition);
         let record =
             RecordView { timestamp: Timestamp::new(1), value: Some(&bytes), ..RecordView::default() };
         let Some(delivery) = self.accumulator.push(|| self.now, &at.topic, at.partition, offset, &record)?

@@ -369,7 +369,8 @@ impl BatchQueue {
             let base = RecordMeta { partition: self.partition.partition, offset };
             effects.wakers.extend(promise.resolve(Outcome::Written(base)));
         }
-        (self.not_before, self.proven) = (Duration::ZERO, true);
+        self.not_before = Duration::ZERO;
+        self.proven = true;
         self.remove(index, ledger);
     }
 
@@ -434,13 +435,16 @@ impl BatchQueue {
             for Record { offset, timestamp, key, value, headers } in records {
                 builder.skip((offset.raw() - next.raw()) as i32);
                 next = offset.next();
-                let (key, value) = (key.as_deref(), value.as_deref());
+                let key = key.as_deref();
+                let value = value.as_deref();
                 builder.push(&RecordView { timestamp: *timestamp, key, value, headers });
             }
             builder
         };
-        let (start, middle) = (entry.base.unwrap_or(Offset::ZERO), records[half - 1].offset.next());
-        let (front, back) = (built(&records[..half], start), built(&records[half..], middle));
+        let start = entry.base.unwrap_or(Offset::ZERO);
+        let middle = records[half - 1].offset.next();
+        let front = built(&records[..half], start);
+        let back = built(&records[half..], middle);
         ledger.metrics.buffered_bytes =
             ledger.metrics.buffered_bytes - entry.bytes + front.len() + back.len();
         self.batch_bytes = entry.bytes / 2;
@@ -449,8 +453,12 @@ impl BatchQueue {
         let mut rest = Entry::new(second, back, entry.age, base);
         rest.count = entry.count - count;
         rest.sequence = entry.sequence.map(|sequence| sequence.plus(count));
-        (rest.ambiguous, rest.deposed) = (entry.ambiguous, entry.deposed);
-        (entry.bytes, entry.records, entry.count, entry.attempts) = (front.len(), half, count, 0);
+        rest.ambiguous = entry.ambiguous;
+        rest.deposed = entry.deposed;
+        entry.bytes = front.len();
+        entry.records = half;
+        entry.count = count;
+        entry.attempts = 0;
         entry.body = Some(Body::Open(front));
         let [front, back] = [entry, &mut rest].map(|half| Arc::clone(half.promise.get_or_insert_default()));
         ledger.effects.wakers.extend(whole.resolve(Outcome::Split { at: count, front, back }));
@@ -477,9 +485,12 @@ impl BatchQueue {
             );
         }
         for entry in &mut self.closed {
-            (entry.sequence, entry.attempts) = (None, 0);
+            entry.sequence = None;
+            entry.attempts = 0;
         }
-        (self.restart, self.proven, self.overtakers) = (false, false, 0);
+        self.restart = false;
+        self.proven = false;
+        self.overtakers = 0;
         self.identity = self
             .identity
             .filter(|(id, _)| !self.has_used_up(*id))

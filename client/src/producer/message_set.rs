@@ -93,7 +93,8 @@ impl Producer {
         topic: impl Into<TopicName>,
         set: impl Into<MessageSet>,
     ) -> Result<SetDelivery, ClientError> {
-        let (topic, set) = (topic.into(), set.into());
+        let topic = topic.into();
+        let set = set.into();
         let partition = match set.partitioner {
             Partitioner::ByKey => None,
             Partitioner::Fixed(partition) => Some(partition),

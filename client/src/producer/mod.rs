@@ -300,7 +300,8 @@ impl Producer {
         partition: PartitionId,
         message: &Message,
     ) -> Result<Option<Delivery>, ClientError> {
-        let (view, clock) = (message.view(), || self.shared.now());
+        let view = message.view();
+        let clock = || self.shared.now();
         self.shared.with(|accumulator| accumulator.push(clock, target.topic, partition, target.offset, &view))
     }
 
@@ -308,7 +309,8 @@ impl Producer {
     fn route(&self, target: &mut Target<'_>, message: &Message) -> Option<PartitionId> {
         if let Some(partitioner) = self.partitioner.as_ref().filter(|_| !target.is_partitioned) {
             let count = self.known_count(target.topic)?;
-            (target.partition, target.is_partitioned) = (partitioner(target.topic, message, count), true);
+            target.partition = partitioner(target.topic, message, count);
+            target.is_partitioned = true;
         }
         let (mut routing, batch_bytes) = (self.handle.routing.lock(), self.shared.config.batch_bytes);
         let chosen = routing.with(target.topic, |all| all.choose(target.partition, message, batch_bytes))?;

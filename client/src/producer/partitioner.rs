@@ -59,7 +59,8 @@ impl Sticky {
         if available[self.index] != self.partition {
             self.bytes = 0;
         } else if self.bytes >= switch_after {
-            (self.index, self.bytes) = ((self.index + 1) % available.len(), 0);
+            self.index = (self.index + 1) % available.len();
+            self.bytes = 0;
         }
         self.partition = available[self.index];
         self.bytes += bytes;

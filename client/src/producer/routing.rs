@@ -50,7 +50,8 @@ impl Routing {
     }
 
     fn derive(&mut self, topic: &TopicName) -> Option<&mut Partitions> {
-        let (metadata, before) = (self.cluster.known(), self.topics.remove(topic));
+        let metadata = self.cluster.known();
+        let before = self.topics.remove(topic);
         let count = i32::try_from(metadata.require_topic(topic).ok()?.partitions.len()).ok()?;
         let all = (0..count).map(PartitionId::new);
         let mut available: Vec<_> = all.clone().filter(|id| metadata.leader(topic, *id).is_some()).collect();

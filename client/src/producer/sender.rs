@@ -47,7 +47,8 @@ impl InFlight {
         self.failover = (!self.responses.is_empty()).then(|| Instant::now() + FAILOVER_CHECK);
         if self.responses.is_empty() {
             // Don't keep an unused connection alive.
-            (self.topics, self.connection) = (BTreeSet::new(), None);
+            self.topics = BTreeSet::new();
+            self.connection = None;
         }
     }
 
@@ -104,7 +105,8 @@ pub(super) async fn send_to(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
 
 /// Sends one request, and adds it to `in_flight` unless it is resolved at once.
 async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, in_flight: &mut InFlight) {
-    let (config, transactional) = (&shared.config, shared.transactional.as_ref());
+    let config = &shared.config;
+    let transactional = shared.transactional.as_ref();
     // Meanwhile the batches stay in their queues, where they can expire unsent or move to another leader.
     let connected = shared.cluster.connection(broker, Lane::Produce).await;
     let batches =

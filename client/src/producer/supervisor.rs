@@ -40,7 +40,8 @@ impl Drop for Supervisor {
 
 /// Keeps one sender for each broker, and moves ready batches to their new leaders.
 async fn follow_metadata(shared: &Arc<Shared>) {
-    let (mut senders, mut served) = (JoinSet::new(), BTreeSet::new());
+    let mut senders = JoinSet::new();
+    let mut served = BTreeSet::new();
     let mut changes = shared.cluster.changes();
     loop {
         for &broker in shared.cluster.known().brokers.keys() {
@@ -124,7 +125,8 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
         Err(error) => return Err(error),
     };
     check(response.error_code, "requesting a producer id")?;
-    let (id, epoch) = (ProducerId::new(response.producer_id.0), ProducerEpoch::new(response.producer_epoch));
+    let id = ProducerId::new(response.producer_id.0);
+    let epoch = ProducerEpoch::new(response.producer_epoch);
     shared.with(|accumulator| accumulator.set_identity(id, epoch));
     Ok(())
 }

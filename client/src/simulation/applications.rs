@@ -68,7 +68,9 @@ pub fn producer() -> Producer {
 
 /// Ends with the storm, once every record has its result.
 pub async fn produce(world: World) {
-    let (producer, topic, mut deliveries) = (producer(), TOPIC.into(), JoinSet::new());
+    let producer = producer();
+    let topic = TOPIC.into();
+    let mut deliveries = JoinSet::new();
     for id in (0u64..).take_while(|_| world.lock().is_stormy) {
         let count = world.lock().logs.len().max(1);
         let index = PartitionId::new(below(&world, count as u64) as i32);
@@ -127,12 +129,14 @@ pub async fn read(world: World) {
 /// Runs one member, or several one after the other.
 pub async fn consume(world: World, slot: u64, reset: OffsetReset, has_newcomers: bool) {
     for life in 0u32.. {
-        let (client, is_manual) = (format!("member-{slot}-{life}"), below(&world, 2) == 0);
+        let client = format!("member-{slot}-{life}");
+        let is_manual = below(&world, 2) == 0;
         let mut config = group_config(&client, reset);
         config.auto_commit.take_if(|_| is_manual);
         let mut consumer = GroupConsumer::new(config);
         if below(&world, 2) == 0 {
-            let (handle, delay) = (consumer.handle(), up_to(&world, 500));
+            let handle = consumer.handle();
+            let delay = up_to(&world, 500);
             let commit = move |_| {
                 let handle = handle.clone();
                 async move { drop(handle.commit().await) }

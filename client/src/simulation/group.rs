@@ -68,7 +68,8 @@ impl Group {
         oracle: &mut Oracle,
     ) -> Result<(i32, BTreeSet<Key>), ErrorCode> {
         self.expire();
-        let (now, known) = (Instant::now(), self.members.remove(client));
+        let now = Instant::now();
+        let known = self.members.remove(client);
         let mut member = match request.member_epoch {
             ..0 => return Ok((request.member_epoch, BTreeSet::new())),
             0 => {
@@ -92,18 +93,20 @@ impl Group {
             let is_idle = oracle.processing.get(client).is_none_or(|busy| busy.is_disjoint(&member.revoking));
             oracle
                 .require(is_idle, Invariant::OneOwner, || format!("{client} releases what it is processing"));
-            let (rank, count) =
-                (self.members.keys().filter(|other| other.as_str() < client).count(), self.members.len() + 1);
+            let rank = self.members.keys().filter(|other| other.as_str() < client).count();
+            let count = self.members.len() + 1;
             let mut target = BTreeSet::from_iter(partitions.iter().copied());
             target
                 .retain(|key| (key.1 as usize + self.rotation) % count == rank && self.owner(key).is_none());
-            (member.revoking, member.release_by) = (&member.assigned - &target, None);
+            member.revoking = &member.assigned - &target;
+            member.release_by = None;
             if !member.revoking.is_empty() {
                 member.assigned = &member.assigned & &target;
                 member.release_by = Some(now + Duration::from_millis(request.rebalance_timeout_ms as u64));
             } else if member.assigned != target {
-                (member.previous_epoch, member.epoch, member.assigned) =
-                    (member.epoch, member.epoch + 1, target);
+                member.previous_epoch = member.epoch;
+                member.epoch += 1;
+                member.assigned = target;
             }
         }
         member.expires_at = now + SESSION_TIMEOUT;

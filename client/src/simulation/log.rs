@@ -29,7 +29,8 @@ impl Log {
 
     /// Elects a leader that lacks the last `lost` batches.
     pub fn elect(&mut self, leader: i32, lost: usize) {
-        (self.leader, self.epoch) = (leader, self.epoch + 1);
+        self.leader = leader;
+        self.epoch += 1;
         self.batches.truncate(self.batches.len().saturating_sub(lost));
         self.ids.truncate(self.batches.last().map_or(0, |batch| batch.header.next_offset().raw() as usize));
     }
@@ -68,8 +69,8 @@ impl Log {
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         }
         let base = self.end();
-        (batch.header.base_offset, batch.header.leader_epoch) =
-            (Offset::new(base), LeaderEpoch::new(self.epoch));
+        batch.header.base_offset = Offset::new(base);
+        batch.header.leader_epoch = LeaderEpoch::new(self.epoch);
         self.ids.extend(records(&batch).expect("records").map(|record| id_of(&record.expect("a record"))));
         self.batches.push(batch);
         Ok(base)

@@ -227,8 +227,9 @@ impl Model {
             TopicId::new(self.topic_id),
         );
         for entry in &request.topics[0].partitions {
-            let (index, offset, epoch) =
-                (entry.partition_index, entry.committed_offset, entry.committed_leader_epoch);
+            let index = entry.partition_index;
+            let offset = entry.committed_offset;
+            let epoch = entry.committed_leader_epoch;
             let mut code = self.check_member(broker, client, request.generation_id_or_member_epoch);
             match self.logs.get(index as usize) {
                 Some(_) if !is_same_topic => code = ErrorCode::UNKNOWN_TOPIC_ID,

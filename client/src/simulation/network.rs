@@ -42,7 +42,8 @@ pub fn dial(world: &World, address: &str, client: &str) -> DuplexStream {
 impl Peer {
     /// Returning closes the connection.
     async fn serve(mut self, mut stream: DuplexStream) -> Option<()> {
-        let (decoder, mut buffer) = (FrameDecoder::default(), BytesMut::with_capacity(4096));
+        let decoder = FrameDecoder::default();
+        let mut buffer = BytesMut::with_capacity(4096);
         loop {
             stream.read_buf(&mut buffer).await.ok().filter(|count| *count > 0)?;
             let sent = Instant::now();

@@ -20,7 +20,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Writes batches of one record to partition 0.
 async fn write(count: u64) {
-    let (producer, topic) = (producer(), TOPIC.into());
+    let producer = producer();
+    let topic = TOPIC.into();
     for id in 0..count {
         let message = Message::of(id.to_be_bytes().to_vec());
         producer.send_and_wait(&topic, Some(PartitionId::new(0)), message).await.expect("written");
@@ -59,7 +60,8 @@ fn a_consumer_that_hangs_leaves_and_rejoins_with_its_next_poll() {
 fn a_member_that_is_cut_off_reports_its_loss_before_its_session_ends() {
     simulate(0, |world| async move {
         write(3).await;
-        let (mut consumer, (report, mut reports)) = (join(config("a")).await, mpsc::unbounded_channel());
+        let mut consumer = join(config("a")).await;
+        let (report, mut reports) = mpsc::unbounded_channel();
         let hook = move |revocation| std::future::ready(report.send(revocation)).map(drop);
         consumer.on_revoke(hook).await.expect("set");
         next(&mut consumer).await;
@@ -75,7 +77,8 @@ fn hooks_seek_before_the_first_record_and_commit_at_close() {
     simulate(0, |world| async move {
         write(9).await;
         let mut consumer = GroupConsumer::new(config("a"));
-        let (seeker, committer) = (consumer.handle(), consumer.handle());
+        let seeker = consumer.handle();
+        let committer = consumer.handle();
         let seek = move |assigned: BTreeSet<_>| {
             let handle = seeker.clone();
             async move {
@@ -164,7 +167,8 @@ fn a_commit_outlasts_an_outage_and_no_timeout_is_too_long() {
         write(1).await;
         let mut config =
             GroupConfig { rebalance_timeout: Duration::MAX, auto_commit: Some(Duration::MAX), ..config("a") };
-        (config.fetch.cluster.request_timeout, config.fetch.max_wait) = (Duration::MAX, Duration::MAX);
+        config.fetch.cluster.request_timeout = Duration::MAX;
+        config.fetch.max_wait = Duration::MAX;
         let mut consumer = join(config).await;
         next(&mut consumer).await;
         world.lock().noise = 1.0;
@@ -265,7 +269,8 @@ fn a_newcomer_starts_only_partitions_that_are_newer_than_its_group_at_their_begi
         world.lock().group.offsets.remove(&1);
         world.lock().add_partition();
         for index in [1, 2] {
-            let (to, message) = (Some(PartitionId::new(index)), Message::of(vec![0; 8]));
+            let to = Some(PartitionId::new(index));
+            let message = Message::of(vec![0; 8]);
             producer().send_and_wait(&TOPIC.into(), to, message).await.expect("written");
         }
         let second = join(group_config("b", OffsetReset::Latest)).await;

@@ -60,11 +60,13 @@ fn run(seed: u64, bug: Option<Bug>) -> Oracle {
 }
 
 fn set_weather(model: &mut Model, is_stormy: bool, noise: f64) {
-    (model.is_stormy, model.noise) = (is_stormy, noise);
+    model.is_stormy = is_stormy;
+    model.noise = noise;
 }
 
 fn inject(model: &mut Model) {
-    let (index, broker) = (model.rng.random_range(0..model.logs.len()), model.rng.random_range(0..BROKERS));
+    let index = model.rng.random_range(0..model.logs.len());
+    let broker = model.rng.random_range(0..BROKERS);
     let until = Instant::now() + Duration::from_millis(model.rng.random_range(0..12_000));
     let silence = |model: &mut Model, name: String| {
         model.silent.entry(name).and_modify(|known| *known = until.max(*known)).or_insert(until);

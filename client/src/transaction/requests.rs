@@ -135,10 +135,8 @@ impl Coordinators {
     }
 
     pub(super) async fn send_offsets(&mut self, consumed: &GroupOffsets) -> Result<(), ClientError> {
-        let (what, group) = (
-            format!("sending offsets of group '{}'", consumed.group),
-            messages::GroupId(wire_text(consumed.group.as_str())),
-        );
+        let what = format!("sending offsets of group '{}'", consumed.group);
+        let group = messages::GroupId(wire_text(consumed.group.as_str()));
         if self.protocol == Protocol::V1 {
             let request = AddOffsetsToTxnRequest::default()
                 .with_transactional_id(self.wire_id())
@@ -202,7 +200,8 @@ impl Coordinators {
         if index == links.len() {
             links.push(CoordinatorLink::new(key));
         }
-        let (link, timeout) = (&mut links[index], cluster.config().request_timeout);
+        let link = &mut links[index];
+        let timeout = cluster.config().request_timeout;
         let mut retry =
             cluster.retry("a request of a transaction").within(BLOCK_MIN.max(*max_block)).refreshing(&[]);
         loop {

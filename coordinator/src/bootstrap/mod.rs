@@ -58,7 +58,9 @@ impl Listening {
         let host = address::host(&peer);
         let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
         let role = if self.is_witness() { Role::Witness } else { Role::Voter };
-        let (id, bulk_port, zone) = (ServerId::NONE, self.bulk.port(), self.zone.clone());
+        let id = ServerId::NONE;
+        let bulk_port = self.bulk.port();
+        let zone = self.zone.clone();
         Member { id, role, peer, bulk_port, client, zone, token, standing: Standing::Ordinary }
     }
 
@@ -113,7 +115,8 @@ pub(crate) async fn ensure_member(
     if seed.is_some() && options.join.is_some() {
         return Err(CoordinatorError::ImportedTree { path: seed_path(&options.data_dir) });
     }
-    let (trust, dir) = (&shared.exchange.trust, options.data_dir.as_path());
+    let trust = &shared.exchange.trust;
+    let dir = options.data_dir.as_path();
     let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None };
     joiner.wait_for_secret().await;
     let token = file.get().token;
@@ -129,7 +132,8 @@ pub(crate) async fn ensure_member(
         joiner.form(&options.servers, file.get()).await?
     };
     let incarnation = file.get().incarnation;
-    let (seed, path) = (joiner.seed, dir.to_owned());
+    let seed = joiner.seed;
+    let path = dir.to_owned();
     let store = move || {
         // After a crash before the identity is stored, the next start installs the seed again.
         seed.iter().try_for_each(|seed| seed.install(&path, &identity.founding))?;
@@ -250,7 +254,8 @@ impl Joiner<'_> {
                 return Ok(());
             }
         };
-        let (dir, state) = (self.dir.to_owned(), seed.state.clone());
+        let dir = self.dir.to_owned();
+        let state = seed.state.clone();
         on_disk(self.dir, move || write_seed(&FsDisk, &dir, &state)).await?;
         *self.shared.state.write() = ListenerState::joining(self.info, Some(seed.clone().into_parts()));
         match self.seed.replace(seed) {
@@ -274,7 +279,8 @@ impl Joiner<'_> {
         let tasks: Vec<_> = servers
             .iter()
             .map(|server| {
-                let (trust, server) = (self.trust.clone(), server.clone());
+                let trust = self.trust.clone();
+                let server = server.clone();
                 tokio::spawn(async move { send_request(&trust, &server, None, &PeerRequest::Info).await })
             })
             .collect();
@@ -430,7 +436,9 @@ mod tests {
             });
             founding(&servers, &infos.collect::<Vec<_>>())
         };
-        let (old, new, other) = (Some((1, 7)), Some((2, 8)), Some((2, 9)));
+        let old = Some((1, 7));
+        let new = Some((2, 8));
+        let other = Some((2, 9));
         assert!(form([new, new, new]).is_ok());
         assert!(matches!(form([None, None, new]), Err(FoundingError::SeedMissing { .. })));
         assert!(matches!(form([new, old, new]), Err(FoundingError::SeedMissing { .. })));
@@ -461,7 +469,8 @@ mod tests {
         let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
         let make_witness = |info: &mut Option<ServerInfo>| {
             let info = info.as_mut().expect("a description");
-            (info.witness, info.client) = (true, String::new());
+            info.witness = true;
+            info.client = String::new();
         };
         make_witness(&mut infos[0]);
         let members = founding(&servers, &infos).expect("two full servers and a witness");

@@ -86,7 +86,9 @@ impl Driver {
             return self.fail(DriverError::NoSnapshot(slot));
         };
         tracing::info!(%slot, zxid = tree.zxid().raw(), "caught up by a snapshot of another server");
-        (self.replica.tree, self.replica.configs, self.replica.applied) = (tree, configs, slot);
+        self.replica.tree = tree;
+        self.replica.configs = configs;
+        self.replica.applied = slot;
         self.lock_delays = LockDelays::restore(&self.replica.tree, self.replica.uptime());
         self.fingerprints = Fingerprints::new(slot, &self.replica.tree);
         self.roster.on_snapshot_installed();

@@ -44,7 +44,8 @@ impl ClockSurvey {
 
     /// Takes the responses, and begins a survey if one is due.
     pub fn tick(&mut self, replica: &Replica, now: Now) {
-        let (now, identity) = (reading(now), replica.identity);
+        let now = reading(now);
+        let identity = replica.identity;
         while let Some(response) = self.requests.try_join_next() {
             let Ok(Some((server, wall))) = response else { continue };
             self.responders.insert(server);
@@ -60,7 +61,9 @@ impl ClockSurvey {
         let peers = self.config.members.iter().filter(|member| member.id != identity.server);
         self.agreement.begin(1 + peers.clone().filter(|member| member.role.votes()).count(), now);
         for member in peers {
-            let (trust, server, address) = (replica.trust.clone(), member.id, member.peer.clone());
+            let trust = replica.trust.clone();
+            let server = member.id;
+            let address = member.peer.clone();
             self.requests.spawn(async move {
                 let response = send_request(&trust, &address, Some(identity), &PeerRequest::Clock).await;
                 let (PeerResponse::Data(json), _) = response.ok()? else { return None };

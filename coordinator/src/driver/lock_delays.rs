@@ -70,7 +70,8 @@ mod tests {
     const DAY_MS: i64 = 86_400_000;
 
     fn holder(tree: &mut Tree) -> SessionId {
-        let (mut apply, fence) = (|command| tree.apply(&Entry { time_ms: DAY_MS, command }), Fence(1));
+        let mut apply = |command| tree.apply(&Entry { time_ms: DAY_MS, command });
+        let fence = Fence(1);
         let created = apply(Command::CreateSession { timeout_ms: 4000, password: [1; 16], fence });
         let session = created.session().expect("a session");
         let writes = [
@@ -90,7 +91,8 @@ mod tests {
         for ((time_ms, command), restarts) in
             steps.into_iter().flat_map(|step| [(step.clone(), false), (step, true)])
         {
-            let (mut tree, mut delays) = (Tree::default(), LockDelays::default());
+            let mut tree = Tree::default();
+            let mut delays = LockDelays::default();
             let expire = Command::Expire { session: holder(&mut tree), epoch: 0 };
             delays.before_apply(&tree, &expire, Duration::default);
             tree.apply(&Entry { time_ms: DAY_MS, command: expire });

@@ -408,7 +408,8 @@ impl Driver {
     }
 
     fn expire_nodes(&mut self) {
-        let (replica, now) = (&self.replica, clocks());
+        let replica = &self.replica;
+        let now = clocks();
         if !self.membership.is_removed() {
             self.clock_survey.tick(replica, now);
         }

@@ -51,7 +51,8 @@ impl Replica {
         engine: Engine,
         Restored { tree, applied, configs }: Restored,
     ) -> Self {
-        let (view, started) = (LeaderView::default(), Instant::now());
+        let view = LeaderView::default();
+        let started = Instant::now();
         Self {
             options,
             trust,

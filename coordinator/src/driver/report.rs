@@ -20,7 +20,8 @@ impl Driver {
             Word::Stmk(mask) => self.trace_mask = mask,
             _ => {}
         }
-        let (replica, tree) = (&self.replica, &self.replica.tree);
+        let replica = &self.replica;
+        let tree = &self.replica.tree;
         let mut report = Report {
             mode: self.mode(),
             uptime: replica.uptime(),
@@ -88,7 +89,8 @@ impl Driver {
 
     /// Figures about the followers, if this server leads.
     fn following(&self) -> Option<Following> {
-        let (replica, now) = (&self.replica, clocks().at);
+        let replica = &self.replica;
+        let now = clocks().at;
         let since = replica.engine.leads_since().filter(|_| replica.view.leading)?;
         let others = |members: BTreeSet<ServerId>| {
             let roles = members.into_iter().filter(|id| *id != replica.identity.server);

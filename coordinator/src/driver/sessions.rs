@@ -92,7 +92,8 @@ impl Sessions {
             return None;
         }
         self.batch_sent = Some(Instant::now());
-        let ((batch, sessions), mut payload) = (self.batches.take(), BytesMut::new());
+        let (batch, sessions) = self.batches.take();
+        let mut payload = BytesMut::new();
         sessions.for_each(|session| payload.put_i64(session.raw()));
         Some(Event::Touches { batch, payload: payload.freeze() })
     }
@@ -155,7 +156,8 @@ impl Sessions {
     /// The client relies on a `sync` for three quarters of its timeout only (see `tree/setting`).
     pub fn on_elected(&mut self, replica: &Replica) {
         self.expiry = SessionExpiry::default();
-        let (now, former) = (replica.uptime(), self.former_leader);
+        let now = replica.uptime();
+        let former = self.former_leader;
         // This includes this server.
         let responding = replica.engine.members_within(clocks().at, u64::MAX);
         let fell_silent =

@@ -91,7 +91,8 @@ impl Driver {
     }
 
     pub(super) fn status(&self) -> EnsembleStatus {
-        let (replica, engine) = (&self.replica, self.replica.engine.status());
+        let replica = &self.replica;
+        let engine = self.replica.engine.status();
         let lease_left = replica.lease_left().unwrap_or_default();
         let brokers = brokers_by_name(&replica.tree);
         let member = |member: &Member| MemberStatus {

@@ -148,7 +148,9 @@ impl Storage {
     }
 
     pub fn persist(&self, write: Write) {
-        let (records, began, durable) = (write.records.len(), Instant::now(), self.durable.clone());
+        let records = write.records.len();
+        let began = Instant::now();
+        let durable = self.durable.clone();
         let metrics = self.metrics.clone();
         let on_durable = move |result: Result<Ticket, LedgerError>| {
             metrics.record(records, began.elapsed());
@@ -162,7 +164,8 @@ impl Storage {
     }
 
     pub fn release(&self, upto: Slot) {
-        let (ledger, stateless) = (Arc::clone(&self.ledger), self.is_stateless());
+        let ledger = Arc::clone(&self.ledger);
+        let stateless = self.is_stateless();
         spawn_blocking(move || {
             let released = if stateless { ledger.release_as_witness(upto) } else { ledger.release(upto) };
             if let Err(error) = released {

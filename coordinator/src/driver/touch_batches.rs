@@ -30,7 +30,8 @@ impl TouchBatches {
 
     /// The number and the sessions of the next batch.
     pub fn take(&mut self) -> (u64, impl Iterator<Item = SessionId>) {
-        (self.last, self.is_due) = (self.last + 1, false);
+        self.last += 1;
+        self.is_due = false;
         (self.last, self.unregistered.keys().copied())
     }
 
@@ -50,7 +51,8 @@ mod tests {
 
     #[test]
     fn late_registrations_neither_hold_back_a_live_session_nor_keep_a_silent_one() {
-        let (live, silent) = (SessionId::new(1), SessionId::new(2));
+        let live = SessionId::new(1);
+        let silent = SessionId::new(2);
         for delay in 0..5 {
             let mut batches = TouchBatches::default();
             batches.touch([silent]);

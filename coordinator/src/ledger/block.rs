@@ -146,7 +146,8 @@ impl Block {
             Err(error) => return Err(LedgerError::io("read", &self.path, &error)),
         }
         let mut fields = &bytes[8..];
-        let (number, len) = (fields.get_u64(), fields.get_u32() as usize);
+        let number = fields.get_u64();
+        let len = fields.get_u32() as usize;
         let Some(covered) = bytes.get(..HEAD_LEN + len).filter(|_| bytes.starts_with(MAGIC)) else {
             return Ok(None);
         };
@@ -187,7 +188,8 @@ mod tests {
         for seed in 0..40 {
             for crash_at in 1..40 {
                 let disk = SimDisk::new(seed, Faults { crash_at: Some(crash_at), ..Faults::default() });
-                let (mut counted, mut tried) = (0u8, 0u8);
+                let mut counted = 0u8;
+                let mut tried = 0u8;
                 if let Ok((mut block, None)) = open(&disk)
                     && disk.sync_dir(Path::new("/")).is_ok()
                 {

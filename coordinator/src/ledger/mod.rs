@@ -227,7 +227,8 @@ impl Ledger {
             uncertain_above,
         };
         let queue = Mutex::new(WriteQueue { marked: uncertain_above.is_some(), ..WriteQueue::default() });
-        let (promise, snapshots) = (Mutex::new(promise), Mutex::new(store));
+        let promise = Mutex::new(promise);
+        let snapshots = Mutex::new(store);
         let certain = Arc::default();
         Ok((
             Self { votes, promise, snapshots, reserve, snapshot_bytes, queue, certain, closed, inline },
@@ -496,7 +497,8 @@ impl PromiseBlock {
 
     fn write(&mut self, promised: Ballot, uncertain_above: Option<Slot>) -> Result<(), LedgerError> {
         self.block.write(&encode_promise(promised, uncertain_above))?;
-        (self.promised, self.uncertain_above) = (promised, uncertain_above);
+        self.promised = promised;
+        self.uncertain_above = uncertain_above;
         Ok(())
     }
 }

@@ -69,12 +69,15 @@ impl SnapshotStore {
     /// Returns the newest readable snapshot of a ledger, and whether a newer one is unreadable or missing.
     pub fn open(disk: Arc<dyn Disk>, ledger: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
         let mark = |prefix| SnapshotMark::read(&*disk, ledger, prefix);
-        let (covered, required, dir) = (mark("covered-")?, mark("required-")?, &ledger.join(DIR));
+        let covered = mark("covered-")?;
+        let required = mark("required-")?;
+        let dir = &ledger.join(DIR);
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let names = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
         let mut store =
             Self { disk, dir: dir.to_owned(), kept: Vec::new(), covered, required, incoming: None };
-        let (mut newest, mut expected) = (None, store.covered.slot());
+        let mut newest = None;
+        let mut expected = store.covered.slot();
         for entry in names.iter().rev().filter(|entry| entry.name.starts_with(PREFIX)) {
             let path = dir.join(&entry.name);
             let hex = entry.name.strip_prefix(PREFIX).unwrap_or_default();
@@ -113,7 +116,8 @@ impl SnapshotStore {
 
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
     pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
-        let (path, temporary) = (self.path(slot), self.temporary(slot));
+        let path = self.path(slot);
+        let temporary = self.temporary(slot);
         self.write_temporary(&temporary, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
         self.commit(slot, &temporary, &path)
     }
@@ -127,7 +131,8 @@ impl SnapshotStore {
     ) -> Result<(), LedgerError> {
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
         let file = self.disk.open(temporary, mode).map_err(|e| LedgerError::io("make", temporary, &e))?;
-        let (front, back) = (header(slot, head, state), checksums(state));
+        let front = header(slot, head, state);
+        let back = checksums(state);
         let parts = [IoSlice::new(&front), IoSlice::new(head), IoSlice::new(state), IoSlice::new(&back)];
         file.write_all_at(&parts, 0)
             .and_then(|()| file.sync_data())
@@ -288,7 +293,8 @@ impl SnapshotStore {
         if !bytes.starts_with(MAGIC) {
             return Err(corrupt("it is of another format"));
         }
-        let (named, head_len) = (Slot::new(fields.get_u64()), fields.get_u32() as usize);
+        let named = Slot::new(fields.get_u64());
+        let head_len = fields.get_u32() as usize;
         let state_len = usize::try_from(fields.get_u64()).map_err(|_| corrupt("its header is corrupt"))?;
         let back_len = 4 * (state_len.div_ceil(PIECE) + 1);
         let expected_len =

@@ -56,7 +56,8 @@ impl Model {
     fn check(&self, memory: &LedgerState, context: &str) {
         let promise =
             |writes: &[Write]| writes.iter().filter_map(|write| write.promise).max().unwrap_or_default();
-        let (least, most) = (promise(&self.issued[..self.durable]), promise(&self.issued));
+        let least = promise(&self.issued[..self.durable]);
+        let most = promise(&self.issued);
         assert!(
             memory.promised >= least && memory.promised <= most,
             "{context}: promise {}",
@@ -68,7 +69,8 @@ impl Model {
         };
         let covered = memory.snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
         assert!(covered >= self.snapshot, "{context}: the snapshot is gone");
-        let (must, may) = (above(&self.issued[..self.durable], covered), above(&self.issued, covered));
+        let must = above(&self.issued[..self.durable], covered);
+        let may = above(&self.issued, covered);
         assert!(memory.records.len() >= must.len(), "{context}: acknowledged records are gone");
         assert_eq!(memory.records, may[..memory.records.len()], "{context}: other records, or another order");
         assert_eq!(memory.uncertain_above, None, "{context}: nothing is corrupt");
@@ -82,7 +84,8 @@ fn random_write(rng: &mut SmallRng, at: &mut u64) -> Write {
         *at += 1;
         let entry = Bytes::from(vec![*at as u8; rng.random_range(0..3000)]);
         let value = Value::batch(Timestamp::new(*at as i64), vec![entry]);
-        let (ballot, slot) = (Ballot::of(*at, ServerId::new(1)), Slot::new(*at));
+        let ballot = Ballot::of(*at, ServerId::new(1));
+        let slot = Slot::new(*at);
         match rng.random_bool(0.5) {
             true => Record::Accepted { ballot, slot, value },
             false => Record::Learned { slot, value },
@@ -134,7 +137,8 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
         for crash_at in 1..=healthy.steps() {
             let context = format!("seed {seed}, step {crash_at}");
             let disk = SimDisk::new(seed, Faults { crash_at: Some(crash_at), ..Faults::default() });
-            let (mut model, mut at) = (Model::default(), 0);
+            let mut model = Model::default();
+            let mut at = 0;
             let mut rng = SmallRng::seed_from_u64(seed);
             if let Ok((ledger, memory)) = open(&disk) {
                 model.check(&memory, &context);
@@ -303,7 +307,8 @@ fn a_deleted_snapshot_costs_the_hint_and_the_last_one_the_start() {
     for is_upgraded in [false, true] {
         let disk = SimDisk::new(4, Faults::default());
         let remove = |name: &str| disk.remove_file(&Path::new(DIR).join(name)).expect("a file");
-        let (ledger, mut model) = (open(&disk).expect("a healthy disk").0, Model::default());
+        let ledger = open(&disk).expect("a healthy disk").0;
+        let mut model = Model::default();
         for slot in 1..=2 {
             assert!(model.persist(&ledger, accepted(slot)));
             ledger.write_snapshot(Slot::new(slot), b"head", b"state").expect("a healthy disk");
@@ -322,7 +327,8 @@ fn a_deleted_snapshot_costs_the_hint_and_the_last_one_the_start() {
 
 /// A ledger with a promise, and votes of 64 KB for so many slots.
 fn voted(disk: &SimDisk, slots: u64) -> Arc<Ledger> {
-    let (ledger, ballot) = (open(disk).expect("a healthy disk").0, Ballot::of(1, ServerId::new(1)));
+    let ledger = open(disk).expect("a healthy disk").0;
+    let ballot = Ballot::of(1, ServerId::new(1));
     let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![7; 64_000])]);
     for slot in 1..=slots {
         let records = vec![Record::Accepted { ballot, slot: Slot::new(slot), value: value.clone() }];
@@ -335,8 +341,10 @@ fn voted(disk: &SimDisk, slots: u64) -> Arc<Ledger> {
 
 #[test]
 fn small_votes_are_released_and_then_an_older_snapshot_is_rejected() {
-    let (disk, snapshots) = (SimDisk::new(4, Faults::default()), Path::new(DIR).join("snapshots"));
-    let (ledger, old) = (voted(&disk, 50), snapshots.join("snapshot-0000000000000001"));
+    let disk = SimDisk::new(4, Faults::default());
+    let snapshots = Path::new(DIR).join("snapshots");
+    let ledger = voted(&disk, 50);
+    let old = snapshots.join("snapshot-0000000000000001");
     let backup = Path::new(DIR).join("backup");
     ledger.write_snapshot(Slot::new(1), b"", b"").expect("a healthy disk");
     ledger.write_snapshot(Slot::new(0x28), b"", b"").expect("a healthy disk");
@@ -357,10 +365,12 @@ fn deleted_or_emptied_votes_make_the_server_uncertain() {
     for (slots, suffix, empties) in
         [(1, "", false), (1, "0.journal", false), (1, "0.journal", true), (3, "1.journal", false)]
     {
-        let (disk, dir) = (SimDisk::new(4, Faults::default()), Path::new(DIR).join("votes"));
+        let disk = SimDisk::new(4, Faults::default());
+        let dir = Path::new(DIR).join("votes");
         drop(voted(&disk, slots));
         for file in disk.list(&dir).expect("a list").iter().filter(|file| file.name.ends_with(suffix)) {
-            let (path, mode) = (dir.join(&file.name), OpenMode { truncate: true, ..OpenMode::default() });
+            let path = dir.join(&file.name);
+            let mode = OpenMode { truncate: true, ..OpenMode::default() };
             let empty = || disk.open(&path, mode)?.sync_data();
             if empties { empty() } else { disk.remove_file(&path) }.expect("a file");
         }
@@ -379,7 +389,8 @@ fn deleted_or_emptied_votes_make_the_server_uncertain() {
 
 #[test]
 fn votes_that_were_lost_and_replaced_are_not_missed_again() {
-    let (disk, dir) = (SimDisk::new(4, Faults::default()), Path::new(DIR));
+    let disk = SimDisk::new(4, Faults::default());
+    let dir = Path::new(DIR);
     let ledger = voted(&disk, 20);
     ledger.write_snapshot(Slot::new(20), b"", b"").expect("a healthy disk");
     ledger.release(Slot::new(20)).expect("a healthy disk");
@@ -399,11 +410,14 @@ fn votes_that_were_lost_and_replaced_are_not_missed_again() {
 
 #[test]
 fn a_snapshot_goes_to_a_peer_in_pieces() {
-    let (from, to) = (SimDisk::new(5, Faults::default()), SimDisk::new(6, Faults::default()));
-    let (sender, receiver) = (open(&from).expect("new").0, open(&to).expect("new").0);
+    let from = SimDisk::new(5, Faults::default());
+    let to = SimDisk::new(6, Faults::default());
+    let sender = open(&from).expect("new").0;
+    let receiver = open(&to).expect("new").0;
     let state: Vec<u8> = (0..3_000_000u32).map(|n| n as u8).collect();
     let mark = sender.write_snapshot(Slot::new(7), b"head", &state).expect("a healthy disk");
-    let (mut offset, mut rounds) = (0, 0);
+    let mut offset = 0;
+    let mut rounds = 0;
     let whole = loop {
         let (total, bytes) = sender.snapshot_chunk(mark.slot, offset).expect("it is there").expect("kept");
         assert_eq!(total, mark.bytes);

@@ -148,7 +148,8 @@ impl Votes {
             return;
         }
         let Piece { entries, highest, .. } = piece;
-        let (release_points, theirs) = (Arc::clone(&self.release_points), Arc::clone(done));
+        let release_points = Arc::clone(&self.release_points);
+        let theirs = Arc::clone(done);
         let on_append = move |result: Result<Lsn, JournalError>| {
             if let Ok(end) = &result {
                 add_release_point(&mut release_points.lock(), ReleasePoint { highest, end: *end });
@@ -255,7 +256,8 @@ impl Replay {
                     match self.entry(entry) {
                         Ok(slot) => highest = highest.max(slot),
                         Err(error) => {
-                            let (path, why) = (dir.to_owned(), error.to_string());
+                            let path = dir.to_owned();
+                            let why = error.to_string();
                             self.failure.get_or_insert(LedgerError::Corrupt { path, why });
                         }
                     }
@@ -317,7 +319,8 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
 }
 
 fn write_release(disk: &Arc<dyn Disk>, dir: &Path, lsn: Lsn) -> Result<(), LedgerError> {
-    let (path, aside) = (dir.join("released"), dir.join("released.tmp"));
+    let path = dir.join("released");
+    let aside = dir.join("released.tmp");
     let mut bytes = lsn.to_bytes().to_vec();
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
     let write = || {

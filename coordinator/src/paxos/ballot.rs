@@ -250,7 +250,8 @@ mod tests {
     #[test]
     fn a_recovered_ensemble_succeeds_its_ancestors_only() {
         for old in [EnsembleId::new(7 << 64 | 5), EnsembleId::new(u128::MAX)] {
-            let (new, sibling) = (old.successor(2), old.successor(4));
+            let new = old.successor(2);
+            let sibling = old.successor(4);
             assert!(new.succeeds(old) && new.successor(2).succeeds(old));
             assert!(!old.succeeds(new) && !old.succeeds(old) && !new.succeeds(EnsembleId::new(8 << 64)));
             assert!(new != sibling && !new.succeeds(sibling));
@@ -259,7 +260,8 @@ mod tests {
 
     #[test]
     fn ballots_order_by_round_and_then_by_owner() {
-        let (one, two) = (ServerId::new(1), ServerId::new(2));
+        let one = ServerId::new(1);
+        let two = ServerId::new(2);
         assert!(Ballot::of(1, two) > Ballot::of(1, one));
         assert!(Ballot::of(2, one) > Ballot::of(1, two));
         assert_eq!(Ballot::of(7, two).owner(), two);

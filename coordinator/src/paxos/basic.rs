@@ -190,7 +190,8 @@ mod tests {
             n: u16,
             rule: impl Fn(&mut Acceptor<char>, &Proposal<char>) -> bool,
         ) -> bool {
-            let (names, id) = (self.names(), ServerId::new(n));
+            let names = self.names();
+            let id = ServerId::new(n);
             let accepted = rule(self.acceptors.get_mut(&id).unwrap(), proposal);
             if accepted {
                 self.chosen.extend(self.learner.accepted(id, proposal, &names));
@@ -232,8 +233,8 @@ mod tests {
             ensemble.prepare(&mut slow, &[2, 3]);
             let mut quick = Proposer::new(ballot(2, 2), 'w');
             ensemble.prepare(&mut quick, &[1, 2]);
-            let (old, new) =
-                (slow.proposal(&ensemble.names()).unwrap(), quick.proposal(&ensemble.names()).unwrap());
+            let old = slow.proposal(&ensemble.names()).unwrap();
+            let new = quick.proposal(&ensemble.names()).unwrap();
             for n in [2, 3] {
                 ensemble.vote(&old, n, rule);
             }

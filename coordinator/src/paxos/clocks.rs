@@ -82,7 +82,8 @@ mod tests {
         let mut clocks = Clocks::default();
         for n in 0..seconds * 20 {
             let sent = 1_000_000 + n * 50_000;
-            let (there, back) = (delays[n as usize % delays.len()], delays[(n as usize + 1) % delays.len()]);
+            let there = delays[n as usize % delays.len()];
+            let back = delays[(n as usize + 1) % delays.len()];
             let (sent, now) = (Moment::from_micros(sent), Moment::from_micros(sent + there + back));
             let shown = Moment::from_micros(clock(sent.as_micros() + there));
             clocks.sample(ServerId::new(2), shown, sent, now, &Options::default());

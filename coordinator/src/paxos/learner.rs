@@ -174,7 +174,8 @@ impl Learner {
     /// Advances a witness, which holds no values, over the prefix that every full voter has.
     pub fn skip_to(&mut self, upto: Slot) {
         if upto > self.chosen_upto {
-            (self.floor, self.chosen_upto) = (upto, upto);
+            self.floor = upto;
+            self.chosen_upto = upto;
             self.log.clear();
             self.beyond = self.beyond.split_off(&upto.next());
         }

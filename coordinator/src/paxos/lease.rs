@@ -232,7 +232,8 @@ mod tests {
     #[test]
     fn a_grant_blocks_only_other_candidates() {
         let options = Options::default();
-        let (mine, other) = (Ballot::of(1, ServerId::new(1)), Ballot::of(2, ServerId::new(2)));
+        let mine = Ballot::of(1, ServerId::new(1));
+        let other = Ballot::of(2, ServerId::new(2));
         let mut grant = Grant::after_start(Ballot::NONE, Moment::from_millis(5), &options, Mutations::NONE);
         assert_eq!(grant.left(other, Moment::from_millis(5)), Duration::ZERO);
         grant.extend(mine, Moment::from_millis(10), &options);

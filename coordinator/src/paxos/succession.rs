@@ -119,7 +119,8 @@ mod tests {
 
     fn member(id: u16, role: Role, zone: &str) -> Member {
         let client = if role.holds_state() { format!("host{id}:2181") } else { String::new() };
-        let (peer, zone) = (format!("host{id}:2888"), zone.to_owned());
+        let peer = format!("host{id}:2888");
+        let zone = zone.to_owned();
         Member {
             id: ServerId::new(id),
             role,
@@ -163,7 +164,9 @@ mod tests {
         members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "b")]);
         let config = Config::founding(members);
         let health = |caught_up: &[u16], catching_up: &[u16]| {
-            let (caught_up, dead, catching_up) = (ids(caught_up), ids(&[2]), ids(catching_up));
+            let caught_up = ids(caught_up);
+            let dead = ids(&[2]);
+            let catching_up = ids(catching_up);
             automatic_change(&config, &Health { caught_up, dead, catching_up, grows_to: 3 })
         };
         assert_eq!(health(&[4], &[4, 5]), None);

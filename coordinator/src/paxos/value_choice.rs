@@ -249,7 +249,8 @@ mod tests {
         let mut first = promise(vec![(1, 3, 30)], Slot::MAX);
         first.parts = 2;
         let mut second = promise(vec![(2, 3, 31)], Slot::MAX);
-        (second.parts, second.part) = (2, 1);
+        second.parts = 2;
+        second.part = 1;
         assert!(!promises.add(server(1), first));
         assert!(!promises.has(server(1)));
         assert!(promises.add(server(1), second));

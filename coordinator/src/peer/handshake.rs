@@ -432,7 +432,9 @@ mod tests {
 
     #[test]
     fn every_frame_reads_back() {
-        let (ensemble, server, incarnation) = (EnsembleId::new(9), ServerId::new(2), Incarnation::new(3));
+        let ensemble = EnsembleId::new(9);
+        let server = ServerId::new(2);
+        let incarnation = Incarnation::new(3);
         for channel in [Channel::Agreement, Channel::Bulk, Channel::Request] {
             let hello = Hello { channel, ensemble, from: server, incarnation };
             assert_eq!(Hello::decode(hello.encode()), Ok(hello));

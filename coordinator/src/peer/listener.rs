@@ -202,7 +202,9 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of an ensemble yet"));
     };
     // Sent to servers of other ensembles too, so that they learn of their mistake.
-    let (ensemble, server, incarnation) = (identity.ensemble, identity.server, identity.incarnation);
+    let ensemble = identity.ensemble;
+    let server = identity.server;
+    let incarnation = identity.incarnation;
     let welcome = Welcome { ensemble, server, incarnation, bulk_port };
     socket.send(&welcome.encode()).await?;
     if hello.ensemble != identity.ensemble {

@@ -318,7 +318,8 @@ impl Dialler {
             match self.dial(credentials.as_deref()).await {
                 Ok(stream) => {
                     tracing::debug!(peer = %self.to, address = self.address(), "connected");
-                    (pause, logged) = (BACKOFF_MIN, false);
+                    pause = BACKOFF_MIN;
+                    logged = false;
                     let is_current = || {
                         outgoing(&self.trust).as_ref().map(Arc::as_ptr)
                             == credentials.as_ref().map(Arc::as_ptr)

@@ -163,7 +163,8 @@ impl Survivor {
     /// Contacts the other members.
     #[boxed]
     pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
-        let (mut peers, ensemble) = (Vec::new(), self.preview.ensemble);
+        let mut peers = Vec::new();
+        let ensemble = self.preview.ensemble;
         for member in self.others() {
             let state = match send_request(trust, &member.peer, None, &PeerRequest::Info).await {
                 Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble.succeeds(ensemble) => {
@@ -205,7 +206,8 @@ impl Survivor {
         self.tree.skip_lost_entries();
         counters::raise(&mut self.tree);
         self.tree.configure(0, |zxid| config_text(&config, zxid));
-        let (chosen_at, alpha) = (Slot::new(self.preview.slot).next(), Options::default().alpha);
+        let chosen_at = Slot::new(self.preview.slot).next();
+        let alpha = Options::default().alpha;
         let history =
             ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
         let ensemble = identity.ensemble.successor(rand::random());

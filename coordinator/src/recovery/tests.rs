@@ -35,7 +35,8 @@ fn open(disk: &SimDisk) -> Result<Survivor, RecoveryError> {
 /// Server 2 of three, with one session that has created `NODES`.
 fn survivor() -> SimDisk {
     let sim = SimDisk::new(1, Faults::default());
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(sim.clone()), Path::new(DIR));
+    let disk: Arc<dyn Disk> = Arc::new(sim.clone());
+    let dir = Path::new(DIR);
     let (ledger, _) = Ledger::open(Arc::clone(&disk), dir, 0, true).expect("a new ledger");
     disk.sync_dir(Path::new("/")).expect("a healthy disk");
     let member = |id| {
@@ -60,7 +61,8 @@ fn survivor() -> SimDisk {
         ..Identity::default()
     };
     IdentityFile::open(&disk, dir, 1).and_then(|mut file| file.store(identity)).expect("an identity");
-    let (fence, session) = (Fence(1), SessionId::new(0x4c << 56 | 1));
+    let fence = Fence(1);
+    let session = SessionId::new(0x4c << 56 | 1);
     let creates = NODES.iter().zip(1..).map(|((path, data), number)| {
         let kind = if *path == "/ephemeral" { CreateKind::Ephemeral } else { CreateKind::Persistent };
         let write = Write::Create {
@@ -73,7 +75,8 @@ fn survivor() -> SimDisk {
     });
     let commands =
         [Command::CreateSession { timeout_ms: 600, password: [0; 16], fence }].into_iter().chain(creates);
-    let (ledger, ballot) = (Arc::new(ledger), Ballot::of(1, ServerId::FIRST));
+    let ledger = Arc::new(ledger);
+    let ballot = Ballot::of(1, ServerId::FIRST);
     for (command, slot) in commands.zip(1..) {
         let value = Value::batch(Timestamp::new(1000), vec![command.encode()]);
         let write = LedgerWrite {

@@ -120,7 +120,8 @@ pub(crate) async fn accept(
             continue;
         };
         id = id.next();
-        let (driver, limits) = (driver.clone(), limits.clone());
+        let driver = driver.clone();
+        let limits = limits.clone();
         connections.spawn(async move {
             connection::serve(stream, peer, id, &driver, limits, &mut permit).await;
             drop((permit, address_permit));

@@ -49,7 +49,8 @@ impl Tree {
         self.zxid = Zxid::new(self.zxid.raw() + 1);
         let mut events = Vec::new();
         let mut ended = Vec::new();
-        let (zxid, size) = (self.zxid, (self.nodes.len(), self.data_bytes));
+        let zxid = self.zxid;
+        let size = (self.nodes.len(), self.data_bytes);
         let outcome = match &entry.command {
             Command::CreateSession { timeout_ms, password, fence } => {
                 Ok(self.begin_session(*timeout_ms, *password, *fence))
@@ -108,14 +109,18 @@ impl Tree {
     pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> Applied {
         self.time_ms = self.time_ms.max(time_ms);
         self.zxid = Zxid::new(self.zxid.raw() + 1);
-        let (zxid, time_ms, data) = (self.zxid, self.time_ms, text(self.zxid));
+        let zxid = self.zxid;
+        let time_ms = self.time_ms;
+        let data = text(self.zxid);
         let mut events = Vec::new();
         if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + data.len() - node.data_len();
             // As in ZooKeeper, the node's version is meaningless: clients use the one in the text, which is
             // the mzxid.
-            (node.data, node.version) = (Some(Arc::from(&data[..])), -1);
-            (node.mzxid, node.mtime_ms) = (zxid, time_ms);
+            node.data = Some(Arc::from(&data[..]));
+            node.version = -1;
+            node.mzxid = zxid;
+            node.mtime_ms = time_ms;
             events.push(event(EventType::NodeDataChanged, CONFIG, &node.acl));
         }
         Applied { zxid, outcome: Ok(Outcome::Done), events, ended: vec![], skipped: false, over_quota: None }
@@ -372,8 +377,10 @@ impl Tree {
         events: &mut Vec<NodeEvent>,
     ) -> Result<Stat, ErrorCode> {
         let node = self.permitted(caller, path, perms::WRITE)?;
-        let (held, found) = (node.data_len(), node.version);
-        let (zxid, time_ms) = (self.zxid, self.time_ms);
+        let held = node.data_len();
+        let found = node.version;
+        let zxid = self.zxid;
+        let time_ms = self.time_ms;
         let holds = data.map_or(0, Bytes::len);
         let change = Usage::new(0, holds).since(Usage::new(0, held));
         // The quota is checked before the version, as in ZooKeeper.
@@ -382,7 +389,8 @@ impl Tree {
         let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
         node.data = data.map(|data| Arc::from(&data[..]));
         node.version = next_version(node.version);
-        (node.mzxid, node.mtime_ms) = (zxid, time_ms);
+        node.mzxid = zxid;
+        node.mtime_ms = time_ms;
         events.push(event(EventType::NodeDataChanged, path, &node.acl));
         let stat = node.stat();
         self.data_bytes = self.data_bytes + holds - held;

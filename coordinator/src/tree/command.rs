@@ -231,7 +231,8 @@ impl Command {
             3 => Self::Close { session: reader.session()?, stamp: reader.stamp()? },
             4 => Self::Expire { session: reader.session()?, epoch: reader.try_get_u64()? },
             5 => {
-                let (session, stamp) = (reader.session()?, reader.stamp()?);
+                let session = reader.session()?;
+                let stamp = reader.stamp()?;
                 let ids = reader.list(|reader| Ok(Id { scheme: reader.text()?, id: reader.text()? }))?;
                 Self::Write { session, stamp, ids, write: reader.write(DEPTH_MAX)? }
             }
@@ -399,8 +400,11 @@ pub(super) trait TreeFields: BufExt {
     fn write(&mut self, depth: usize) -> Result<Write, TreeError> {
         Ok(match self.try_get_u8()? {
             1 => {
-                let (path, data, acl) = (self.text()?, self.data()?, self.acl()?);
-                let (flags, ttl_ms) = (self.try_get_u8()?, self.try_get_i64()?);
+                let path = self.text()?;
+                let data = self.data()?;
+                let acl = self.acl()?;
+                let flags = self.try_get_u8()?;
+                let ttl_ms = self.try_get_i64()?;
                 let ttl_ms = (flags >= 5).then_some(ttl_ms);
                 let kind = CreateKind::from_flags(flags.into(), ttl_ms).ok_or(TreeError::Malformed)?;
                 Write::Create { path, data, acl, kind }

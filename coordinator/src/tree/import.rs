@@ -94,7 +94,8 @@ impl Tree {
         }
         let mut tree = Self { zxid, ..Self::empty() };
         for ImportedSession { id, timeout_ms, password } in sessions {
-            let (fence, ephemerals) = (Fence(1), OrdSet::new());
+            let fence = Fence(1);
+            let ephemerals = OrdSet::new();
             let session =
                 Session { timeout_ms, password, fence, next_number: 1, linger_ms: 0, beside: 0, ephemerals };
             tree.sessions.insert(id, session);

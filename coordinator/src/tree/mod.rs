@@ -316,7 +316,8 @@ impl Tree {
         while names.len() < count {
             let mut steps = 0;
             let mut beyond = None;
-            let (text, itself) = (from.0.as_str(), from.1);
+            let text = from.0.as_str();
+            let itself = from.1;
             let start = if itself { Bound::Included(text) } else { Bound::Excluded(text) };
             for (key, _) in self.nodes.range::<_, str>((start, Bound::Unbounded)) {
                 let Some(rest) = key.strip_prefix(prefix.as_str()) else { return names };

@@ -96,8 +96,8 @@ impl Tree {
         let Some(limited) = self.limited(path) else { return Ok(()) };
         let limits = self.nodes.get(quota_path(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
         let limit = |key| number(limits.as_deref().unwrap_or_default(), key).filter(|limit| *limit > -1);
-        let (hard, soft) =
-            ((limit("countHardLimit"), limit("byteHardLimit")), (limit("count"), limit("bytes")));
+        let hard = (limit("countHardLimit"), limit("byteHardLimit"));
+        let soft = (limit("count"), limit("bytes"));
         if [hard, soft] == [(None, None); 2] {
             return Ok(());
         }

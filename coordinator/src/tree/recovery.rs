@@ -34,6 +34,7 @@ impl Tree {
         let Some(node) = Self::node_mut(&mut self.nodes, path) else { return };
         self.data_bytes = self.data_bytes + data.len() - node.data_len();
         node.data = Some(Arc::from(data));
-        (node.version, node.mzxid) = (node.version.saturating_add(writes), self.zxid);
+        node.version = node.version.saturating_add(writes);
+        node.mzxid = self.zxid;
     }
 }

@@ -92,7 +92,8 @@ impl Tree {
         if session.fence != before {
             return Err(ErrorCode::SESSION_MOVED);
         }
-        (session.fence, session.next_number) = (fence, 1);
+        session.fence = fence;
+        session.next_number = 1;
         Ok(Outcome::Session(id))
     }
 

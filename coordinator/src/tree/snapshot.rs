@@ -56,17 +56,21 @@ impl Tree {
             return Err(TreeError::Corrupt);
         }
         let mut reader = bytes;
-        let (magic, version) = (reader.try_get_u32()?, reader.try_get_u8()?);
+        let magic = reader.try_get_u32()?;
+        let version = reader.try_get_u8()?;
         if magic != MAGIC || !(WITHOUT_BESIDE..=VERSION).contains(&version) {
             return Err(TreeError::Malformed);
         }
-        let (zxid, time_ms, epoch) =
-            (Zxid::new(reader.try_get_i64()?), reader.try_get_i64()?, reader.try_get_u64()?);
+        let zxid = Zxid::new(reader.try_get_i64()?);
+        let time_ms = reader.try_get_i64()?;
+        let epoch = reader.try_get_u64()?;
         let sessions = reader.list(|reader| {
             let id = reader.session()?;
-            let (timeout_ms, password) = (reader.try_get_u32()?, reader.try_get_array()?);
-            let (fence, next_number, linger_ms) =
-                (reader.fence()?, reader.try_get_u64()?, reader.try_get_u32()?);
+            let timeout_ms = reader.try_get_u32()?;
+            let password = reader.try_get_array()?;
+            let fence = reader.fence()?;
+            let next_number = reader.try_get_u64()?;
+            let linger_ms = reader.try_get_u32()?;
             let beside = if version == WITHOUT_BESIDE { 0 } else { reader.try_get_u16()? };
             let ephemerals = OrdSet::new();
             Ok((id, Session { timeout_ms, password, fence, next_number, linger_ms, beside, ephemerals }))
@@ -171,12 +175,20 @@ fn put_node(out: &mut Vec<u8>, path: &str, node: &Node) {
 }
 
 fn take_node(reader: &mut &[u8]) -> Result<(String, Node), TreeError> {
-    let (path, data, acl) = (reader.text()?, reader.data()?, reader.acl()?);
+    let path = reader.text()?;
+    let data = reader.data()?;
+    let acl = reader.acl()?;
     let mut zxid = || reader.try_get_i64().map(Zxid::new);
-    let (czxid, mzxid, pzxid) = (zxid()?, zxid()?, zxid()?);
-    let (ctime_ms, mtime_ms) = (reader.try_get_i64()?, reader.try_get_i64()?);
-    let (version, aversion, creates) = (reader.try_get_i32()?, reader.try_get_i32()?, reader.try_get_i32()?);
-    let (kind, value) = (reader.try_get_u8()?, reader.try_get_i64()?);
+    let czxid = zxid()?;
+    let mzxid = zxid()?;
+    let pzxid = zxid()?;
+    let ctime_ms = reader.try_get_i64()?;
+    let mtime_ms = reader.try_get_i64()?;
+    let version = reader.try_get_i32()?;
+    let aversion = reader.try_get_i32()?;
+    let creates = reader.try_get_i32()?;
+    let kind = reader.try_get_u8()?;
+    let value = reader.try_get_i64()?;
     let owner = match kind {
         0 => Owner::None,
         1 => Owner::Ephemeral(SessionId::new(value)),

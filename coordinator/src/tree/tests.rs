@@ -23,7 +23,8 @@ impl Bench {
 
     fn begin(&mut self) -> SessionId {
         self.begun += 1;
-        let (password, fence) = ([self.begun; 16], Fence(self.begun.into()));
+        let password = [self.begun; 16];
+        let fence = Fence(self.begun.into());
         let applied = self.apply(Command::CreateSession { timeout_ms: 1000, password, fence });
         applied.session().expect("a session")
     }
@@ -154,7 +155,8 @@ fn ephemerals_go_with_their_session_in_one_zxid() {
     let applied = bench.apply(Command::Expire { session: bench.session, epoch: 0 });
     let events: Vec<_> =
         applied.events.iter().map(|event| (event.event.event, event.event.path.as_str())).collect();
-    let (deleted, children) = (EventType::NodeDeleted, EventType::NodeChildrenChanged);
+    let deleted = EventType::NodeDeleted;
+    let children = EventType::NodeChildrenChanged;
     assert_eq!(events, [(deleted, "/a/one"), (children, "/a"), (deleted, "/a/two"), (children, "/a")]);
     assert_eq!(applied.ended, [bench.session]);
     assert_eq!(bench.create("/late", Persistent), Err(ErrorCode::SESSION_EXPIRED));
@@ -216,7 +218,8 @@ fn an_unenforced_quota_is_reported() {
         ("/zookeeper/quota/a/zookeeper_limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"),
         ("/zookeeper/quota/a/zookeeper_stats", ""),
     ] {
-        let (path, acl) = (path.to_owned(), Acl::open());
+        let path = path.to_owned();
+        let acl = Acl::open();
         bench.write(Write::Create { path, data: data(text), acl, kind: Persistent }).expect("new");
     }
     let mut write = |bind: bool, path: &str| {
@@ -382,7 +385,8 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     for path in ["/a", "/b"] {
         bench.create(path, CreateKind::Ephemeral).expect("a node");
     }
-    let (dead, epoch) = (bench.session, bench.tree.epoch());
+    let dead = bench.session;
+    let epoch = bench.tree.epoch();
     let applied = bench.apply(Command::Expire { session: dead, epoch });
     assert_eq!((applied.events, applied.ended), (vec![], vec![dead]));
     let ends = bench.time_ms + 500;

@@ -218,7 +218,9 @@ impl Last {
         if xid >= 0 {
             self.xid = xid.into();
         }
-        (self.zxid, self.at_ms, self.took) = (zxid, at_ms, took);
+        self.zxid = zxid;
+        self.at_ms = at_ms;
+        self.took = took;
         self.least = if self.count == 0 { took } else { self.least.min(took) };
         self.most = self.most.max(took);
         self.sum += took;

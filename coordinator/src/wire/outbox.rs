@@ -94,7 +94,8 @@ impl Outbox {
         if exceeds_total || state.frames.len() > BYTES_MAX {
             self.all.fetch_sub(state.frames.len(), Ordering::Relaxed);
             state.frames = BytesMut::new();
-            (state.ended, state.unread) = (true, true);
+            state.ended = true;
+            state.unread = true;
             drop(state);
             self.wake_both();
         }
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_direct_write_never_overtakes_the_sending_task() {
-        let (socket, all) = (Arc::new(NarrowSocket::default()), Unsent::default());
+        let socket = Arc::new(NarrowSocket::default());
+        let all = Unsent::default();
         let outbox = Outbox::new(Arc::clone(&all)).with_socket(Arc::<NarrowSocket>::downgrade(&socket));
         let send = |bytes: &[u8]| {
             outbox.queue(|out| out.extend_from_slice(bytes));
@@ -300,7 +302,8 @@ mod tests {
     async fn backlogs_are_bounded_in_total_and_a_client_that_keeps_up_stays() {
         let all = Unsent::default();
         all.store(BYTES_ALL, Ordering::Relaxed);
-        let (modest, greedy) = (Outbox::new(Arc::clone(&all)), Outbox::new(Arc::clone(&all)));
+        let modest = Outbox::new(Arc::clone(&all));
+        let greedy = Outbox::new(Arc::clone(&all));
         for _ in 0..4 {
             modest.queue(|out| out.resize(BYTES_THROTTLE, 0));
             assert_eq!(modest.next().await.map(|frames| frames.len()), Some(BYTES_THROTTLE));

@@ -76,7 +76,8 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
 /// inside the future.
 fn name_arguments(sig: &mut Signature) -> (Vec<impl ToTokens + use<>>, Vec<impl ToTokens + use<>>) {
     let receiver = sig.receiver().map(|receiver| receiver.self_token);
-    let (mut arguments, mut bindings) = (Vec::new(), Vec::new());
+    let mut arguments = Vec::new();
+    let mut bindings = Vec::new();
     for (index, input) in sig.inputs.iter_mut().enumerate() {
         let FnArg::Typed(typed) = input else {
             // Otherwise the future would own only the fields that it uses, and the others be dropped at once.

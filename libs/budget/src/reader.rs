@@ -158,10 +158,13 @@ impl FrameReader {
         mut permit: Option<Permit>,
     ) -> io::Result<Option<Permit>> {
         let mut granted_at = Instant::now();
-        let (mut read_at, mut deadline) = (granted_at, granted_at + FRAME_TIMEOUT);
-        let (mut filled_at_grant, mut parked) = (0, None);
+        let mut read_at = granted_at;
+        let mut deadline = granted_at + FRAME_TIMEOUT;
+        let mut filled_at_grant = 0;
+        let mut parked = None;
         loop {
-            let (now, filled) = (Instant::now(), self.filled());
+            let now = Instant::now();
+            let filled = self.filled();
             let is_stalled = lane.is_some() && (now - read_at > STALL_TIMEOUT || now > deadline);
             if now - read_at > self.idle_timeout || (is_stalled && self.budget.has_waiters()) {
                 let why = format!("it stalled after {filled} of a request's {len} bytes");
@@ -182,7 +185,8 @@ impl FrameReader {
             if let Some(_parked) = parked.take() {
                 let queued_at = Instant::now();
                 permit = self.acquire(lane, len).await;
-                (granted_at, filled_at_grant) = (Instant::now(), filled);
+                granted_at = Instant::now();
+                filled_at_grant = filled;
                 deadline += granted_at - queued_at;
             }
             if self.read_body(stream, len)? {
@@ -289,7 +293,8 @@ mod tests {
 
     /// The frames until the connection ends, and the error that ends it.
     async fn read_all(budget: &'static Budget, stream: Stream) -> (Vec<Vec<u8>>, Option<io::ErrorKind>) {
-        let (mut reader, mut found) = (FrameReader::new(budget, Duration::MAX), Vec::new());
+        let mut reader = FrameReader::new(budget, Duration::MAX);
+        let mut found = Vec::new();
         while reader.fill(&stream).await.expect("read") {
             while let Some(len) = reader.head(FrameDecoder::default()).expect("a frame") {
                 match reader.frame(&stream, len, Some(Lane::Produce)).await {
@@ -308,14 +313,16 @@ mod tests {
     #[tokio::test]
     async fn frames_of_any_size_arrive_whole_however_they_are_split() {
         let sizes = [0, 1, FIRST_READ_BYTES - 14, 250_000, 7, 140_000, LARGE_BYTES, LARGE_BYTES + 1, 9];
-        let (frames, mut wire) = (sizes.map(incompressible), BytesMut::new());
+        let frames = sizes.map(incompressible);
+        let mut wire = BytesMut::new();
         frames.iter().for_each(|frame| put_frame(&mut wire, frame));
         // The connection ends inside a large frame.
         put_frame(&mut wire, &frames[3]);
         wire.truncate(wire.len() - 1);
         for (piece, limit) in [(997, 1 << 20), (FIRST_READ_BYTES, 1 << 20), (usize::MAX, 1 << 20), (5000, 0)]
         {
-            let ((mut client, stream), wire) = (connected().await, wire.clone());
+            let (mut client, stream) = connected().await;
+            let wire = wire.clone();
             tokio::spawn(async move {
                 for piece in wire.chunks(piece) {
                     client.write_all(piece).await.expect("sent");
@@ -351,12 +358,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_frame_yields_the_budget_and_resumes_unless_its_own_bytes_fill_it() {
-        let (frame, mut wire) = (incompressible(100_000), BytesMut::new());
+        let frame = incompressible(100_000);
+        let mut wire = BytesMut::new();
         put_frame(&mut wire, &frame);
         for (sent, expected) in
             [(9_000, (vec![frame.to_vec()], None)), (30_000, (vec![], Some(io::ErrorKind::TimedOut)))]
         {
-            let ((mut client, stream), budget) = (connected().await, budget(40_000));
+            let (mut client, stream) = connected().await;
+            let budget = budget(40_000);
             client.write_all(&wire[..sent]).await.expect("sent");
             let mut reading = std::pin::pin!(read_all(budget, stream));
             while !budget.is_full() {

@@ -123,9 +123,11 @@ impl Agreement {
 
     /// Begins a survey among `servers`, this one included. The requests of the one before must have ended.
     pub fn begin(&mut self, servers: usize, now: Reading) {
-        (self.began, self.servers) = (Some(now.monotonic), servers);
+        self.began = Some(now.monotonic);
+        self.servers = servers;
         self.offsets.clear();
-        let (own, step) = (now.offset(), self.step.take());
+        let own = now.offset();
+        let step = self.step.take();
         self.reference = match self.reference {
             Reference::Majority(offset) if servers > 1 => Reference::Majority(offset),
             _ if servers > 1 => Reference::Unknown,
@@ -152,7 +154,8 @@ impl Agreement {
             return;
         };
         self.offsets.push(wall.saturating_sub(began.midpoint(now.monotonic)));
-        let (own, quorum) = (now.offset(), self.servers / 2 + 1);
+        let own = now.offset();
+        let quorum = self.servers / 2 + 1;
         let mut offsets = [self.offsets.as_slice(), &[own]].concat();
         offsets.sort_unstable();
         let majorities = offsets.windows(quorum).filter(|window| agree(window[0], window[quorum - 1]));

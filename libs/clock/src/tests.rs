@@ -43,7 +43,8 @@ fn only_a_majority_changes_the_time() {
 #[test]
 fn a_server_that_starts_behind_its_only_peer_stamps_the_later_time() {
     for (error, stamped) in [(-HOUR, BOOT), (HOUR, BOOT + HOUR)] {
-        let (mut agreement, now) = (Agreement::default(), at(0, error));
+        let mut agreement = Agreement::default();
+        let now = at(0, error);
         survey(&mut agreement, 2, now, &[0]);
         agreement.follow(BOOT, now);
         let reference = agreement.reference();

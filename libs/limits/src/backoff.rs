@@ -31,7 +31,8 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_limit_and_never_overflow() {
-        let (backoff, mut previous) = (Backoff::from_millis(100, 500), Duration::ZERO);
+        let backoff = Backoff::from_millis(100, 500);
+        let mut previous = Duration::ZERO;
         for (failures, millis) in (1..).zip([100, 200, 400, 500, 500]) {
             previous = backoff.after(previous);
             assert_eq!([previous, backoff.delay(failures)], [Duration::from_millis(millis); 2]);

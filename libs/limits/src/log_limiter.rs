@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn each_key_gets_one_line_a_minute_with_its_suppressed_count() {
-        let (mut limiter, start) = (LogLimiter::new(LINES_MAX, KEYS_MAX, MINUTE), Instant::now());
+        let mut limiter = LogLimiter::new(LINES_MAX, KEYS_MAX, MINUTE);
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut admit = |seconds, key| Some(limiter.admit(key, after(seconds))?.same_key);
         assert_eq!(admit(0, ("tls", 1)), Some(0));
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn many_keys_cost_bounded_lines_and_memory() {
-        let (mut limiter, start) = (LogLimiter::new(LINES_MAX, KEYS_MAX, MINUTE), Instant::now());
+        let mut limiter = LogLimiter::new(LINES_MAX, KEYS_MAX, MINUTE);
+        let start = Instant::now();
         let keys = 5000_u32;
         assert_eq!((0..keys).filter(|key| limiter.admit(*key, start).is_some()).count(), LINES_MAX);
         assert_eq!(limiter.sweep(start), [(None, u64::from(keys) - LINES_MAX as u64)]);

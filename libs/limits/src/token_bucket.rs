@@ -72,7 +72,8 @@ impl TokenBucket {
     /// Whether it holds a token, given that the rate has been `rate` since its last use.
     pub fn has_token(&mut self, rate: f64, now: Instant) -> bool {
         self.rate = rate;
-        (self.tokens, self.updated) = (self.tokens_at(now), self.updated.max(now));
+        self.tokens = self.tokens_at(now);
+        self.updated = self.updated.max(now);
         self.tokens >= 1.0
     }
 
@@ -150,7 +151,9 @@ mod tests {
     #[test]
     fn single_tokens_are_taken_at_the_rate() {
         let start = Instant::now();
-        let (mut bucket, mut now, mut taken) = (TokenBucket::paced(RATE, start), start, 0);
+        let mut bucket = TokenBucket::paced(RATE, start);
+        let mut now = start;
+        let mut taken = 0;
         while now < start + Duration::from_secs(10) {
             match bucket.try_take(now) {
                 Ok(()) => taken += 1,

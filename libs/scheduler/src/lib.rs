@@ -72,7 +72,8 @@ pub fn sleep_after(took: Duration, bytes: usize, limit: Option<f64>) {
 
 /// Runs a step on a background thread, and sleeps after it.
 pub fn paced<T>(bytes: usize, step: impl FnOnce() -> T) -> T {
-    let (began, done) = (Instant::now(), step());
+    let began = Instant::now();
+    let done = step();
     sleep_after(began.elapsed(), bytes, None);
     done
 }

@@ -39,7 +39,8 @@ impl Policy {
     }
 
     pub fn observe(&mut self, now: Instant, totals: Totals) {
-        let (elapsed, before) = (now - self.observed.0, self.observed.1);
+        let elapsed = now - self.observed.0;
+        let before = self.observed.1;
         if elapsed >= WINDOW {
             self.utilisation = (totals.journal_time - before.journal_time).div_duration_f64(elapsed);
             self.append_rate = (totals.appended_bytes - before.appended_bytes) as f64 / elapsed.as_secs_f64();
@@ -88,7 +89,8 @@ mod tests {
     /// After a second with this load.
     fn loaded(appended_bytes: usize, journal_ms: u32) -> (Policy, Instant) {
         let began = Instant::now();
-        let (mut policy, now) = (Policy::new(began, Totals::default()), began + MS * 1000);
+        let mut policy = Policy::new(began, Totals::default());
+        let now = began + MS * 1000;
         policy.observe(now, Totals { appended_bytes: appended_bytes as u64, journal_time: MS * journal_ms });
         (policy, now)
     }

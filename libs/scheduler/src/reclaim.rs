@@ -66,7 +66,8 @@ fn has_space(dir: &Path) -> bool {
 
 /// Truncates a file that nobody can read any more, while its space `can_wait`.
 fn shrink(file: &File, dir: &Path, can_wait: impl Fn() -> bool) -> io::Result<()> {
-    let (found, step) = (file.metadata()?, step_bytes());
+    let found = file.metadata()?;
+    let step = step_bytes();
     if found.nlink() > 0 {
         return Ok(());
     }
@@ -86,7 +87,8 @@ mod tests {
     #[test]
     fn a_file_shrinks_in_steps_once_it_has_no_name_and_no_reader() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, len) = (dir.path().join("segment"), 3 * step_bytes() + 1);
+        let path = dir.path().join("segment");
+        let len = 3 * step_bytes() + 1;
         let file = File::create(&path).unwrap();
         file.set_len(len).unwrap();
         let len_after = |steps| {

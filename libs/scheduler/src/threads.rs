@@ -19,8 +19,8 @@ static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
         .enable_all()
         .build()
         .expect("a runtime for coordination");
-    let (handle, thread) =
-        (runtime.handle().clone(), std::thread::Builder::new().name("coordination".to_owned()));
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("coordination".to_owned());
     thread.spawn(move || runtime.block_on(std::future::pending::<()>())).expect("a thread for coordination");
     handle
 });
@@ -85,7 +85,8 @@ mod tests {
     fn only_background_threads_have_a_lower_priority() {
         start_background_threads().unwrap();
         let niceness = || getpriority_process(None).unwrap();
-        let (own, lower) = (niceness(), (niceness() + 5).min(19));
+        let own = niceness();
+        let lower = (niceness() + 5).min(19);
         let nested =
             in_background(async move { (niceness(), spawn_blocking(niceness).await.unwrap()) }.boxed());
         assert_eq!(block_on(nested), (lower, lower));

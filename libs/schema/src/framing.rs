@@ -120,7 +120,8 @@ impl<'a> Frame<'a> {
     }
 
     pub fn payload(&self, format: Format) -> Result<Payload<'a>, DecodeError> {
-        let (mut rest, mut indexes) = (self.after_id, Vec::new());
+        let mut rest = self.after_id;
+        let mut indexes = Vec::new();
         if format == Format::Protobuf {
             let mut next = || read_zigzag(&mut rest).ok().and_then(|number| u32::try_from(number).ok());
             let count = next().filter(|&count| count as usize <= SCHEMA_DEPTH);

@@ -98,7 +98,8 @@ impl<'a> Reader<'a> {
 
     fn string(&mut self) -> Result<Cow<'a, str>, JsonError> {
         let body = self.rest.strip_prefix('"').ok_or_else(|| self.expected("a string"))?;
-        let (mut end, mut is_plain) = (0, true);
+        let mut end = 0;
+        let mut is_plain = true;
         while let Some(&byte) = body.as_bytes().get(end).filter(|&&byte| byte != b'"') {
             is_plain &= byte >= b' ' && byte != b'\\';
             end += 1 + usize::from(byte == b'\\');

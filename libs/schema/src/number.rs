@@ -47,7 +47,8 @@ impl Decimal {
             let mut carry = u32::from(digit - b'0');
             for byte in bytes.iter_mut().rev() {
                 carry += u32::from(*byte) * 10;
-                (*byte, carry) = (carry as u8, carry >> 8);
+                *byte = carry as u8;
+                carry >>= 8;
             }
         }
         if self.is_negative {
@@ -99,7 +100,8 @@ pub fn decimal_text(unscaled: &[u8], scale: usize) -> String {
         let mut remainder = 0;
         for byte in &mut magnitude[start..] {
             let part = remainder << 8 | u64::from(*byte);
-            (*byte, remainder) = ((part / CHUNK) as u8, part % CHUNK);
+            *byte = (part / CHUNK) as u8;
+            remainder = part % CHUNK;
         }
         digits.insert_str(0, &format!("{remainder:016}"));
     }

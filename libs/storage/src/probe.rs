@@ -190,7 +190,8 @@ mod tests {
     #[test]
     fn a_measurement_leaves_no_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut cost, path) = (AppendCost::default(), dir.path().join("probe"));
+        let mut cost = AppendCost::default();
+        let path = dir.path().join("probe");
         cost.measure_latency(&FsDisk, &path, 3).expect("measured");
         assert_eq!(cost.break_even_bytes(), None);
         cost.measure_bandwidth(&FsDisk, &path).expect("measured");

@@ -37,7 +37,8 @@ struct Queue {
 
 impl Queue {
     fn range(&self) -> Option<Range<u64>> {
-        let (first, last) = (self.parts.first()?, self.parts.last()?);
+        let first = self.parts.first()?;
+        let last = self.parts.last()?;
         Some(first.0..last.0 + last.1.len() as u64)
     }
 
@@ -276,7 +277,8 @@ mod tests {
     #[test]
     fn a_reader_beside_direct_writes_sees_no_stale_page() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, all) = (open(&dir), pattern(0..6 << 20));
+        let file = open(&dir);
+        let all = pattern(0..6 << 20);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let (large, small) = all.split_at(2_500_000);

@@ -92,7 +92,8 @@ impl Issuer {
     }
 
     async fn refresh(&self) -> bool {
-        let (source, issuer) = (self.source.clone(), self.validator.issuer.clone());
+        let source = self.source.clone();
+        let issuer = self.validator.issuer.clone();
         let fetched = tokio::task::spawn_blocking(move || source.fetch(&issuer)).await;
         match fetched.unwrap_or_else(|error| Err(error.into())) {
             Ok(keys) => {

@@ -140,7 +140,8 @@ impl Scanner<'_> {
     }
 
     fn quoted(&mut self, quote: char) -> Option<String> {
-        let (mut rest, mut text) = (self.0[1..].chars(), String::new());
+        let mut rest = self.0[1..].chars();
+        let mut text = String::new();
         loop {
             text.push(match rest.next()? {
                 '\\' => match rest.next()? {

@@ -215,7 +215,8 @@ impl Validator {
             claims[name].as_f64().map(|seconds| seconds as i64).ok_or(TokenError::MissingTime(name))
         };
         let not_before = if claims["nbf"].is_null() { 0 } else { time("nbf")? };
-        let (expires, starts) = (time("exp")?, time("iat")?.max(not_before));
+        let expires = time("exp")?;
+        let starts = time("iat")?.max(not_before);
         if now.saturating_sub(expires) >= self.clock_skew {
             return Err(TokenError::Expired(now.saturating_sub(expires)));
         }
@@ -336,8 +337,8 @@ mod tests {
     fn es512_is_verified_however_the_coordinates_are_padded() {
         let key = EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap();
         let (x, y) = key.public_key().as_ref()[1..].split_at(66);
-        let (x, y) =
-            (BASE64.encode([&[0], x].concat()) + "==", BASE64.encode(y.strip_prefix(&[0]).unwrap_or(y)));
+        let x = BASE64.encode([&[0], x].concat()) + "==";
+        let y = BASE64.encode(y.strip_prefix(&[0]).unwrap_or(y));
         let jwk = json!({"kty": "EC", "crv": "P-521", "alg": "ES512", "x": x, "y": y});
         let [ann, bob] = ["ann", "bob"].map(|user| unsigned(json!({"alg": "ES512"}), "sub", json!(user)));
         let signature = BASE64.encode(key.sign(&SystemRandom::new(), ann.as_bytes()).unwrap());

@@ -18,7 +18,8 @@ pub fn from_environment() -> Vec<(String, String)> {
 
 fn of_stores(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
     let option = |(name, value): (OsString, OsString)| {
-        let (name, value) = (name.into_string().ok()?.to_ascii_uppercase(), value.into_string().ok()?);
+        let name = name.into_string().ok()?.to_ascii_uppercase();
+        let value = value.into_string().ok()?;
         let is_ours = name == AZURE_IDENTITY || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         (is_ours && !value.is_empty()).then(|| (name.to_ascii_lowercase(), value))
     };

@@ -156,7 +156,8 @@ pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<By
     if codec == Compression::None {
         return Ok(packed.clone());
     }
-    let (mut decoder, mut plain) = (Decoder::new(codec, packed, limit)?, Vec::new());
+    let mut decoder = Decoder::new(codec, packed, limit)?;
+    let mut plain = Vec::new();
     while decoder.append(&mut plain, usize::MAX)? {}
     Ok(plain.into())
 }

@@ -287,7 +287,8 @@ impl BatchHeader {
     /// Whether the max timestamp is valid. Some clients set only the first record's and leave this one at -1
     /// or 0; then it must be computed from the records.
     pub const fn has_max_timestamp(&self) -> bool {
-        let (base, max) = (self.base_timestamp.raw(), self.max_timestamp.raw());
+        let base = self.base_timestamp.raw();
+        let max = self.max_timestamp.raw();
         match self.attributes.timestamp_type() {
             TimestampType::LogAppendTime => true,
             TimestampType::CreateTime => max > 0 && (max >= base || self.attributes.has_delete_horizon()),
@@ -297,7 +298,8 @@ impl BatchHeader {
     /// Makes a produced batch one for `loggos.append.offsets=given`: it is appended at `offset` or not at
     /// all. The CRC stays valid.
     pub const fn give_offset(&mut self, offset: Offset) {
-        (self.base_offset, self.leader_epoch) = (offset, OFFSET_GIVEN);
+        self.base_offset = offset;
+        self.leader_epoch = OFFSET_GIVEN;
     }
 
     /// Whether [`give_offset`](Self::give_offset) has set the base offset.

@@ -53,7 +53,9 @@ impl Message {
     fn take(bytes: &mut Bytes) -> Result<Self, BatchError> {
         let available = bytes.len();
         let mut prefix = bytes.get(..=MAGIC_AT).ok_or(BatchError::Cut { needed: MAGIC_AT + 1, available })?;
-        let (offset, length, expected) = (prefix.get_i64(), prefix.get_i32(), prefix.get_u32());
+        let offset = prefix.get_i64();
+        let length = prefix.get_i32();
+        let expected = prefix.get_u32();
         let needed = usize::try_from(length).map_or(0, |length| LENGTH_PREFIX + length);
         if needed <= MAGIC_AT {
             return Err(BatchError::Length { length });
@@ -93,7 +95,8 @@ impl Message {
             let delta = offset.checked_sub(base).and_then(|delta| i32::try_from(delta).ok());
             let delta = delta.filter(|delta| (next..i32::MAX).contains(delta)).ok_or(MALFORMED)?;
             builder.skip(delta - next);
-            let (key, value) = (key.as_deref(), value.as_deref());
+            let key = key.as_deref();
+            let value = value.as_deref();
             builder.push(&RecordView { timestamp: *timestamp, key, value, headers: &[] });
             next = delta + 1;
         }
@@ -146,7 +149,8 @@ mod tests {
     use crate::batch::records;
 
     fn sealed(offset: i64, body: &[u8]) -> Vec<u8> {
-        let (length, crc) = (body.len() as i32 + 4, crc_fast::crc32_iso_hdlc(body));
+        let length = body.len() as i32 + 4;
+        let crc = crc_fast::crc32_iso_hdlc(body);
         [&offset.to_be_bytes()[..], &length.to_be_bytes(), &crc.to_be_bytes(), body].concat()
     }
 

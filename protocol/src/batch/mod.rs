@@ -82,7 +82,8 @@ impl Batch {
     /// # Errors
     /// `Crc` when they differ.
     pub fn check_crc(&self) -> Result<(), BatchError> {
-        let (expected, found) = (self.header.crc, self.header.checksum(&self.payload));
+        let expected = self.header.crc;
+        let found = self.header.checksum(&self.payload);
         if expected == found { Ok(()) } else { Err(BatchError::Crc { expected, found }) }
     }
 

@@ -113,7 +113,9 @@ impl Records {
 
     fn fail(&mut self) -> BatchError {
         let index = self.index;
-        (self.index, self.count, self.position) = (0, 0, self.data.len());
+        self.index = 0;
+        self.count = 0;
+        self.position = self.data.len();
         BatchError::Record { index }
     }
 

@@ -57,11 +57,13 @@ impl<'a> RawRecord<'a> {
 
     /// The value of its last header with this name; `None` also if that is null or the headers are malformed.
     pub fn last_header(&self, name: &str) -> Option<&'a [u8]> {
-        let (mut fields, mut found) = (self.content, None);
+        let mut fields = self.content;
+        let mut found = None;
         take_bytes(&mut fields)?;
         take_bytes(&mut fields)?;
         for _ in 0..varint::take_i32(&mut fields)? {
-            let (key, value) = (take_bytes(&mut fields)?, take_bytes(&mut fields)?);
+            let key = take_bytes(&mut fields)?;
+            let value = take_bytes(&mut fields)?;
             if key == Some(name.as_bytes()) {
                 found = value;
             }
@@ -110,7 +112,9 @@ impl Decompressed {
     /// The records. An error is the last item: a record is malformed, the count is wrong, or offsets don't
     /// rise within the batch's range.
     pub fn records(&self) -> impl Iterator<Item = Result<RawRecord<'_>, BatchError>> {
-        let (mut rest, mut index, mut previous) = (Some(&self.data[..]), 0, None);
+        let mut rest = Some(&self.data[..]);
+        let mut index = 0;
+        let mut previous = None;
         std::iter::from_fn(move || {
             let mut bytes = rest.take()?;
             if index >= self.header.record_count {
@@ -120,7 +124,9 @@ impl Decompressed {
             let Some(record) = record.filter(|record| record.follows(&self.header, previous)) else {
                 return Some(Err(BatchError::Record { index }));
             };
-            (rest, index, previous) = (Some(bytes), index + 1, Some(record.offset));
+            rest = Some(bytes);
+            index += 1;
+            previous = Some(record.offset);
             Some(Ok(record))
         })
     }
@@ -208,7 +214,8 @@ impl Batch {
     /// A batch without records or timestamps that keeps the offsets and the producer of `header`.
     pub fn without_records(mut header: BatchHeader) -> Self {
         header.attributes = header.attributes.with_compression(Compression::None).with_delete_horizon(false);
-        (header.base_timestamp, header.max_timestamp) = (Timestamp::NONE, Timestamp::NONE);
+        header.base_timestamp = Timestamp::NONE;
+        header.max_timestamp = Timestamp::NONE;
         header.record_count = 0;
         let mut batch = Self { header, payload: Bytes::new() };
         batch.seal();

@@ -24,7 +24,8 @@ impl BatchView<'_> {
     /// # Errors
     /// `Crc` when they differ.
     pub fn check_crc(&self) -> Result<(), BatchError> {
-        let (expected, found) = (self.header.crc, crc_fast::crc32_iscsi(&self.bytes[CRC_START..]));
+        let expected = self.header.crc;
+        let found = crc_fast::crc32_iscsi(&self.bytes[CRC_START..]);
         if expected == found { Ok(()) } else { Err(BatchError::Crc { expected, found }) }
     }
 }

@@ -35,7 +35,9 @@ impl<'a> RecordStream<'a> {
             Compression::None => (None, Cow::Borrowed(&batch.payload[..])),
             codec => (Some(Decoder::new(codec, &batch.payload, limit)?), Cow::default()),
         };
-        let (header, skips_values, checks_offsets) = (&batch.header, false, true);
+        let header = &batch.header;
+        let skips_values = false;
+        let checks_offsets = true;
         Ok(Self {
             header,
             decoder,
@@ -83,7 +85,9 @@ impl<'a> RecordStream<'a> {
         let record = RawRecord::parse(header, &self.buffer[range], length - wanted);
         let record = record.filter(|record| !self.checks_offsets || record.follows(header, self.previous));
         let record = record.ok_or_else(malformed)?;
-        (self.position, self.index, self.previous) = (self.position + length, index + 1, Some(record.offset));
+        self.position += length;
+        self.index = index + 1;
+        self.previous = Some(record.offset);
         Ok(Some(record))
     }
 
@@ -113,7 +117,8 @@ impl Batch {
         let mut stream = RecordStream::keys(self, DEFAULT_RECORDS_LIMIT)?;
         stream.checks_offsets = false;
         let is_restamped = self.header.timestamp_type() == TimestampType::LogAppendTime;
-        let (append_time, mut stream) = (is_restamped.then_some(self.header.max_timestamp), Some(stream));
+        let append_time = is_restamped.then_some(self.header.max_timestamp);
+        let mut stream = Some(stream);
         Ok(std::iter::from_fn(move || {
             let record = stream.as_mut()?.next_record().transpose()?;
             let item = record.map(|record| (record.offset, append_time.unwrap_or(record.created())));
@@ -127,7 +132,8 @@ impl Batch {
     /// # Errors
     /// As [`RecordStream`].
     pub fn retain(&self, offsets: &[Offset], delete_horizon: Option<Timestamp>) -> Result<Self, BatchError> {
-        let (mut stream, mut offsets) = (RecordStream::new(self, DEFAULT_RECORDS_LIMIT)?, offsets);
+        let mut stream = RecordStream::new(self, DEFAULT_RECORDS_LIMIT)?;
+        let mut offsets = offsets;
         let mut rewriter = Rewriter::new(self.header, self.header.compression()?, delete_horizon);
         while let Some((next, later)) = offsets.split_first()
             && let Some(record) = stream.next_record()?
@@ -152,7 +158,9 @@ mod tests {
     fn batch(compression: Compression, sizes: &[(usize, usize)]) -> Batch {
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
         for (&(key, value), fill) in sizes.iter().zip(1..) {
-            let (key, value, timestamp) = (vec![fill; key], vec![fill; value], Timestamp::new(fill.into()));
+            let key = vec![fill; key];
+            let value = vec![fill; value];
+            let timestamp = Timestamp::new(fill.into());
             builder.push(&RecordView { key: Some(&key), value: Some(&value), timestamp, headers: &[] });
         }
         builder.build()

@@ -128,7 +128,8 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     }
     check_producer(batch)?;
     batch.complete_times()?;
-    let (first, greatest) = (batch.header.base_timestamp, batch.header.max_timestamp);
+    let first = batch.header.base_timestamp;
+    let greatest = batch.header.max_timestamp;
     // Records without any time are neither too old nor too new.
     if greatest > limits.max_timestamp || (greatest != Timestamp::NONE && first < limits.min_timestamp) {
         return Err(InvalidBatch::Timestamp.into());

@@ -59,7 +59,8 @@ fn read(request: &Request) -> Result<Commit, Malformed> {
         cursor.array::<8>()?;
     }
     for _ in 0..cursor.count()? {
-        let (name, mut partitions) = (TopicName::new(cursor.required_string()?), Vec::new());
+        let name = TopicName::new(cursor.required_string()?);
+        let mut partitions = Vec::new();
         for _ in 0..cursor.count()? {
             let partition = PartitionId::new(i32::from_be_bytes(cursor.array()?));
             let offset = Offset::new(i64::from_be_bytes(cursor.array()?));

@@ -100,7 +100,8 @@ impl<'a> Cursor<'a> {
     pub fn tagged_field(&mut self, wanted: usize) -> Result<Option<&'a [u8]>, Malformed> {
         let mut found = None;
         for _ in 0..if self.is_flexible { self.varint()? } else { 0 } {
-            let (tag, len) = (self.varint()?, self.varint()?);
+            let tag = self.varint()?;
+            let len = self.varint()?;
             found = (tag == wanted).then_some(self.take(len)?).or(found);
         }
         Ok(found)

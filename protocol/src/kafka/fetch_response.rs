@@ -409,7 +409,8 @@ mod tests {
         }
         response.responses = vec![entry];
         let endpoint = |id: i32, rack| {
-            let (host, port) = (StrBytes::from_static_str("broker.example"), 9092);
+            let host = StrBytes::from_static_str("broker.example");
+            let port = 9092;
             NodeEndpoint::default().with_node_id(id.into()).with_host(host).with_port(port).with_rack(rack)
         };
         let endpoints = vec![endpoint(4, None), endpoint(5, Some(StrBytes::from_string("r".repeat(200))))];
@@ -418,8 +419,10 @@ mod tests {
         }
         let mut ours = FetchAnswer { error: ErrorCode::NONE, session_id: 0, topics: Vec::new(), endpoints };
         if version >= 7 {
-            (response.error_code, response.session_id) = (71, 9);
-            (ours.error, ours.session_id) = (ErrorCode::new(71), 9);
+            response.error_code = 71;
+            response.session_id = 9;
+            ours.error = ErrorCode::new(71);
+            ours.session_id = 9;
         }
         ours.topics = vec![FetchedTopic { name: TopicName::new("orders"), id: topic, partitions }];
         (ours, response)

@@ -118,7 +118,8 @@ pub fn encode_produce(
     throttle_time_ms: i32,
     endpoints: &[NodeEndpoint],
 ) -> Bytes {
-    let (mut out, topics) = (Parts::new(header), results.chunk_by(|a, b| a.0.topic.is_clone_of(&b.0.topic)));
+    let mut out = Parts::new(header);
+    let topics = results.chunk_by(|a, b| a.0.topic.is_clone_of(&b.0.topic));
     out.count(topics.clone().count());
     for partitions in topics {
         match &partitions[0].0.topic {
@@ -139,7 +140,8 @@ pub fn encode_produce(
 }
 
 fn put_partition(out: &mut Parts<Bytes>, version: i16, (target, result): &PartitionResult) {
-    let (done, failed) = (result.as_ref().ok(), result.as_ref().err());
+    let done = result.as_ref().ok();
+    let failed = result.as_ref().err();
     out.buffer.put_i32(target.partition.raw());
     out.buffer.put_i16(failed.map_or(0, |failed| failed.code.raw()));
     out.buffer.put_i64(done.map_or(-1, |done| done.base_offset.raw()));

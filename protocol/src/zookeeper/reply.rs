@@ -52,7 +52,8 @@ impl ConnectResponse {
     /// Reads a frame's payload.
     pub fn decode(payload: Bytes) -> Result<Self, JuteError> {
         let mut reader = Reader::new(payload);
-        let (protocol_version, timeout_ms) = (reader.int()?, reader.int()?);
+        let protocol_version = reader.int()?;
+        let timeout_ms = reader.int()?;
         let session = SessionId::new(reader.long()?);
         let bytes = reader.buffer()?.unwrap_or_default();
         let password = bytes

@@ -329,7 +329,9 @@ const fn is_read_part(code: i32) -> bool {
 fn decode_parts(r: &mut Reader, allowed: fn(i32) -> bool) -> Result<Vec<Request>, JuteError> {
     let mut parts = Vec::new();
     loop {
-        let (code, done, _error) = (r.int()?, r.bool()?, r.int()?);
+        let code = r.int()?;
+        let done = r.bool()?;
+        let _error = r.int()?;
         if done {
             return Ok(parts);
         }

@@ -45,7 +45,8 @@ impl Scale {
             points.windows(2).map(|pair| elapsed_ms(pair[0].0, pair[1].0)).collect();
         intervals.sort_unstable();
         let gap = intervals[intervals.len() / 2].saturating_mul(GAP_INTERVALS);
-        let (mut line, mut area) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut area = String::new();
         for run in points.chunk_by(|(a, _), (b, _)| elapsed_ms(*a, *b) <= gap) {
             let y = |value: f64| HEIGHT as f64 * (1.0 - value / self.top);
             let corners: Vec<String> =

@@ -230,7 +230,8 @@ async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
         let size = |which: &str| of[format!("{which}_{what}_size")].clone();
         json!({ "last_buffer_size": size("last"), "min_buffer_size": size("min"), "max_buffer_size": size("max") })
     };
-    let (replies, proposals) = (sizes(&body, "client_response"), sizes(&body, "proposal"));
+    let replies = sizes(&body, "client_response");
+    let proposals = sizes(&body, "proposal");
     let stats = json!({
         "server_state": body["server_state"],
         "min_latency": body["min_latency"],

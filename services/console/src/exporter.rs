@@ -69,7 +69,8 @@ async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Rege
     let is_stale = inspector.lacks_quorum();
     for (id, partition) in ids.iter().zip(partitions) {
         let labels = [("partition", &*id.partition.to_string()), ("topic", id.topic.as_str())];
-        let (leader, replicas) = (partition.leader.unwrap_or(BrokerId::NONE), &partition.replicas);
+        let leader = partition.leader.unwrap_or(BrokerId::NONE);
+        let replicas = &partition.replicas;
         out.add_known(&PARTITION_OLDEST_OFFSET, &labels, firsts.get(id));
         out.add_known(&PARTITION_CURRENT_OFFSET, &labels, ends.get(id));
         out.add(&PARTITION_REPLICAS, &labels, replicas.len());

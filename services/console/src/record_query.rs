@@ -77,7 +77,8 @@ pub fn partitions(
     inspector: &Inspector,
     topic: &TopicName,
 ) -> Result<Vec<TopicPartition>> {
-    let (mut all, named) = (inspector.partitions(topic)?, request.numbers::<i32>("partition")?);
+    let mut all = inspector.partitions(topic)?;
+    let named = request.numbers::<i32>("partition")?;
     all.retain(|id| named.is_empty() || named.contains(&id.partition.raw()));
     let mut named =
         named.into_iter().map(|number| TopicPartition::new(topic.clone(), PartitionId::new(number)));
@@ -88,7 +89,9 @@ pub fn partitions(
 
 /// Finds the offsets that the request covers now.
 pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
-    let (order, mut filter, after) = (order(request)?, filter(request)?, After::of(request)?);
+    let order = order(request)?;
+    let mut filter = filter(request)?;
+    let after = After::of(request)?;
     let position = position(request)?;
     match (position, order) {
         (Some(OffsetSpec::At(at)), Order::OldestFirst) => filter.since = filter.since.max(Some(at)),
@@ -109,13 +112,15 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     if let (Some(OffsetSpec::Exactly(offset)), Some(end)) = (position, ends.values().max()) {
         instant::check_offset(offset, *end, clock::now()).map_err(|why| Error::invalid("offset", why))?;
     }
-    let (mut ranges, mut unavailable) = (BTreeMap::new(), Vec::new());
+    let mut ranges = BTreeMap::new();
+    let mut unavailable = Vec::new();
     for id in ids {
         let Some((&start, &end)) = starts.get(&id).zip(ends.get(&id)) else {
             unavailable.push(id);
             continue;
         };
-        let (start, shown) = (if start.raw() < 0 { end } else { start }, after.0.get(&id.partition).copied());
+        let start = if start.raw() < 0 { end } else { start };
+        let shown = after.0.get(&id.partition).copied();
         let offset = match position {
             Some(OffsetSpec::Exactly(offset)) => Some(offset),
             Some(OffsetSpec::Earliest) => Some(start),

@@ -50,7 +50,8 @@ struct Acls(Caller, Weak<Security>);
 
 impl Rights for Acls {
     fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        let (principal, host) = (&self.0.identity.principal, self.0.address.ip());
+        let principal = &self.0.identity.principal;
+        let host = self.0.address.ip();
         self.1.upgrade().is_some_and(|security| security.allows(principal, host, operation, resource))
     }
 
@@ -79,7 +80,8 @@ impl Peer {
     }
 
     fn caller_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
-        let (principal, is_encrypted) = (grant.principal.clone(), self.is_encrypted);
+        let principal = grant.principal.clone();
+        let is_encrypted = self.is_encrypted;
         let identity = Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
         Caller { identity, address: self.address, grant }
     }
@@ -298,7 +300,8 @@ impl http::Guard for Guard {
 
     fn shows_details(&self, request: &Extensions) -> bool {
         let Some(caller) = request.get::<Caller>() else { return false };
-        let (principal, host) = (&caller.identity().principal, caller.address().ip());
+        let principal = &caller.identity().principal;
+        let host = caller.address().ip();
         let Backend::Broker(broker) = self.backend() else { return *principal != Principal::Unauthenticated };
         broker.security.allows(principal, host, Operation::Describe, Resource::CLUSTER)
     }
@@ -362,7 +365,8 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
 
 /// The middleware in front of all routes.
 async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> Response {
-    let (route, login) = (Route::of(&request), request.headers_mut().remove(header::AUTHORIZATION));
+    let route = Route::of(&request);
+    let login = request.headers_mut().remove(header::AUTHORIZATION);
     let caller = match guard.admit(&peer, route, login.as_ref()).await {
         Ok(caller) => caller,
         Err(_) if route == Route::Probe => peer.caller_as(Principal::Unauthenticated, "none"),

@@ -44,7 +44,8 @@ impl Embedded {
         data_dir: &Path,
         ensemble: Ensemble,
     ) -> Self {
-        let (id, facts) = (broker.broker_id(), broker.facts());
+        let id = broker.broker_id();
+        let facts = broker.facts();
         facts.keep_history(data_dir.join("history"));
         let sampler = Sampler::new(id, Arc::clone(&facts));
         let listener = broker.listeners().iter().find(|listener| listener.is_inter_broker);
@@ -62,8 +63,8 @@ impl Embedded {
         let schemas =
             Store::new(move || server.upgrade().map(|local| local.connect(local.dialer.client_id())));
         broker.validate_with(Arc::new(Validator(schemas.clone())));
-        let (backend, is_on_loopback) =
-            (Box::new(LocalBackend(Weak::clone(&weak))), port.address().ip().is_loopback());
+        let backend = Box::new(LocalBackend(Weak::clone(&weak)));
+        let is_on_loopback = port.address().ip().is_loopback();
         port.add_api(api_routes(&schemas, Records { backend, policy, is_on_loopback }));
         port.add_console(routes(Console::new(
             Box::new(LocalBackend(Weak::clone(&weak))),
@@ -111,7 +112,8 @@ impl Backend for LocalBackend {
         let Some((local, caller)) = self.0.upgrade().zip(request.get::<Caller>()) else {
             return User::UNAUTHENTICATED;
         };
-        let (principal, host) = (caller.identity().principal.clone(), caller.address().ip());
+        let principal = caller.identity().principal.clone();
+        let host = caller.address().ip();
         let may = |operation| local.security.allows(&principal, host, operation, Resource::CLUSTER);
         User {
             may_describe_cluster: may(Operation::Describe),

@@ -21,11 +21,11 @@ impl SchemaValidator for Validator {
         let rule = |is_on: bool, part, header, strategy| {
             is_on.then_some(Rule { store: &self.0, topic, part, header, strategy, decodes, last: None })
         };
-        let (is_on, strategy) =
-            (config.confluent_key_schema_validation, config.confluent_key_subject_name_strategy);
+        let is_on = config.confluent_key_schema_validation;
+        let strategy = config.confluent_key_subject_name_strategy;
         let mut keys = rule(is_on, "key", KEY_HEADER, strategy);
-        let (is_on, strategy) =
-            (config.confluent_value_schema_validation, config.confluent_value_subject_name_strategy);
+        let is_on = config.confluent_value_schema_validation;
+        let strategy = config.confluent_value_subject_name_strategy;
         let mut values = rule(is_on, "value", VALUE_HEADER, strategy);
         Box::new(move |record: &RawRecord<'_>| {
             if let (Some(rule), Some(key)) = (&mut keys, record.key) {
@@ -93,7 +93,8 @@ impl Rule<'_> {
             }
             None => {}
         }
-        let (id, stored) = (frame.id, self.find(&frame)?);
+        let id = frame.id;
+        let stored = self.find(&frame)?;
         if !self.decodes && self.strategy == SubjectNameStrategy::TopicName {
             self.last = Some(Accepted { id, schema: None, indexes: Vec::new() });
             return Ok(());

@@ -39,7 +39,8 @@ impl Buffer {
     }
 
     fn inflate(self) -> Result<Self> {
-        let (mut plain, mut chunk) = (Self::new(self.memory.clone()), vec![0; INFLATE_STEP]);
+        let mut plain = Self::new(self.memory.clone());
+        let mut chunk = vec![0; INFLATE_STEP];
         let mut decoder = flate2::bufread::MultiGzDecoder::new(&self.bytes[..]);
         loop {
             match decoder.read(&mut chunk).map_err(|error| Error::Unreadable(format!("gzip: {error}")))? {
@@ -65,7 +66,8 @@ pub async fn read(call: &Call, body: Body) -> Result<Bytes> {
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(Error::TooLarge);
     }
-    let (mut buffer, mut chunks) = (Buffer::new(call.proxy.requests.clone()), body.into_data_stream());
+    let mut buffer = Buffer::new(call.proxy.requests.clone());
+    let mut chunks = body.into_data_stream();
     let receive = async {
         while let Some(chunk) = chunks.next().await {
             buffer.push(&chunk.map_err(|error| Error::Unreadable(error.to_string()))?)?;
@@ -97,7 +99,8 @@ mod tests {
 
     #[test]
     fn a_body_is_bounded_alone_and_with_the_others_until_it_is_dropped() {
-        let (memory, zeros) = (Memory::default(), vec![0; BODY_MAX + 1]);
+        let memory = Memory::default();
+        let zeros = vec![0; BODY_MAX + 1];
         assert!(matches!(inflated(&memory, &zeros), Err(Error::TooLarge)));
         let full = || {
             let mut buffer = Buffer::new(memory.clone());

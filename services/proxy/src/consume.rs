@@ -77,7 +77,9 @@ pub async fn of_partition(call: Call) -> Result<Response> {
 /// `GET /topics/T/records`
 pub async fn of_topic(call: Call) -> Result<Response> {
     call.query.accept_only(&["since", "after", "group", "partition", "timeout", "max_bytes", "decode"])?;
-    let (streams, style, (timeout, max_bytes)) = (wants_events(&call.headers), lines(&call)?, limits(&call)?);
+    let streams = wants_events(&call.headers);
+    let style = lines(&call)?;
+    let (timeout, max_bytes) = limits(&call)?;
     let cursor = first_cursor(&call, streams).await?;
     let mut reader = Reader::new(call, cursor, style, max_bytes)?;
     // A stream's first page comes before its status too, so that a lost position ends the reconnecting.
@@ -105,8 +107,8 @@ async fn first_cursor(call: &Call, streams: bool) -> Result<Cursor> {
     let named = call.query.all("partition").flat_map(|list| list.split(',')).map(options::partition);
     let named = named.collect::<std::result::Result<BTreeSet<_>, _>>();
     let named = named.map_err(|why| Error::parameter("partition", why))?;
-    let (since, group) =
-        (call.query.one("since", options::position)?, call.query.one("group", str::parse::<String>)?);
+    let since = call.query.one("since", options::position)?;
+    let group = call.query.one("group", str::parse::<String>)?;
     let resumed = match call.header("last-event-id") {
         "" => call.query.one("after", str::parse::<Cursor>)?,
         id => Some(id.parse::<Cursor>().map_err(|why| Error::parameter("Last-Event-ID", why))?),
@@ -131,14 +133,16 @@ async fn start_at(
     start: OffsetSpec,
     group: Option<GroupId>,
 ) -> Result<Cursor> {
-    let (name, is_whole_topic) = (call.topic()?, named.is_empty());
+    let name = call.topic()?;
+    let is_whole_topic = named.is_empty();
     let topic = topics::fresh(&call.cluster, &name).await?;
     let partitions = if is_whole_topic { topic.partitions.keys().copied().collect() } else { named };
     let committed = match group {
         Some(group) => Admin::new(call.cluster.clone()).group_offsets(&group).await?,
         None => BTreeMap::new(),
     };
-    let (consumer, mut lookups) = (&consumer(&call.cluster, 0), Vec::new());
+    let consumer = &consumer(&call.cluster, 0);
+    let mut lookups = Vec::new();
     for partition in partitions {
         let at = TopicPartition { topic: name.clone(), partition };
         let committed = committed.get(&at).filter(|offset| **offset >= Offset::ZERO);
@@ -151,8 +155,9 @@ async fn start_at(
 
 /// The reader has a task of its own, since the port's single thread polls the body.
 fn stream(mut reader: Reader, first: Page) -> Response {
-    let (proxy, user, topic) =
-        (Arc::clone(&reader.call.proxy), reader.call.user.clone(), reader.cursor.topic.clone());
+    let proxy = Arc::clone(&reader.call.proxy);
+    let user = reader.call.user.clone();
+    let topic = reader.cursor.topic.clone();
     let (sender, mut events) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut next = event(RETRY, first, &reader.cursor);

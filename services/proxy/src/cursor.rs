@@ -71,7 +71,8 @@ mod tests {
         let parsed =
             |offsets: &str| format!("a.b~{}~{offsets}", TopicId::from_bytes([7; 16])).parse::<Cursor>();
         let entry = |partition, offset| (PartitionId::new(partition), Offset::new(offset));
-        let (whole, named) = (parsed("7,0").unwrap(), parsed("1:0,4:15").unwrap());
+        let whole = parsed("7,0").unwrap();
+        let named = parsed("1:0,4:15").unwrap();
         assert_eq!((whole.is_whole_topic, whole.offsets), (true, [entry(0, 7), entry(1, 0)].into()));
         assert_eq!((named.is_whole_topic, named.offsets), (false, [entry(1, 0), entry(4, 15)].into()));
         for bad in ["", "1,", "-1", "0:1,0:2", "3,1:4", "-1:0", "1~2", "99999999999999999999"] {

@@ -169,7 +169,9 @@ impl V2 {
         &self,
         given: impl ExactSizeIterator<Item = serde_json::Result<Record<'a>>>,
     ) -> Result<Records> {
-        let (mut all, mut invalid, mut bytes) = (Vec::with_capacity(given.len()), BTreeMap::new(), 0);
+        let mut all = Vec::with_capacity(given.len());
+        let mut invalid = BTreeMap::new();
+        let mut bytes = 0;
         for (index, record) in given.enumerate() {
             match self.record(index, record) {
                 Ok(record) => {
@@ -240,7 +242,8 @@ impl V2 {
 /// A record for each line that is not blank, with all else from `template`.
 pub fn lines(body: &Bytes, (partition, template): &Addressed) -> Result<Vec<Addressed>> {
     let text = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     for line in text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
         let value = Some(body.slice_ref(line.strip_suffix(b"\r").unwrap_or(line)));
         let message = Message { value, ..template.clone() };
@@ -319,8 +322,10 @@ mod tests {
     #[test]
     fn no_body_panics() {
         let valid = br#"{"value_schema_id":"1","records":[{"key":"YQ==","value":"\ud800","partition":1,"headers":[{"key":"h"}]},{}]}"#;
-        let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
-        let (began, seconds) = (Instant::now(), loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0));
+        let mut random = StdRng::seed_from_u64(1);
+        let mut accepted = 0;
+        let began = Instant::now();
+        let seconds = loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0);
         for _ in (0u64..).take_while(|inputs| *inputs < 5_000 || began.elapsed().as_secs() < seconds) {
             let mut body = valid.to_vec();
             for _ in 0..random.random_range(1..4) {

@@ -82,7 +82,8 @@ impl Page {
 
     /// Adds a record, and returns whether it fitted. The first one always does.
     pub async fn push(&mut self, style: &Style, at: &TopicPartition, record: &Record) -> Result<bool> {
-        let (topic, mut decoded) = (at.topic.as_str(), [None, None]);
+        let topic = at.topic.as_str();
+        let mut decoded = [None, None];
         if let Style::Lines(Some(resolver)) = style {
             if self.yielded_at.elapsed() >= YIELD_INTERVAL {
                 tokio::task::yield_now().await;
@@ -108,8 +109,9 @@ impl Page {
                 let value = header.value.as_ref().map(|value| BASE64_STANDARD.encode(value));
                 json!({ "key": header.key_text(), "value": value })
             });
-            let (partition, offset, timestamp) =
-                (at.partition.raw(), record.offset.raw(), record.timestamp.raw());
+            let partition = at.partition.raw();
+            let offset = record.offset.raw();
+            let timestamp = record.timestamp.raw();
             let headers = headers.collect();
             let v2 = V2 { topic, key, value, partition, offset, timestamp, headers, key_error, value_error };
             serde_json::to_writer(&mut self.text, &v2)

@@ -52,13 +52,15 @@ struct Outcome<'a> {
 
 pub async fn v2(call: Call, body: Body) -> Result<Response> {
     call.query.accept_only(&[])?;
-    let (topic, partition) = (call.topic()?, call.partition()?);
+    let topic = call.topic()?;
+    let partition = call.partition()?;
     let format = match call.media_type().as_str() {
         // Confluent also takes `application/json` for base64, which would corrupt a value such as "test".
         "application/octet-stream" => Format::Binary,
         other => Format::of(other).ok_or(Error::MediaType(V2_TYPES))?,
     };
-    let (body, mut schemas) = (body::read(&call, body).await?, [None, None]);
+    let body = body::read(&call, body).await?;
+    let mut schemas = [None, None];
     if let Format::Schema(format) = format {
         let text = body.clone();
         let named: Schemas = off_thread(move || formats::parse(&text)).await?;
@@ -84,7 +86,8 @@ async fn schema(
     id: Option<i32>,
     text: Option<String>,
 ) -> Result<Option<Registered>> {
-    let (store, rights) = (call.proxy.schemas.clone(), &*call.rights);
+    let store = call.proxy.schemas.clone();
+    let rights = &*call.rights;
     let stored = match (id, text) {
         (Some(id), _) => store.schema(SchemaId::Id(id), &subject, rights).await?,
         (None, Some(schema)) => {
@@ -101,7 +104,8 @@ async fn schema(
 
 pub async fn plain(call: Call, body: Body) -> Result<Response> {
     call.query.accept_only(&["key", "partition", "header"])?;
-    let (topic, media_type) = (call.topic()?, call.media_type());
+    let topic = call.topic()?;
+    let media_type = call.media_type();
     if Format::of(&media_type).is_some() {
         return Err(Error::MediaType("this route takes plain values; send v2 requests to /topics/TOPIC"));
     }

@@ -112,7 +112,8 @@ impl Reader {
             requests.iter().map(|(leader, from)| consumer.fetch_raw_from(*leader, from, Duration::ZERO));
         let mut responses = join_all(fetches).await;
         rotate(&mut responses);
-        let (mut fetched, mut is_at_end) = (Vec::new(), true);
+        let mut fetched = Vec::new();
+        let mut is_at_end = true;
         for response in responses {
             let outcomes = response.map_err(|error| failure = Some(error.into())).unwrap_or_default();
             for (at, outcome) in outcomes {
@@ -144,7 +145,8 @@ impl Reader {
 
     /// The partitions by their leaders, and an error if one has none. New partitions join the cursor here.
     fn requests(&mut self, max_bytes: usize) -> Result<(ByLeader, Option<Error>)> {
-        let (metadata, cursor) = (self.call.cluster.known(), &mut self.cursor);
+        let metadata = self.call.cluster.known();
+        let cursor = &mut self.cursor;
         let topic = topics::find(&metadata, &cursor.topic)?;
         if topic.id != cursor.id {
             return Err(Error::Recreated(cursor.topic.clone()));
@@ -152,7 +154,8 @@ impl Reader {
         for id in topic.partitions.keys().filter(|_| cursor.is_whole_topic) {
             cursor.offsets.entry(*id).or_insert(Offset::ZERO);
         }
-        let (mut requests, mut failure) = (BTreeMap::<_, Vec<_>>::new(), None);
+        let mut requests = BTreeMap::<_, Vec<_>>::new();
+        let mut failure = None;
         for (&id, &offset) in &cursor.offsets {
             let known =
                 topic.partitions.get(&id).ok_or_else(|| topics::unknown_partition(&cursor.topic, id))?;

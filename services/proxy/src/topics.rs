@@ -50,7 +50,8 @@ pub async fn topic(call: Call) -> Result<Json<Value>> {
 
 /// All partitions, or the one in the path.
 pub async fn partitions(call: Call) -> Result<Json<Value>> {
-    let (name, wanted) = (call.topic()?, call.partition()?);
+    let name = call.topic()?;
+    let wanted = call.partition()?;
     let partitions = fresh(&call.cluster, &name).await?.partitions;
     Ok(Json(match wanted {
         Some(id) => describe(partitions.get_key_value(&id).ok_or_else(|| unknown_partition(&name, id))?),
@@ -64,22 +65,22 @@ pub async fn brokers(call: Call) -> Result<Json<Value>> {
 }
 
 pub async fn offsets(call: Call) -> Result<Json<Value>> {
-    let (topic, partition) = (call.topic()?, call.partition()?.expect("the route has one"));
+    let topic = call.topic()?;
+    let partition = call.partition()?.expect("the route has one");
     if !fresh(&call.cluster, &topic).await?.partitions.contains_key(&partition) {
         return Err(unknown_partition(&topic, partition));
     }
-    let (consumer, id) = (
-        SimpleConsumer::with_cluster(call.cluster, ConsumerConfig::default()),
-        TopicPartition { topic, partition },
-    );
-    let (start, end) =
-        (consumer.offset(&id, OffsetSpec::Earliest).await?, consumer.offset(&id, OffsetSpec::Latest).await?);
+    let consumer = SimpleConsumer::with_cluster(call.cluster, ConsumerConfig::default());
+    let id = TopicPartition { topic, partition };
+    let start = consumer.offset(&id, OffsetSpec::Earliest).await?;
+    let end = consumer.offset(&id, OffsetSpec::Latest).await?;
     Ok(Json(json!({ "beginning_offset": start.raw(), "end_offset": end.raw() })))
 }
 
 fn describe((id, partition): (&PartitionId, &PartitionMetadata)) -> Value {
     let replica = |broker: &BrokerId| {
-        let (leads, is_in_sync) = (partition.leader == Some(*broker), partition.isr.contains(broker));
+        let leads = partition.leader == Some(*broker);
+        let is_in_sync = partition.isr.contains(broker);
         json!({ "broker": broker.raw(), "leader": leads, "in_sync": is_in_sync })
     };
     let replicas: Value = partition.replicas.iter().map(replica).collect();

@@ -131,7 +131,8 @@ async fn write_partition(
     written: &mut Written,
 ) -> Result<()> {
     let new_retry = || cluster.retry("writing records from HTTP").within(TIMEOUT);
-    let (mut limit, mut retry) = (BATCH_BYTES, new_retry());
+    let mut limit = BATCH_BYTES;
+    let mut retry = new_retry();
     while written.offsets.len() < written.indexes.len() {
         let rest = &written.indexes[written.offsets.len()..];
         let batch = first_batch(rest.iter().map(|index| &records[*index].1), limit);
@@ -186,7 +187,8 @@ async fn write_partition(
 
 /// The first messages that fit into `limit` bytes; at least one.
 fn first_batch<'a>(messages: impl Iterator<Item = &'a Message>, limit: usize) -> Batch {
-    let (mut builder, now) = (BatchBuilder::new(BatchOptions::default()), now());
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let now = now();
     for Message { key, value, headers, timestamp } in messages {
         let timestamp = timestamp.unwrap_or(now);
         let view = RecordView { timestamp, key: key.as_deref(), value: value.as_deref(), headers };

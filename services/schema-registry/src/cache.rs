@@ -43,7 +43,8 @@ impl<K: Ord, V: Clone> Cache<K, V> {
 
     pub fn insert(&mut self, key: K, value: V) {
         let bytes = ENTRY_BYTES + (self.memory)(&value);
-        (self.uses, self.bytes) = (self.uses + 1, self.bytes + bytes);
+        self.uses += 1;
+        self.bytes += bytes;
         self.bytes -=
             self.entries.insert(key, Entry { value, bytes, used: self.uses }).map_or(0, |old| old.bytes);
         self.evict();
@@ -59,7 +60,8 @@ impl<K: Ord, V: Clone> Cache<K, V> {
         let mut evicted = 0;
         for &(used, bytes) in &by_age[..by_age.len().saturating_sub(ENTRIES_MIN)] {
             if self.bytes > self.bytes_max / 4 * 3 {
-                (evicted, self.bytes) = (used, self.bytes - bytes);
+                evicted = used;
+                self.bytes -= bytes;
             }
         }
         self.entries.retain(|_, entry| entry.used > evicted);

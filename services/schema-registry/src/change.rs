@@ -52,12 +52,14 @@ pub fn delete(
     is_permanent: bool,
 ) -> Result<Decision<Vec<i32>>, Error> {
     writable_mode(state, subject)?;
-    let (last, name) = (state.select(subject, Selector::Latest, true)?.version, subject.to_owned());
+    let last = state.select(subject, Selector::Latest, true)?.version;
+    let name = subject.to_owned();
     let mut chosen: Vec<&Version> = match selector {
         Some(one) => vec![state.select(subject, one, is_permanent || one != Selector::Latest)?],
         None => state.versions(subject).collect(),
     };
-    let (has_live, number) = (chosen.iter().any(|one| !one.is_deleted), chosen[0].version);
+    let has_live = chosen.iter().any(|one| !one.is_deleted);
+    let number = chosen[0].version;
     match (is_permanent, has_live, selector) {
         (true, true, None) => return Err(Error::SubjectNotDeleted(name)),
         (true, true, Some(_)) => return Err(Error::VersionNotDeleted(name, number)),
@@ -140,7 +142,8 @@ fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {
 /// Changes the settings that `update` has, or without it deletes the config. The outcome is the one before.
 pub fn set_config(state: &Catalog, scope: &str, update: Option<&Config>) -> Result<Decision<Config>, Error> {
     writable_mode(state, scope)?;
-    let (key, own) = (Key::new(KeyType::Config, scope), state.configs.get(scope));
+    let key = Key::new(KeyType::Config, scope);
+    let own = state.configs.get(scope);
     let entries = match update {
         Some(update) => {
             check_scope(scope, own.map_or(state.configs.len(), |_| 0))?;
@@ -162,7 +165,8 @@ pub fn set_mode(
     mode: Option<Mode>,
     force: bool,
 ) -> Result<Decision<Mode>, Error> {
-    let (key, own) = (Key::new(KeyType::Mode, scope), state.modes.get(scope));
+    let key = Key::new(KeyType::Mode, scope);
+    let own = state.modes.get(scope);
     let starts_import = mode == Some(Mode::Import) && state.mode(scope) != Mode::Import;
     if starts_import && !force && state.within(scope).any(|one| !one.is_deleted) {
         return Err(Error::NotPermitted(

@@ -40,7 +40,8 @@ enum Relation {
 }
 
 fn relation(subject: &str, own: &str) -> Relation {
-    let (name, (topic, part)) = (subject::split(subject).1, own.rsplit_once('-').unwrap_or_default());
+    let name = subject::split(subject).1;
+    let (topic, part) = own.rsplit_once('-').unwrap_or_default();
     match name.rsplit_once('-') {
         _ if name == own => Relation::Own,
         _ if own.strip_suffix(name).is_some_and(|prefix| prefix.ends_with('.')) => Relation::Mirrored,

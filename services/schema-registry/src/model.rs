@@ -93,8 +93,9 @@ impl Stored {
         let NewSchema { id, guid, schema_type, references, metadata, rule_set, schema: text, .. } = json;
         let format =
             schema_type.filter(|name| !name.is_empty()).map_or(Ok(Format::Avro), |name| name.parse())?;
-        let (context, id, given) =
-            (context.to_owned(), id.unwrap_or(-1), guid.as_deref().and_then(Guid::parse));
+        let context = context.to_owned();
+        let id = id.unwrap_or(-1);
+        let given = guid.as_deref().and_then(Guid::parse);
         let stored = Self {
             context,
             id,
@@ -192,7 +193,8 @@ pub struct Version {
 
 impl Version {
     pub fn to_json(&self) -> NewSchema {
-        let (subject, version) = (Some(self.subject.clone()), Some(self.version));
+        let subject = Some(self.subject.clone());
+        let version = Some(self.version);
         NewSchema { subject, version, deleted: Some(self.is_deleted), ..self.schema.to_json() }
     }
 }

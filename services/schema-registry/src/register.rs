@@ -222,13 +222,15 @@ impl Request {
 
     /// The version, in any subject of the context, whose id and text a new one shares.
     fn equal<'a>(&self, view: &View<'a>, new: &Candidate) -> Result<Option<&'a Version>, Error> {
-        let (state, own) = (view.state, &new.stored);
+        let state = view.state;
+        let own = &new.stored;
         let same = state.with_id("", SchemaId::Guid(own.guid)).find(|one| one.schema.is_same(own));
         // The other formats are stored in their canonical form.
         if same.is_some() || own.format != Format::Protobuf {
             return Ok(same);
         }
-        let (own_outline, identity) = (outline(&own.text), new.parsed.identity());
+        let own_outline = outline(&own.text);
+        let identity = new.parsed.identity();
         let is_alike = |other: &Stored| {
             (own.format, &own.context, &own.references) == (other.format, &other.context, &other.references)
                 && (&own.metadata, &own.rule_set) == (&other.metadata, &other.rule_set)
@@ -263,8 +265,8 @@ impl Request {
         only: Option<&Version>,
     ) -> Result<Vec<String>, Error> {
         let config = view.state.config(&self.subject);
-        let (level, policy) =
-            (config.compatibility_level.unwrap_or_default(), config.compatibility_policy.unwrap_or_default());
+        let level = config.compatibility_level.unwrap_or_default();
+        let policy = config.compatibility_policy.unwrap_or_default();
         let live = view.state.versions(&self.subject).rev().filter(|one| !one.is_deleted);
         let against: Vec<&Version> = match only {
             _ if !level.is_backward() && !level.is_forward() => Vec::new(),
@@ -272,7 +274,9 @@ impl Request {
             None => live.take(if level.is_transitive() { usize::MAX } else { 1 }).collect(),
         };
         for version in against {
-            let (old, number, mut messages) = ((view.parsed)(&version.schema)?, version.version, Vec::new());
+            let old = (view.parsed)(&version.schema)?;
+            let number = version.version;
+            let mut messages = Vec::new();
             if level.is_backward() {
                 let found = new.incompatibilities(&old, policy)?.into_iter();
                 messages
@@ -294,7 +298,9 @@ impl Request {
 
     /// Adds a version, unless the subject has this schema.
     pub fn register(&self, view: &View<'_>) -> Result<Decision<Version>, Error> {
-        let (state, subject, given_id) = (view.state, self.subject.as_str(), self.schema.id);
+        let state = view.state;
+        let subject = self.subject.as_str();
+        let given_id = self.schema.id;
         if !subject::is_valid(subject) {
             return Err(Error::InvalidSubject);
         }

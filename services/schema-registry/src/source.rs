@@ -122,7 +122,8 @@ async fn stored(
         }
         None => (store.latest(subject, rights).await?, None),
     };
-    let (id, context) = (version.schema.id, version.schema.context.clone());
+    let id = version.schema.id;
+    let context = version.schema.context.clone();
     let schema = store.compute(store.state(), move |view| (view.parsed)(&version.schema)).await?;
     Ok(Resolved { id, context, schema, doubt: doubt.map(str::to_owned) })
 }

@@ -135,7 +135,8 @@ impl Catalog {
                 }
             }
             (KeyType::Noop, Some(_)) => {
-                let (context, id) = (subject::context(scope), number("greatestId")?);
+                let context = subject::context(scope);
+                let id = number("greatestId")?;
                 self.note_id(context, id);
                 if let Some(guid) = field("guid") {
                     self.retired.insert((context.to_owned(), id), Guid::parse(guid.as_str()?)?);
@@ -148,7 +149,8 @@ impl Catalog {
 
     /// Adds a version as a record or another schema registry has it; `None` if it is broken.
     pub fn insert_json(&mut self, subject: &str, version: i32, json: NewSchema) -> Option<()> {
-        let (context, is_deleted) = (subject::context(subject), json.deleted.unwrap_or(false));
+        let context = subject::context(subject);
+        let is_deleted = json.deleted.unwrap_or(false);
         // Even the id of a schema of an unknown type is taken.
         self.note_id(context, json.id?);
         let stored = Stored::new(context, json).ok().filter(|stored| !stored.text.is_empty())?;
@@ -167,7 +169,8 @@ impl Catalog {
     fn insert(&mut self, version: Version) {
         self.remove(&version.subject, version.version);
         self.bytes += size(&version);
-        let (subject, version) = (Arc::<str>::from(version.subject.as_str()), Arc::new(version));
+        let subject = Arc::<str>::from(version.subject.as_str());
+        let version = Arc::new(version);
         for term in terms(&version.schema) {
             self.index.insert((term, Arc::clone(&subject), version.version), Arc::clone(&version));
         }
@@ -264,7 +267,8 @@ impl Catalog {
 
     /// Whether a caller may describe a version's subject, or that of a version which needs it.
     pub fn may_read(&self, version: &Version, rights: &dyn Rights) -> bool {
-        let (mut open, mut seen) = (vec![version], BTreeSet::new());
+        let mut open = vec![version];
+        let mut seen = BTreeSet::new();
         while let Some(one) = open.pop() {
             if Permission::describe(&one.subject).is_in(rights) {
                 return true;
@@ -295,7 +299,8 @@ impl Catalog {
     /// looked for in all contexts before any other subject of the default one counts.
     pub fn resolve(&self, lookup: Lookup<'_>, rights: &dyn Rights) -> Result<Resolution, Error> {
         let Lookup { id, subject, is_confined, usage } = lookup;
-        let ((context, name), is_guid) = (subject::split(subject), matches!(id, SchemaId::Guid(_)));
+        let (context, name) = subject::split(subject);
+        let is_guid = matches!(id, SchemaId::Guid(_));
         let found: Vec<&Version> = match is_confined || !context.is_empty() {
             true => self.with_id(context, id).collect(),
             false => self.with_id_anywhere(id).collect(),

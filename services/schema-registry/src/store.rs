@@ -165,7 +165,8 @@ impl Store {
     /// Loads all that was acknowledged before this call. Concurrent calls share their requests.
     #[boxed]
     pub async fn catch_up(&self) -> Result<(), Error> {
-        let (called, mut last) = (Instant::now(), None);
+        let called = Instant::now();
+        let mut last = None;
         let reading = Box::pin(async {
             let mut reader = self.0.reader.lock().await;
             while reader.current_at.is_none_or(|at| at <= called) {
@@ -184,7 +185,8 @@ impl Store {
     }
 
     async fn read(&self, reader: &mut Reader) -> Result<(), ClientError> {
-        let (began, topic) = (Instant::now(), self.topic()?);
+        let began = Instant::now();
+        let topic = self.topic()?;
         let (id, end) = attempt(topic.end()).await?.unzip();
         let is_expired = reader.valid_at.is_some_and(|at| at.elapsed() > RELOAD_AGE);
         if id != reader.loaded.topic || end.is_some_and(|end| end < reader.loaded.state.end) || is_expired {
@@ -207,7 +209,8 @@ impl Store {
             LOADED.set(state.bytes as f64);
             SKIPPED.set(state.skipped as f64);
         }
-        (reader.current_at, reader.valid_at) = (Some(began), Some(began));
+        reader.current_at = Some(began);
+        reader.valid_at = Some(began);
         *self.0.refreshed.lock() = Some(began);
         *self.0.loaded.lock() = reader.loaded.clone();
         Ok(())
@@ -220,7 +223,8 @@ impl Store {
             return None;
         }
         *refreshed = Some(Instant::now());
-        let (store, runtime) = (self.clone(), tokio::runtime::Handle::try_current().ok()?);
+        let store = self.clone();
+        let runtime = tokio::runtime::Handle::try_current().ok()?;
         // What is loaded stays valid if this fails.
         Some(runtime.spawn(async move { drop(store.catch_up().await) }))
     }
@@ -276,7 +280,8 @@ impl Store {
         state: Arc<Catalog>,
         work: impl FnOnce(&View<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (store, deadline) = (self.clone(), Instant::now() + READ_TIMEOUT);
+        let store = self.clone();
+        let deadline = Instant::now() + READ_TIMEOUT;
         let late = || Error::Unavailable("checking the schema takes too long".to_owned());
         let permit =
             timeout_at(deadline, Arc::clone(&self.0.checks).acquire_owned()).await.map_err(|_| late())?;
@@ -296,9 +301,11 @@ impl Store {
         rights: &dyn Rights,
         decide: impl Fn(&View<'_>) -> Result<Decision<T>, Error> + Send + Sync + 'static,
     ) -> Result<T, Error> {
-        let (decide, mut last) = (Arc::new(decide), None);
+        let decide = Arc::new(decide);
+        let mut last = None;
         let writing = Box::pin(async {
-            let (mut turn, mut uncertain) = (None, None::<(i64, Decision<T>)>);
+            let mut turn = None;
+            let mut uncertain = None::<(i64, Decision<T>)>;
             loop {
                 let Loaded { state, topic } = self.0.loaded.lock().clone();
                 // Deciding again would report a deletion that has succeeded as a repeated one.
@@ -307,7 +314,8 @@ impl Store {
                 {
                     return Ok(earlier.outcome);
                 }
-                let (decide, offset) = (Arc::clone(&decide), state.end);
+                let decide = Arc::clone(&decide);
+                let offset = state.end;
                 let decision = self.compute(state, move |view| (*decide)(view)).await?;
                 if decision.entries.is_empty() {
                     return Ok(decision.outcome);
@@ -468,11 +476,14 @@ impl Store {
         if self.0.loaded.lock().topic.is_none() {
             return Ok(None);
         }
-        let (all, mut problems): (Vec<&Version>, _) = (state.all().collect(), Vec::new());
+        let all: Vec<&Version> = state.all().collect();
+        let mut problems = Vec::new();
         for Version { subject, version, schema, .. } in &all {
             let first = state.with_id(&schema.context, SchemaId::Id(schema.id)).next();
             if let Some(first) = first.filter(|first| first.schema.text != schema.text) {
-                let (id, other, number) = (schema.id, &first.subject, first.version);
+                let id = schema.id;
+                let other = &first.subject;
+                let number = first.version;
                 problems.push(format!("id {id} has two schemas: {other} version {number}, which it resolves to, and {subject} version {version}"));
             }
             problems.extend(

@@ -86,7 +86,9 @@ fn fixed(size: usize) -> Value {
 #[test]
 fn compaction_changes_nothing_and_no_id_gets_a_second_schema() {
     for seed in 0..20 {
-        let (mut rng, mut log, mut given) = (SmallRng::seed_from_u64(seed), Log::default(), BTreeMap::new());
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut log = Log::default();
+        let mut given = BTreeMap::new();
         log.set_level("", Level::None);
         for _ in 0..300 {
             let subject = ["a", "b", ":.eu:a"][rng.random_range(0..3)];
@@ -101,7 +103,8 @@ fn compaction_changes_nothing_and_no_id_gets_a_second_schema() {
                 4..8 => drop(log.delete(subject, selector[rng.random_range(0..3)], rng.random())),
                 8 => log.set_level(subject, Level::None),
                 _ => {
-                    let (before, after) = (log.state.clone(), log.compacted());
+                    let before = log.state.clone();
+                    let after = log.compacted();
                     assert!(before.all().eq(after.state.all()), "seed {seed}");
                     assert_eq!((&before.configs, before.bytes), (&after.state.configs, after.state.bytes));
                     assert_eq!((&before.greatest_ids, 0), (&after.state.greatest_ids, after.state.skipped));
@@ -175,8 +178,8 @@ fn each_level_checks_its_versions_in_its_directions() {
 
 #[test]
 fn a_new_version_inherits_rules_and_is_found_without_them() {
-    let (mut log, rules) =
-        (Log::default(), json!({ "domainRules": [{ "name": "encrypt", "disabled": false }] }));
+    let mut log = Log::default();
+    let rules = json!({ "domainRules": [{ "name": "encrypt", "disabled": false }] });
     let first = log.register("a", json!({ "schema": "\"int\"", "ruleSet": rules })).expect("a schema");
     let spelled = json!({ "migrationRules": [], "domainRules": [{ "name": "encrypt" }] });
     for same in [json!({ "schema": "\"int\"" }), json!({ "schema": "\"int\"", "ruleSet": spelled })] {
@@ -216,7 +219,8 @@ fn the_total_size_is_limited() {
 
 #[test]
 fn damaged_records_are_skipped_or_applied_and_never_panic() {
-    let (mut rng, mut log) = (SmallRng::seed_from_u64(1), Log::default());
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut log = Log::default();
     log.register(":.eu:a", fixed(1)).expect("a schema");
     log.set_level(":.eu:a", Level::Full);
     log.delete(":.eu:a", None, false).expect("a subject");
@@ -266,7 +270,9 @@ fn a_guid_resolves_in_the_callers_context_first() {
 
 #[test]
 fn metadata_that_completes_another_schemas_text_does_not_get_its_guid() {
-    let (mut log, first, second) = (Log::default(), "syntax = \"proto3\"; message A {}", " message B {}");
+    let mut log = Log::default();
+    let first = "syntax = \"proto3\"; message A {}";
+    let second = " message B {}";
     let whole = json!({ "schemaType": "PROTOBUF", "schema": format!("{first}{second}") });
     log.register("a", whole).expect("valid");
     let split = json!({ "schemaType": "PROTOBUF", "schema": first, "metadata": { "sensitive": [second] } });
@@ -279,7 +285,8 @@ fn proto(text: &str) -> Value {
 
 #[test]
 fn all_spellings_of_a_file_have_one_id_and_those_with_two_keep_them() {
-    let (mut log, text) = (Log::default(), "message A { optional int32 n = 1; }");
+    let mut log = Log::default();
+    let text = "message A { optional int32 n = 1; }";
     let id =
         |log: &mut Log, subject, text: &str| log.register(subject, proto(text)).expect("valid").schema.id;
     let respelled = format!("// m = 2\n{}", text.replace(' ', "\n  "));
@@ -299,7 +306,8 @@ fn all_spellings_of_a_file_have_one_id_and_those_with_two_keep_them() {
 
 #[test]
 fn a_lookup_parses_a_stored_text_once_and_keeps_none() {
-    let (mut log, parses) = (Log::default(), std::cell::Cell::new(0));
+    let mut log = Log::default();
+    let parses = std::cell::Cell::new(0);
     for number in 1..=3 {
         log.append(
             crate::record::Key::of_version("a", number)

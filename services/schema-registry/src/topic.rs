@@ -57,7 +57,8 @@ impl Topic {
             }
             Some((code, _)) => return Err(refused(code)),
         };
-        let (admin, leader) = (Admin::new(self.0.clone()), self.0.leader(&partition).await?);
+        let admin = Admin::new(self.0.clone());
+        let leader = self.0.leader(&partition).await?;
         let mut ends = admin
             .broker(leader)
             .list_offsets(from_ref(&partition), LATEST, Isolation::ReadUncommitted)
@@ -83,8 +84,8 @@ impl Topic {
 
     /// The records from `offset` on, or from the log start if that is later.
     pub async fn fetch(&self, offset: i64, max_wait: Duration) -> Result<Fetched, ClientError> {
-        let (consumer, partition) =
-            (SimpleConsumer::with_cluster(self.0.clone(), ConsumerConfig::default()), partition());
+        let consumer = SimpleConsumer::with_cluster(self.0.clone(), ConsumerConfig::default());
+        let partition = partition();
         match consumer.fetch(&partition, Offset::new(offset), FETCH_BYTES, max_wait).await {
             Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start.raw() > offset => {
                 consumer.fetch(&partition, log_start, FETCH_BYTES, max_wait).await
@@ -112,7 +113,8 @@ impl Topic {
 
     /// Appends one batch at `offset`. Returns false if the log ends elsewhere.
     pub async fn append(&self, offset: i64, entries: &[Entry]) -> Result<bool, ClientError> {
-        let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), now());
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let timestamp = now();
         for Entry { key, value } in entries {
             builder.push(&RecordView {
                 timestamp,

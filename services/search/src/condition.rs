@@ -55,7 +55,8 @@ pub struct Path {
 impl Path {
     /// Parses paths that are separated by commas.
     pub fn parse_list(text: &str) -> Result<Vec<Self>> {
-        let (mut parser, mut paths) = (Parser::new(text)?, Vec::new());
+        let mut parser = Parser::new(text)?;
+        let mut paths = Vec::new();
         while !parser.rest.trim().is_empty() {
             paths.push(parser.path()?);
             parser.take(",");
@@ -234,7 +235,8 @@ impl<'a> Parser<'a> {
             "a path such as $.items[0].id or $[\"a b\"], without wildcards, slices or functions,";
         let ends_name = |c: char| c.is_whitespace() || ".[]()=!<>~&|,*?\"'".contains(c);
         self.rest = self.rest.trim_start();
-        let (start, mut names) = (self.rest, Vec::new());
+        let start = self.rest;
+        let mut names = Vec::new();
         let invalid = || SyntaxError::Expected { expected: PATH, rest: start.trim().to_owned() };
         match self.take_until(ends_name) {
             "$" | "@" => {}

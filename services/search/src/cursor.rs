@@ -72,7 +72,8 @@ struct Window {
 impl Cursor {
     /// A cursor that buffers `budget` bytes, or one record if that is more.
     pub(super) fn new(order: Order, offsets: Range<Offset>, budget: usize) -> Self {
-        let (left, matches) = (offsets.start.raw()..offsets.end.raw(), VecDeque::new());
+        let left = offsets.start.raw()..offsets.end.raw();
+        let matches = VecDeque::new();
         Self {
             order,
             left,
@@ -167,7 +168,8 @@ impl Cursor {
                 && let Some((dropped, _)) = self.matches.pop_front()
             {
                 self.matches_bytes -= size(&dropped);
-                (window.start, window.start_time) = (dropped.offset.raw() + 1, Some(dropped.timestamp));
+                window.start = dropped.offset.raw() + 1;
+                window.start_time = Some(dropped.timestamp);
                 window.has_overflowed = true;
             }
         }

@@ -32,7 +32,8 @@ fn escape(bytes: &[u8]) -> Option<(char, usize)> {
 /// Replaces the escapes of the characters that `is_wanted` accepts. Invalid ones stay.
 fn replace(bytes: &[u8], is_wanted: impl Fn(char) -> bool) -> Cow<'_, [u8]> {
     let Some(mut at) = memchr::memchr(b'\\', bytes) else { return Cow::Borrowed(bytes) };
-    let (mut decoded, mut rest) = (Vec::with_capacity(bytes.len()), bytes);
+    let mut decoded = Vec::with_capacity(bytes.len());
+    let mut rest = bytes;
     loop {
         let (character, len) = escape(&rest[at..]).map_or((None, 1), |(found, len)| (Some(found), len));
         match character.filter(|character| is_wanted(*character)) {

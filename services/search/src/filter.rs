@@ -32,7 +32,8 @@ impl Filter {
     }
 
     pub fn matches(&self, record: &Record, decoded: &Decoded) -> bool {
-        let (key, value) = (decoded.key.json(), decoded.value.json().or(record.value.as_deref()));
+        let key = decoded.key.json();
+        let value = decoded.value.json().or(record.value.as_deref());
         let keys = [key, record.key.as_deref()];
         self.since.is_none_or(|since| record.timestamp >= since)
             && self.until.is_none_or(|until| record.timestamp <= until)
@@ -124,7 +125,8 @@ pub struct Text {
 
 impl Text {
     pub fn new(text: &str) -> Result<Self, SyntaxError> {
-        let (mut pattern, decoded) = (format!("(?i){}", regex::escape(text)), escapes::decode(text));
+        let mut pattern = format!("(?i){}", regex::escape(text));
+        let decoded = escapes::decode(text);
         // Text that was copied from a page has some escapes, and a record may have others.
         if text.contains("\\\"") || text.contains("\\u") || (text.contains('\\') && !text.is_ascii()) {
             pattern = format!("{pattern}|{}", regex::escape(&decoded));
@@ -176,7 +178,8 @@ mod tests {
     fn a_key_or_a_header_matches_in_each_of_its_forms() {
         let matches = |text: &str, bytes: &'static [u8]| {
             let headers = vec![RecordHeader { key: "a:b".into(), value: Some(bytes.into()) }];
-            let (offset, timestamp) = (Offset::ZERO, Timestamp::new(0));
+            let offset = Offset::ZERO;
+            let timestamp = Timestamp::new(0);
             let record = Record { offset, timestamp, key: Some(bytes.into()), value: None, headers };
             let by_key =
                 Filter { key: Some(Exact::new(text)), ..Filter::default() }.matches(&record, &Decoded::PLAIN);

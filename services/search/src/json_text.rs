@@ -17,7 +17,8 @@ pub fn valid(bytes: &[u8]) -> Option<&str> {
 
 /// The length of the string at the start of `text`, with both its quotes.
 pub(super) fn quoted_len(text: &str, quote: u8) -> Option<usize> {
-    let (bytes, mut at) = (text.as_bytes(), 1);
+    let bytes = text.as_bytes();
+    let mut at = 1;
     loop {
         at += memchr::memchr2(quote, b'\\', bytes.get(at..)?)?;
         if bytes[at] == quote {
@@ -44,7 +45,8 @@ fn token<'a>(text: &mut &'a str) -> Option<&'a str> {
 
 /// Splits off the next whole value.
 fn value<'a>(text: &mut &'a str) -> Option<&'a str> {
-    let (start, mut depth) = (text.trim_ascii_start(), 0_usize);
+    let start = text.trim_ascii_start();
+    let mut depth = 0_usize;
     loop {
         match token(text)? {
             "{" | "[" => depth += 1,
@@ -59,9 +61,12 @@ fn value<'a>(text: &mut &'a str) -> Option<&'a str> {
 
 /// [`valid`] JSON with one member or element on each line.
 pub fn indent(mut text: &str) -> String {
-    let (mut out, mut depth, mut previous) = (String::new(), 0_usize, "");
+    let mut out = String::new();
+    let mut depth = 0_usize;
+    let mut previous = "";
     while let Some(token) = token(&mut text) {
-        let (opened, closes) = (matches!(previous, "{" | "["), matches!(token, "}" | "]"));
+        let opened = matches!(previous, "{" | "[");
+        let closes = matches!(token, "}" | "]");
         depth = (depth + usize::from(opened)).saturating_sub(usize::from(closes));
         if opened != closes || previous == "," {
             out.push('\n');

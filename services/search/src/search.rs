@@ -161,7 +161,9 @@ impl Search {
         let (id, cursor) = &mut self.cursors[index];
         let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
         self.decoder.fetched();
-        let (began, mut matches, mut step) = (Instant::now(), Vec::new(), Step::Fetched);
+        let began = Instant::now();
+        let mut matches = Vec::new();
+        let mut step = Step::Fetched;
         for record in &records {
             let decoded = match self.filter.needs_decoding() {
                 true => self.decoder.decode(&id.topic, record).await,
@@ -180,7 +182,8 @@ impl Search {
                 break;
             }
         }
-        let (before, searched) = (cursor.remaining(), records.partition_point(|one| one.offset < next));
+        let before = cursor.remaining();
+        let searched = records.partition_point(|one| one.offset < next);
         cursor.feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
         let bytes = records.iter().map(|record| size(record) - size_of::<Record>()).sum();

@@ -40,7 +40,8 @@ impl Inspector {
             }
             if let Some(dirs) = dirs.get(&broker.broker) {
                 broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
-                (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
+                broker.disk = dirs.disk;
+                broker.log_dir_offline = dirs.is_offline;
                 broker.disk_health.clone_from(&dirs.health);
             }
             if let Some(forecast) = forecasts.remove(&broker.broker) {

@@ -171,7 +171,8 @@ impl Inspector {
             let set_range =
                 if group.is_share() { PartitionLag::set_share_range } else { PartitionLag::set_range };
             for row in &mut group.partitions {
-                let (first, end) = (firsts.get(&row.id).copied(), ends.get(&row.id).copied());
+                let first = firsts.get(&row.id).copied();
+                let end = ends.get(&row.id).copied();
                 set_range(row, first, end);
             }
         }

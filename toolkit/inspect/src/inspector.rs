@@ -122,7 +122,8 @@ impl Inspector {
         self.responsive.insert(id, facts);
         self.extra.extend(extra_facts_of(response).map(|extra| (id, extra)));
         for broker in &response.brokers {
-            let (id, host) = (BrokerId::new(broker.broker_id.0), broker.host.to_string());
+            let id = BrokerId::new(broker.broker_id.0);
+            let host = broker.host.to_string();
             self.advertised.insert(id, Node { id, host, port: broker.port, rack: None }.address());
         }
     }

@@ -47,7 +47,8 @@ impl Inspector {
             offsets.map(|offset| Probe { partition: id.clone(), offset, client: None })
         };
         let results = self.probe_all(ranges.iter().copied().flat_map(probes).collect()).await;
-        let (mut times, mut is_known) = (BTreeSet::new(), true);
+        let mut times = BTreeSet::new();
+        let mut is_known = true;
         for &one in &ranges {
             for probe in probes(one) {
                 match results.get(&probe).map(|result| result.next).unwrap_or_default() {
@@ -85,8 +86,10 @@ impl Inspector {
         targets: &BTreeMap<TopicPartition, Offset>,
     ) -> Vec<String> {
         let ranges = self.ranges(&Vec::from_iter(targets.keys().cloned())).await;
-        let (mut skipped, mut replayed, mut unread, mut fresh) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut skipped = Vec::new();
+        let mut replayed = Vec::new();
+        let mut unread = Vec::new();
+        let mut fresh = Vec::new();
         for (id, log) in &ranges {
             let within = |offset: &Offset| (*offset).min(log.end).max(log.start);
             let target = within(&targets[id]);
@@ -295,7 +298,8 @@ impl Inspector {
     async fn preview_limits(&self, stricter: Stricter, topics: &[TopicName], preview: &mut ConfigPreview) {
         let ids: Vec<_> =
             topics.iter().flat_map(|topic| self.partitions(topic).unwrap_or_default()).collect();
-        let (ranges, of) = (self.ranges(&ids).await, some_of(topics));
+        let ranges = self.ranges(&ids).await;
+        let of = some_of(topics);
         let all = self.span(&ranges).await;
         if stricter.compacts {
             let now = all.text(self.now);

@@ -152,7 +152,8 @@ impl Inspector {
         let oldest = results.into_iter().filter_map(|(id, producers)| {
             let open = producers.ok()?.into_iter().filter_map(|one| Some((one.transaction_start?, one)));
             let (first_offset, oldest) = open.min_by_key(|(start, _)| *start)?;
-            let (producer, since) = (oldest.producer_id.raw(), oldest.last_timestamp);
+            let producer = oldest.producer_id.raw();
+            let since = oldest.last_timestamp;
             Some((id, OpenTransaction { producer, first_offset, since, ..OpenTransaction::default() }))
         });
         oldest.collect()

@@ -75,8 +75,8 @@ impl Inspector {
                 group.dead_letters = self.dead_letters(&group.summary.group, topic).await;
             }
             for row in &mut group.partitions {
-                (row.share, row.expired) =
-                    (facts.remove(&row.id), expired.get(&row.id).copied().unwrap_or(0));
+                row.share = facts.remove(&row.id);
+                row.expired = expired.get(&row.id).copied().unwrap_or(0);
                 let queue =
                     self.metadata.leader(&row.id.topic, row.id.partition).and_then(|id| queues.get(&id));
                 // The group as a whole is the partition's one fetcher.

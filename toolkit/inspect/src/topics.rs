@@ -59,7 +59,8 @@ impl Inspector {
         for group in groups {
             for (name, lag) in group.lag_by_topic() {
                 if let Some(topic) = by_name.get_mut(name).filter(|topic| topic.lag < Some(lag.records)) {
-                    (topic.lag, topic.lagging_group) = (Some(lag.records), Some(group.summary.group.clone()));
+                    topic.lag = Some(lag.records);
+                    topic.lagging_group = Some(group.summary.group.clone());
                 }
             }
         }
@@ -166,7 +167,8 @@ impl Inspector {
 
     #[boxed]
     pub(super) async fn usage(&self) -> Usage {
-        let (traffic, tiered) = (Query { traffic: true, ..Query::default() }, TierQuery::partitions_of(None));
+        let traffic = Query { traffic: true, ..Query::default() };
+        let tiered = TierQuery::partitions_of(None);
         let (dirs, facts, tiering) =
             tokio::join!(self.log_dirs(), self.all_facts(traffic), self.tiering(&tiered));
         let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();

@@ -86,8 +86,8 @@ impl Credentials {
 
 impl Access {
     fn of_server(directory: &Path) -> Result<Self, TrustError> {
-        let (secret, addresses) =
-            (directory.join(SECRET_FILE), std::fs::read(directory.join(data_dir::ADDRESSES_FILE)));
+        let secret = directory.join(SECRET_FILE);
+        let addresses = std::fs::read(directory.join(data_dir::ADDRESSES_FILE));
         let mut access = Self::default();
         // A server that listens only on loopback has addresses but no secret.
         if secret.exists() || addresses.is_err() {

@@ -26,7 +26,8 @@ where
         event.record(&mut fields);
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
-        let (level, target) = (event.metadata().level().as_str(), event.metadata().target());
+        let level = event.metadata().level().as_str();
+        let target = event.metadata().target();
         writeln!(out, "{}", line(&time, level, target, fields.0))
     }
 }

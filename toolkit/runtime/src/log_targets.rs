@@ -73,8 +73,10 @@ mod tests {
         let parents = ["loggos", "loggos::", "loggos_broker", "loggos_coordinator", "loggos_client"];
         let targets = || parents.into_iter().chain(MOVED.iter().map(|(old, _)| *old));
         for (on, off) in targets().flat_map(|on| targets().map(move |off| (on, off))) {
-            let (on, off) = (format!("{on}=debug"), format!("{off}=warn"));
-            let (before, after) = (format!("info,{on},{off}"), filter(&["info", &on, &off]));
+            let on = format!("{on}=debug");
+            let off = format!("{off}=warn");
+            let before = format!("info,{on},{off}");
+            let after = filter(&["info", &on, &off]);
             for (old, new) in MOVED {
                 assert_eq!(enables_debug(&after, new), enables_debug(&before, old), "{new} with {before}");
             }

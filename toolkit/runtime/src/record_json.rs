@@ -110,7 +110,9 @@ impl<'a> Line<'a> {
             match decoded {
                 Some(Decoded::Json { schema_id, json, message, skipped }) => {
                     *bytes = data.replace(Data::Json(json)).filter(|_| skipped.is_some());
-                    (*id, *error, *name) = (Some(*schema_id), skipped.as_deref(), message.as_deref());
+                    *id = Some(*schema_id);
+                    *error = skipped.as_deref();
+                    *name = message.as_deref();
                 }
                 Some(Decoded::Failed(reason)) => *error = Some(reason.as_str()),
                 None => {}

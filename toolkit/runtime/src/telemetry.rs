@@ -50,7 +50,8 @@ struct LogOptions<'a> {
 impl<'a> LogOptions<'a> {
     /// Parses any mixture of `json`, levels and the directives of `tracing_subscriber::EnvFilter`.
     fn parse(text: &'a str) -> Result<Self, LogFilterError> {
-        let (mut json, mut directives) = (false, Vec::new());
+        let mut json = false;
+        let mut directives = Vec::new();
         for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
             let lower = word.to_ascii_lowercase();
             if lower == JSON || lower == TEXT {
@@ -129,7 +130,8 @@ pub fn levels(targets: &[&str]) -> BTreeMap<String, LevelFilter> {
 /// Sets or removes the level of one target in the running log.
 pub fn set_level(target: &str, level: Option<LevelFilter>) {
     let mut current = directives();
-    let (before, added) = (current.clone(), level.map(|level| format!("{target}={level}")));
+    let before = current.clone();
+    let added = level.map(|level| format!("{target}={level}"));
     let others =
         before.split(',').filter(|one| target_and_level(one).is_none_or(|(other, _)| other != target));
     let directives = others.chain(added.as_deref().map(|added| added.trim_start_matches('='))).collect();

@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn only_the_end_of_the_format_ends_a_line() {
-        let (mut out, name) = (Escaping(Vec::new()), "a\n\x1b[35m\n".to_owned());
+        let mut out = Escaping(Vec::new());
+        let name = "a\n\x1b[35m\n".to_owned();
         writeln!(out, "{name} and {name}").expect("memory");
         assert_eq!(out.0, b"a\\n\\x1b[35m\\n and a\\n\\x1b[35m\\n\n");
     }

@@ -65,7 +65,8 @@ pub fn parse(path: &Path, bytes: &[u8], toml_keys: &[&str]) -> Result<Option<Fil
 pub fn translate(input: &Input<'_>) -> Translation {
     let file = |dialect| input.file.filter(|file| file.dialect == dialect);
     let mut translation = Translation::default();
-    let (kafkas, zookeepers) = (file(Dialect::Kafka), file(Dialect::ZooKeeper));
+    let kafkas = file(Dialect::Kafka);
+    let zookeepers = file(Dialect::ZooKeeper);
     let is_zookeeper = zookeepers.is_some()
         || kafkas.is_none()
             && !input.given.options.contains_key("coordinator")

@@ -33,7 +33,8 @@ impl Machine for Files<'_> {
 
 /// `own` has a line for each variable, `--flag=value` and `set key=value`. The first file is `--config`.
 fn translated(files: &[(&str, &str)], own: &str) -> Translation {
-    let (mut variables, mut given) = (BTreeMap::new(), Given::default());
+    let mut variables = BTreeMap::new();
+    let mut given = Given::default();
     for (name, value) in own.lines().filter_map(|line| line.trim().split_once('=')) {
         match (name.strip_prefix("--"), name.strip_prefix("set ")) {
             (Some(flag), _) => {
@@ -108,7 +109,8 @@ fn voters_become_servers_in_each_role() {
         );
         applied(&server(&text), "").join(" ")
     };
-    let (three, ports) = ("2@b:9093,1@a:9093,3@c:9093", "--peer-listen 10.0.0.7:9093");
+    let three = "2@b:9093,1@a:9093,3@c:9093";
+    let ports = "--peer-listen 10.0.0.7:9093";
     let (client, listeners) = ("--coordinator-listen 10.0.0.7:2181", "listeners=PLAINTEXT://:9092");
     let servers = "--servers a:9093,b:9093,c:9093";
     assert_eq!(

@@ -109,7 +109,8 @@ impl Setting {
     }
 
     pub fn of_entry(path: &Path, entry: &Entry) -> Self {
-        let (file, key) = (path.display().to_string(), entry.key.clone());
+        let file = path.display().to_string();
+        let key = entry.key.clone();
         Self { origin: Origin::Line { file, line: entry.line, key }, value: entry.value.expose().to_owned() }
     }
 
@@ -182,7 +183,8 @@ impl<'a> Translator<'a> {
     }
 
     pub fn config(&mut self, origin: &Origin, key: &str, value: impl ToString) {
-        let (input, value) = (self.input, value.to_string());
+        let input = self.input;
+        let value = value.to_string();
         match input.given.configs.get(key) {
             None => self.push(origin, Outcome::Config(key.to_owned(), value)),
             Some(own) if *own == value => self.no_effect(origin, format!("--set {key} is given")),
@@ -231,7 +233,8 @@ impl<'a> Translator<'a> {
 
     /// The JVM's options in a variable, with those of the files that it names.
     pub fn jvm_options(&mut self, variable: &str) -> String {
-        let (variables, mut options) = (self.input.variables, Vec::new());
+        let variables = self.input.variables;
+        let mut options = Vec::new();
         for word in variables.get(variable).into_iter().flat_map(|text| text.split_whitespace()) {
             let file = word.strip_prefix('@').or(word.strip_prefix("-XX:VMOptionsFile="));
             match file.map(|file| self.read(file.as_ref())) {

@@ -290,7 +290,8 @@ pub(crate) fn max_buffer(translator: &mut Translator<'_>, Setting { origin, valu
 
 /// Returns `dataDir`.
 fn directories(keys: &mut Keys<'_, '_>) -> Option<PathBuf> {
-    let (data, logs) = (keys.take("dataDir"), keys.take("dataLogDir"));
+    let data = keys.take("dataDir");
+    let logs = keys.take("dataLogDir");
     if let Some(data) = &data {
         keys.translator.option(&data.origin, "data-dir", &data.value);
     }
@@ -324,8 +325,10 @@ fn server(text: &str) -> Option<Server> {
 
 /// Translates the `server.N` lines. Returns the client address in this server's line.
 fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting> {
-    let (given_id, all_ips) = (keys.take("myid"), keys.take("quorumListenOnAllIPs"));
-    let (translator, mut servers) = (&mut *keys.translator, BTreeMap::new());
+    let given_id = keys.take("myid");
+    let all_ips = keys.take("quorumListenOnAllIPs");
+    let translator = &mut *keys.translator;
+    let mut servers = BTreeMap::new();
     for setting in given_id.iter().chain(&all_ips) {
         translator.no_effect(&setting.origin, "it only decides where this server listens");
     }
@@ -388,7 +391,8 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
 }
 
 fn client_address(keys: &mut Keys<'_, '_>, of_server: Option<Setting>) {
-    let (port, host) = (keys.take("clientPort"), keys.take("clientPortAddress"));
+    let port = keys.take("clientPort");
+    let host = keys.take("clientPortAddress");
     let translator = &mut *keys.translator;
     if let Some(host) = &host {
         translator.no_effect(&host.origin, "it is a part of --coordinator-listen");

@@ -144,13 +144,15 @@ async fn set(Set { target, limits }: &Set, as_json: bool) -> Result<(), Failure>
         (QuotaType::Connection, limits.connections),
     ];
     let changes: Vec<_> = given.into_iter().filter_map(|(quota, limit)| Some((quota, limit?.0))).collect();
-    let (entity, admin) = (target.entity()?, target.bootstrap.admin().await?);
+    let entity = target.entity()?;
+    let admin = target.bootstrap.admin().await?;
     admin.alter_quotas(&entity, &changes).await?;
     print(&quotas_of(&admin, &entity).await?, as_json)
 }
 
 async fn delete(target: &EntityArgs, as_json: bool) -> Result<(), Failure> {
-    let (entity, admin) = (target.entity()?, target.bootstrap.admin().await?);
+    let entity = target.entity()?;
+    let admin = target.bootstrap.admin().await?;
     let removed = quotas_of(&admin, &entity).await?;
     let quotas = removed.get(&entity).ok_or_else(|| Failure::Failed(format!("{entity} has no quota")))?;
     admin.alter_quotas(&entity, &quotas.keys().map(|quota| (*quota, None)).collect::<Vec<_>>()).await?;
@@ -206,7 +208,8 @@ async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
         return json::print(&objects.collect());
     }
     let rows = all.into_iter().map(|(broker, one)| {
-        let (time, limit) = (format!("{:.1} s", one.throttle_ms as f64 / 1e3), shown(&one.quota, one.limit));
+        let time = format!("{:.1} s", one.throttle_ms as f64 / 1e3);
+        let limit = shown(&one.quota, one.limit);
         [one.client, broker.to_string(), time, one.quota, limit, one.set_for]
     });
     table::show(["CLIENT", "BROKER", "THROTTLED", "QUOTA", "LIMIT", "SET FOR"], rows)

@@ -125,10 +125,12 @@ fn applies(Acl { pattern, .. }: &Acl, resource: Resource<'_>) -> bool {
 
 /// Explains why an ACL that seems meant for this user does not apply.
 fn near_miss(acl: &Acl, action: Action<'_>, resource: Resource<'_>) -> Option<String> {
-    let (named, requested) = (&acl.entry.principal, format!("User:{}", action.user));
+    let named = &acl.entry.principal;
+    let requested = format!("User:{}", action.user);
     let is_theirs = *named == requested || named == ANY_USER;
     let parts = |principal: &str| principal.replace(' ', "").to_lowercase() + ",";
-    let (named_parts, requested_parts) = (parts(named), parts(&requested));
+    let named_parts = parts(named);
+    let requested_parts = parts(&requested);
     let is_similar = requested_parts.starts_with(&named_parts) || named_parts.starts_with(&requested_parts);
     if !(is_theirs || is_similar) || acl.pattern.resource_type != resource.resource_type {
         None

@@ -39,7 +39,8 @@ impl Brokers {
     pub fn new(cluster: Cluster, status: Arc<Status>) -> Self {
         cluster.mute_warnings();
         let mut task = JoinSet::new();
-        let (probed, reported) = (cluster.clone(), Arc::clone(&status));
+        let probed = cluster.clone();
+        let reported = Arc::clone(&status);
         task.spawn(async move {
             loop {
                 probe(&probed, &reported).await;
@@ -60,7 +61,9 @@ impl Brokers {
             return true;
         }
         if self.lookup.is_empty() {
-            let (cluster, topic, again) = (self.cluster.clone(), topic.clone(), self.missing.is_some());
+            let cluster = self.cluster.clone();
+            let topic = topic.clone();
+            let again = self.missing.is_some();
             self.lookup.spawn(async move {
                 if again {
                     sleep(LOOKUP_BACKOFF).await;
@@ -107,8 +110,8 @@ impl Brokers {
             return true;
         }
         let cause = cause.or_else(|| lookup_error.map(ToString::to_string));
-        let (bootstrap, why) =
-            (self.cluster.config().bootstrap.join(","), cause.as_deref().unwrap_or("no response"));
+        let bootstrap = self.cluster.config().bootstrap.join(",");
+        let why = cause.as_deref().unwrap_or("no response");
         let reason = format!("the brokers at {bootstrap} acknowledge nothing ({why}); records wait");
         self.status.faults.report(DELIVERY, reason);
         cause.is_some()

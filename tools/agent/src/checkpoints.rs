@@ -130,7 +130,8 @@ impl Checkpoints {
             }
             Ok(())
         })?;
-        let (dir, pending) = (dir.to_owned(), BTreeMap::new());
+        let dir = dir.to_owned();
+        let pending = BTreeMap::new();
         Ok((Self { dir, pending, unsynced: None, is_name_durable: false, live_bytes: index.bytes }, restored))
     }
 
@@ -182,7 +183,8 @@ impl Checkpoints {
     }
 
     fn compact(&mut self) -> io::Result<()> {
-        let (path, temporary) = (self.dir.join(FILE), self.dir.join(format!("{FILE}.new")));
+        let path = self.dir.join(FILE);
+        let temporary = self.dir.join(format!("{FILE}.new"));
         let index = index(&path)?;
         if fs::metadata(&path)?.len() > index.bytes + index.bytes / 2 {
             let mut file = BufWriter::new(
@@ -213,7 +215,8 @@ pub fn last_written(dir: &Path) -> io::Result<SystemTime> {
 }
 
 fn index(path: &Path) -> io::Result<Index> {
-    let (mut index, mut newest) = (Index::default(), BTreeMap::<Key, _>::new());
+    let mut index = Index::default();
+    let mut newest = BTreeMap::<Key, _>::new();
     for_each_line(path, |number, line| {
         if let Some((version, path, state)) = decode::<ReadProgress<IgnoredAny, IgnoredAny>>(line) {
             let entry = (version, number, if state.is_empty() { 0 } else { line.len() as u64 });
@@ -240,7 +243,8 @@ fn for_each_line(path: &Path, mut take: impl FnMut(usize, &[u8]) -> io::Result<(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         file => BufReader::new(file?),
     };
-    let (mut line, mut number) = (Vec::new(), 0);
+    let mut line = Vec::new();
+    let mut number = 0;
     while file.read_until(b'\n', &mut line)? > 0 {
         take(number, &line)?;
         line.clear();

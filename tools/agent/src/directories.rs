@@ -138,8 +138,9 @@ impl Directories {
         if !metadata.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let (id, ctime, now) =
-            (file_id(&metadata), (metadata.ctime(), metadata.ctime_nsec()), Instant::now());
+        let id = file_id(&metadata);
+        let ctime = (metadata.ctime(), metadata.ctime_nsec());
+        let now = Instant::now();
         match self.listings.get_mut(path).filter(|directory| directory.id == id) {
             Some(directory) if directory.is_watched && !verify => return Ok(()),
             Some(directory) if directory.ctime.0 == ctime => {
@@ -154,7 +155,8 @@ impl Directories {
                 self.remove(path);
                 let watch = self.watch(path);
                 let is_local = watch::sees_every_write(or_dot(path).as_ref());
-                let (is_watched, paths) = (watch.is_some() && is_local, BTreeSet::new());
+                let is_watched = watch.is_some() && is_local;
+                let paths = BTreeSet::new();
                 self.listings.insert(
                     path.into(),
                     Directory { id, ctime: (ctime, now), listed: now, watch, is_watched, paths },

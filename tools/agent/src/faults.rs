@@ -35,7 +35,8 @@ impl Faults {
         fault.reason = Some(reason.to_string());
         if !fault.is_logged && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             tracing::warn!("{subject}: {reason}");
-            (fault.is_logged, fault.logged_at) = (true, Some(Instant::now()));
+            fault.is_logged = true;
+            fault.logged_at = Some(Instant::now());
         }
     }
 

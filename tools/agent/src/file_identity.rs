@@ -160,7 +160,8 @@ impl Fingerprint {
     pub fn set_head(&mut self, start: u64, bytes: &[u8]) {
         let bytes = trim_zeros(bytes);
         let line = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
-        (self.first, self.head) = (Span::new(start, &bytes[..line]), Span::new(start, bytes));
+        self.first = Span::new(start, &bytes[..line]);
+        self.head = Span::new(start, bytes);
     }
 
     pub const fn position(&self) -> u64 {

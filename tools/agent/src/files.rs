@@ -257,7 +257,8 @@ impl Follower {
                 "a line is longer than max-record-bytes; lines_too_long counts such lines"
             );
         }
-        let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), options::now());
+        let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key);
+        let time = options::now();
         self.batch_bytes += bytes;
         self.batch.reserve(records.list.len() + 1);
         self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {

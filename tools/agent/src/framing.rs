@@ -64,9 +64,11 @@ impl Framer {
             _ if self.buffer.len() > self.limit => (piece_length(&self.buffer, self.limit), false),
             _ => return None,
         };
-        let (text, first) = (self.buffer.split_to(length).freeze(), !self.continued);
+        let text = self.buffer.split_to(length).freeze();
+        let first = !self.continued;
         self.remaining = self.remaining.filter(|_| !last).map(|count| count - length);
-        (self.continued, self.searched) = (!last, 0);
+        self.continued = !last;
+        self.searched = 0;
         Some(Frame { text: if last { trimmed(text) } else { text }, first, last })
     }
 
@@ -124,7 +126,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn frames(stream: &[u8], packet: usize, limit: usize) -> Vec<Frame> {
-        let (mut framer, mut found) = (Framer::new(limit), Vec::new());
+        let mut framer = Framer::new(limit);
+        let mut found = Vec::new();
         for bytes in stream.chunks(packet).chain([&[][..]]) {
             framer.push(bytes);
             found.extend(std::iter::from_fn(|| framer.next(bytes.is_empty())));

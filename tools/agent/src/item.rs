@@ -52,7 +52,8 @@ pub struct Stamp {
 
 impl Stamp {
     pub fn new(topic: TopicName, host: &str, path: &str, key: Key) -> Self {
-        let (host, path) = (Bytes::copy_from_slice(host.as_bytes()), Bytes::copy_from_slice(path.as_bytes()));
+        let host = Bytes::copy_from_slice(host.as_bytes());
+        let path = Bytes::copy_from_slice(path.as_bytes());
         Self { topic, host, path, key }
     }
 

@@ -175,7 +175,8 @@ impl Follower {
 
     /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.
     async fn warnings(&self, mut stderr: ChildStderr) -> io::Result<String> {
-        let (mut message, mut chunk) = (Vec::new(), [0; STDERR_LIMIT]);
+        let mut message = Vec::new();
+        let mut chunk = [0; STDERR_LIMIT];
         let one_line = |message: &[u8]| {
             String::from_utf8_lossy(message).split_whitespace().collect::<Vec<_>>().join(" ")
         };

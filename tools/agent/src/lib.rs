@@ -212,7 +212,9 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
     let mut hangups = signals::hangups().map_err(AgentError::Signals)?;
     let (close, closed) = watch::channel(false);
     let shown = watch::Sender::new(Arc::<Status>::default());
-    let (mut http, mut previous, mut tasks) = (None, None, JoinSet::new());
+    let mut http = None;
+    let mut previous = None;
+    let mut tasks = JoinSet::new();
     let outcome = loop {
         // The last pipeline's sockets must be closed before the next one binds them.
         tasks.shutdown().await;
@@ -247,7 +249,8 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
 
         let (stop, stopped) = watch::channel(false);
         let mut running = std::pin::pin!(pipeline.run(stopped));
-        let (mut next, mut is_stopping) = (None, false);
+        let mut next = None;
+        let mut is_stopping = false;
         let outcome = loop {
             tokio::select! {
                 outcome = &mut running => break outcome,
@@ -277,8 +280,8 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
 fn publish(config: &Config, http: SocketAddr, listeners: &[String]) -> Result<(), AgentError> {
     let addresses = Addresses { http, listeners: listeners.to_vec(), pid: std::process::id() };
     let text = serde_json::to_string_pretty(&addresses).expect("addresses and numbers are JSON");
-    let (temporary, path) =
-        (config.state_dir.join("addresses.json.new"), config.state_dir.join("addresses.json"));
+    let temporary = config.state_dir.join("addresses.json.new");
+    let path = config.state_dir.join("addresses.json");
     std::fs::write(&temporary, text)
         .and_then(|()| std::fs::rename(&temporary, &path))
         // The sender reports a full disk.

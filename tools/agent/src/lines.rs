@@ -16,7 +16,8 @@ pub struct Lines {
 impl Lines {
     /// Lines longer than `limit` go in pieces.
     pub fn new(limit: usize) -> Self {
-        let (format, long_lines) = (Format::Plain, LongLines::Split);
+        let format = Format::Plain;
+        let long_lines = LongLines::Split;
         let rules = Rules {
             format,
             multiline: None,

@@ -51,7 +51,9 @@ impl Pipeline {
         once: bool,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, AgentError> {
-        let (config, status, halt) = (Arc::new(config), Arc::new(Status::default()), Halt::default());
+        let config = Arc::new(config);
+        let status = Arc::new(Status::default());
+        let halt = Halt::default();
         let (mut positions, clean) = Positions::open(&config.state_dir)
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
         status::set(&status.unclean_start, u64::from(!clean));

@@ -108,7 +108,8 @@ impl Positions {
             return Ok(());
         }
         let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
-        let (temporary, path) = (self.dir.join("positions.json.new"), self.dir.join(FILE));
+        let temporary = self.dir.join("positions.json.new");
+        let path = self.dir.join(FILE);
         let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
         file.sync_all()?;

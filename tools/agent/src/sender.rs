@@ -103,7 +103,8 @@ impl Sender {
     ) -> Result<(), AgentError> {
         let saved = self.positions.save(false);
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
-        let (mut files_open, mut live_open) = (true, true);
+        let mut files_open = true;
+        let mut live_open = true;
         loop {
             self.advance_positions();
             let more = self.send_some().await.map_err(AgentError::Spool)?;

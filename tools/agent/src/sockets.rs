@@ -75,7 +75,8 @@ impl Outlet {
     }
 
     fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> ItemBatch {
-        let (records, time) = (lines.push(bytes), options::now());
+        let records = lines.push(bytes);
+        let time = options::now();
         add(&self.status.records_read, records.len() as u64);
         add(&self.status.bytes_read, bytes.len() as u64);
         let items = records.into_iter().map(|record| {
@@ -134,7 +135,8 @@ where
 {
     let descriptors = loggos_platform::process::descriptor_limit().unwrap_or(u64::MAX);
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
-    let (slots, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
+    let slots = Arc::new(Semaphore::new(limit as usize));
+    let faults = &outlet.status.faults;
     // The connections end with the listener, so that their senders notice a reload.
     let mut connections = tokio::task::JoinSet::new();
     loop {
@@ -205,7 +207,8 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
         if let Err(error) = wait().await {
             return outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
         }
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for _ in 0..DATAGRAMS_PER_BATCH {
             let Ok((count, peer)) = receive(&mut buffer) else { break };
             for frame in framing::split(framing::unwrap_datagram(&buffer[..count]), outlet.limit) {

@@ -224,13 +224,15 @@ impl Spool {
             && let Some(last) = self.segments.back()
         {
             if self.sync_failed {
-                let (from, mut tail) = (last.len - self.unsynced, vec![0; self.unsynced as usize]);
+                let from = last.len - self.unsynced;
+                let mut tail = vec![0; self.unsynced as usize];
                 last.file.read_exact_at(&mut tail, from)?;
                 OpenOptions::new().write(true).open(self.path(last.number))?.write_all_at(&tail, from)?;
             }
             last.file.sync_data().inspect_err(|_| self.sync_failed = true)?;
         }
-        (self.unsynced, self.sync_failed) = (0, false);
+        self.unsynced = 0;
+        self.sync_failed = false;
         Ok(())
     }
 
@@ -306,7 +308,9 @@ fn decode(body: Bytes) -> Option<(TopicName, Vec<Message>)> {
     let mut messages = Vec::new();
     for record in records(&batch).ok()? {
         let record = record.ok()?;
-        let (key, value, headers) = (record.key, record.value, record.headers);
+        let key = record.key;
+        let value = record.value;
+        let headers = record.headers;
         messages.push(Message { key, value, headers, timestamp: Some(record.timestamp) });
     }
     Some((TopicName::new(name), messages))

@@ -39,7 +39,8 @@ pub fn headers(message: &Bytes) -> Vec<(&'static str, Bytes)> {
     let front = &message[..message.len().min(HEADER_LIMIT)];
     let text = front.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let text = text.trim_start_matches(['\u{feff}', ' ']);
-    let (mut headers, mut fields) = (Vec::new(), Fields::new());
+    let mut headers = Vec::new();
+    let mut fields = Fields::new();
     if let Some((priority, rest)) = priority(text) {
         headers.push(("facility", Bytes::from((priority / 8).to_string())));
         headers.push(("severity", Bytes::from((priority % 8).to_string())));

@@ -134,7 +134,8 @@ impl<D: Disk> Tail<D> {
 
     /// Sets the monotonic time since the start, and the time of day. The latter only decides about ages.
     pub const fn set_time(&mut self, now: Duration, time_of_day: Duration) {
-        (self.now, self.time_of_day) = (now, time_of_day);
+        self.now = now;
+        self.time_of_day = time_of_day;
     }
 
     /// Checks a path that may have appeared, changed or gone.
@@ -271,7 +272,9 @@ impl<D: Disk> Tail<D> {
 
     fn read(&mut self, path: &Arc<str>, input: Arc<Input>) {
         let Some(log) = self.logs.get_mut(path) else { return };
-        let (cursor, disk, records) = (&mut log.cursor, &mut self.disk, Records::default());
+        let cursor = &mut log.cursor;
+        let disk = &mut self.disk;
+        let records = Records::default();
         let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
         let outcome = turn.read(&mut self.buffer);
         let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
@@ -291,7 +294,8 @@ impl<D: Disk> Tail<D> {
             log.cursor.files.shrink_to_fit();
         }
         if bytes > 0 {
-            (log.cursor.too_old, log.cursor.gone_since) = (false, None);
+            log.cursor.too_old = false;
+            log.cursor.gone_since = None;
         }
         match outcome {
             Ok(Outcome::Changed) => log.is_stale = true,

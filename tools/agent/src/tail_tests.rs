@@ -78,7 +78,9 @@ impl Simulation {
         self.clock += 1;
         match step {
             Step::Write(count) => {
-                let ((ino, offset), setup, first) = (self.writer, self.setup, self.written);
+                let (ino, offset) = self.writer;
+                let setup = self.setup;
+                let first = self.written;
                 let bytes = &mut self.node(ino).bytes;
                 if matches!(setup.mode, Mode::CopyTruncateWithHole) {
                     bytes.resize(offset, 0);
@@ -89,7 +91,8 @@ impl Simulation {
                 for number in first..first + count {
                     bytes.extend(format!("{}{number:06}\n", " ".repeat(setup.padding)).bytes());
                 }
-                (self.writer.1, self.written) = (bytes.len(), first + count);
+                self.writer.1 = bytes.len();
+                self.written = first + count;
             }
             Step::Reopen => {
                 self.perform(Step::Create(LOG.into()));
@@ -305,7 +308,8 @@ fn play(seed: u64) -> Option<String> {
         padding: [0, 900][random.random_range(0..2)],
     };
     let (names, nodes, open, steps, trace) = Default::default();
-    let (writer, clock) = ((0, 0), 1 << 50);
+    let writer = (0, 0);
+    let clock = 1 << 50;
     let mut disk = Simulation {
         setup,
         random: StdRng::seed_from_u64(!seed),

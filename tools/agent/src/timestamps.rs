@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn each_rejection_leads_to_the_next_choice_until_the_fallback_expires() {
-        let (topic, mut fallbacks) = (TopicName::from("t"), Fallbacks::default());
+        let topic = TopicName::from("t");
+        let mut fallbacks = Fallbacks::default();
         let steps = [
             (Choice::Original, Choice::Now),
             (Choice::Original, Choice::Now),

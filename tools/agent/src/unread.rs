@@ -93,7 +93,8 @@ impl Unread {
         group.logged.push_back(Instant::now());
         let more = if group.logged.len() == LOG_LIMIT { " (see /status for further ones)" } else { "" };
         drop(groups);
-        let (path, detail) = (&**path, Some(detail).filter(|detail| !detail.is_empty()));
+        let path = &**path;
+        let detail = Some(detail).filter(|detail| !detail.is_empty());
         if reason.is_failure() || reason == Reason::Lost {
             tracing::warn!(path, detail, "{}{more}", reason.message());
         } else {

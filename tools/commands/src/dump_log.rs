@@ -41,7 +41,9 @@ fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, 
     let read = std::fs::read(file);
     let bytes = Bytes::from(read.map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?);
     writeln!(out, "{}", file.display())?;
-    let (mut corruptions, mut batches, mut count) = (0, 0u64, 0i64);
+    let mut corruptions = 0;
+    let mut batches = 0u64;
+    let mut count = 0i64;
     let mut scan = scan(&bytes);
     let broken = loop {
         match scan.next() {
@@ -97,7 +99,8 @@ fn dump_batch(
         header.max_timestamp,
     )?;
     if header.has_producer() {
-        let (id, epoch) = (header.producer_id, header.producer_epoch);
+        let id = header.producer_id;
+        let epoch = header.producer_epoch;
         write!(out, " producer {id} epoch {epoch} sequence {}", header.base_sequence)?;
     }
     if header.is_transactional() {
@@ -134,7 +137,8 @@ fn dump_record(record: &Record, out: &mut impl Write) -> io::Result<()> {
     let text = |bytes: &Option<Bytes>| {
         bytes.as_ref().map_or_else(|| "null".to_owned(), |bytes| format!("\"{}\"", bytes.escape_ascii()))
     };
-    let (key, value) = (text(&record.key), text(&record.value));
+    let key = text(&record.key);
+    let value = text(&record.value);
     write!(out, "  offset {} time {} key {key} value {value}", record.offset, record.timestamp)?;
     for header in &record.headers {
         write!(out, " header {}={}", header.key_text(), text(&header.value))?;

@@ -129,7 +129,8 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     if json {
         return json::print(&json!(group));
     }
-    let (summary, mut out) = (&group.summary, terminal::stdout());
+    let summary = &group.summary;
+    let mut out = terminal::stdout();
     let idle = group.members.iter().filter(|member| member.partitions == 0).count();
     let without = if idle == 0 { String::new() } else { format!(", {idle} without partitions") };
     let assignor = if group.assignor.is_empty() { String::new() } else { format!(", {}", group.assignor) };

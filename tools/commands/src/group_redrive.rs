@@ -68,8 +68,10 @@ impl Letter {
         (header("group")? == group.as_str()).then_some(())?;
         let source =
             TopicPartition::new(header("topic")?, PartitionId::new(header("partition")?.parse().ok()?));
-        let (at, offset) = (record.offset, Offset::new(header("offset")?.parse().ok()?));
-        let (written, topic_id) = (record.timestamp, header("topic.id").and_then(TopicId::parse));
+        let at = record.offset;
+        let offset = Offset::new(header("offset")?.parse().ok()?);
+        let written = record.timestamp;
+        let topic_id = header("topic.id").and_then(TopicId::parse);
         let copy = Some(message_of(record))
             .filter(|copy| copy.key.is_some() || copy.value.is_some() || !copy.headers.is_empty());
         Some(Self { at, written, source, topic_id, offset, copy })
@@ -158,7 +160,8 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         skipped: 0,
         fetched: None,
     };
-    let (progress, mut failures) = (admin.share_group_offsets(&redrive.progress).await?, Vec::new());
+    let progress = admin.share_group_offsets(&redrive.progress).await?;
+    let mut failures = Vec::new();
     for id in ends::chosen_partitions(cluster, &target, &[]).await? {
         match redrive.partition(&id, progress.get(&id).and_then(|offset| offset.start)).await {
             Err(Failure::Failed(why)) => failures.push(format!("{id}: {why}")),
@@ -217,7 +220,9 @@ impl Redrive<'_> {
             let created = record.timestamp.raw();
             created < 0 || max_age_ms.is_none_or(|max| clock::now().raw() - created <= max)
         };
-        let (mut offsets, mut messages, mut gone) = (BTreeSet::new(), Vec::new(), None);
+        let mut offsets = BTreeSet::new();
+        let mut messages = Vec::new();
+        let mut gone = None;
         let mut expiring = BTreeSet::new();
         for letter in letters {
             // Without a topic id, only its copy tells a letter from one of a recreated topic.
@@ -271,7 +276,8 @@ impl Redrive<'_> {
     }
 
     fn how_to_skip(&self, TopicPartition { topic, partition }: &TopicPartition, letter: Offset) -> String {
-        let (group, next) = (&self.progress, letter.next());
+        let group = &self.progress;
+        let next = letter.next();
         format!(
             "skip the letter with `loggos group reset-offsets {group} --share --topic {topic}:{partition} \
              --to-offset {next} --execute`"
@@ -291,7 +297,8 @@ impl Redrive<'_> {
     }
 
     async fn republish(&mut self, source: &TopicPartition, messages: &[Message]) -> Result<(), ClientError> {
-        let (cluster, mut deliveries) = (self.admin.cluster(), Vec::new());
+        let cluster = self.admin.cluster();
+        let mut deliveries = Vec::new();
         for message in messages {
             let producer = self.producer.get_or_insert_with(|| {
                 // The source may have taken the record only because it was compressed.

@@ -116,7 +116,8 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         Err(error) => return Err(error.into()),
     };
     let partitions = partitions(admin, group, &options, &before).await?;
-    let (consumer, missing) = (&ends::consumer(admin), &RefCell::new(Vec::new()));
+    let consumer = &ends::consumer(admin);
+    let missing = &RefCell::new(Vec::new());
     let look_up = |ids: Vec<TopicPartition>, spec| async move {
         let found = ends::offsets(consumer, ids, spec).await;
         missing.borrow_mut().extend(found.missing());
@@ -127,7 +128,8 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let plan = ResetPlan::new(partitions.iter().cloned().collect(), target, now(), look_up).await;
     let ResetPlan { offsets: after, short } =
         plan.map_err(|error| Failure::Usage(format!("{error} (--to-time, --to-latest)")))?;
-    let (missing, mut notes) = (missing.take(), Vec::new());
+    let missing = missing.take();
+    let mut notes = Vec::new();
     if let ResetTarget::Position(OffsetSpec::Exactly(offset)) = target
         && !short.is_empty()
     {

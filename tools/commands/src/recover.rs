@@ -33,7 +33,8 @@ pub struct Options {
 
 pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     let invalid = |why: &dyn std::fmt::Display| Failure::Usage(format!("--data-dir: {why}"));
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(FsDisk), data_dir.join("coordinator"));
+    let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+    let dir = data_dir.join("coordinator");
     if !dir.is_dir() {
         return Err(invalid(&RecoveryError::NoMember(data_dir)));
     }

@@ -180,7 +180,8 @@ async fn get(named: &Named) -> Result<(), Failure> {
 }
 
 async fn write(set: &Set) -> Result<(), Failure> {
-    let (path, data) = (set.named.path.as_str(), set.text.as_bytes());
+    let path = set.named.path.as_str();
+    let data = set.text.as_bytes();
     let session = connect(&set.named).await?;
     let failure = |error: RegistryError| failed(path, &error);
     match session.set(path, data, set.version).await {

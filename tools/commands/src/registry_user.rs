@@ -102,13 +102,16 @@ async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), 
     let Some(since) = find(cluster, &node_of(name)?).await?.and_then(|user| user.unmarked_since()) else {
         return Ok(());
     };
-    let (path, session) = (format!("{FORMER_REGISTRY_USERS}/{name}"), cluster.registry.session());
+    let path = format!("{FORMER_REGISTRY_USERS}/{name}");
+    let session = cluster.registry.session();
     session.create_path(&path).await.map_err(Failure::failed)?;
     session.set(&path, since.to_string().as_bytes(), None).await.map(drop).map_err(Failure::failed)
 }
 
 async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failure> {
-    let (name, node, session) = (&options.name, node_of(&options.name)?, cluster.registry.session());
+    let name = &options.name;
+    let node = node_of(&options.name)?;
+    let session = cluster.registry.session();
     let dir =
         std::path::absolute(options.output.clone().unwrap_or_else(|| format!("{name}-registry").into()))?;
     let has_files = dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
@@ -118,7 +121,8 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
             dir.display()
         )));
     }
-    let (mut user, authority) = (options.user(), cluster.credentials.authority());
+    let mut user = options.user();
+    let authority = cluster.credentials.authority();
     let login = if let Some(password) = options.password()? {
         user.set_password(name, password.expose());
         Login::Password(password)
@@ -241,7 +245,8 @@ async fn list(cluster: &SecuredCluster) -> Result<(), Failure> {
 }
 
 async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
-    let (node, session) = (node_of(name)?, cluster.registry.session());
+    let node = node_of(name)?;
+    let session = cluster.registry.session();
     if session.get_latest(&node).await.map_err(Failure::failed)?.is_none() {
         return Err(Failure::failed(format!("there is no registry user {name}")));
     }

@@ -143,7 +143,8 @@ impl Template {
 /// Splits `{modifier}rest`. Modifiers nest, as in `%h{%v{hex}}`.
 fn split_modifier(text: &str) -> Result<(&str, &str), TemplateError> {
     let Some(text) = text.strip_prefix('{') else { return Ok(("", text)) };
-    let (mut depth, mut is_escaped) = (1, false);
+    let mut depth = 1;
+    let mut is_escaped = false;
     let end = text.find(|character| {
         if !is_escaped {
             depth += i32::from(character == '{') - i32::from(character == '}');
@@ -203,7 +204,8 @@ mod tests {
             ("%h %H %h{%k:%v{hex}%}}", "h=1,h=NULL 2 h:31}h:-}"),
             (r#"{"at":"%d{iso}","o":%o} 100%%"#, r#"{"at":"1970-01-01T00:00:01.500Z","o":3} 100%"#),
         ] {
-            let (mut out, id) = (Vec::new(), TopicPartition::new("t", PartitionId::new(1)));
+            let mut out = Vec::new();
+            let id = TopicPartition::new("t", PartitionId::new(1));
             Template::parse(text)
                 .unwrap()
                 .write_pair(&mut out, &id, &record, [None, record.value.as_ref()], "-")

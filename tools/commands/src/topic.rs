@@ -393,7 +393,8 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         let message = "nothing to alter: give --partitions, --config or --delete-config";
         return Err(Failure::Usage(message.to_owned()));
     }
-    let (admin, name) = (options.named.bootstrap.admin().await?, options.named.topic);
+    let admin = options.named.bootstrap.admin().await?;
+    let name = options.named.topic;
     let owner = ConfigOwner::Topic(name.clone());
     let settings = changes.iter().map(|change| match change {
         ConfigChange::Set(key, value) => (key.as_str(), Some(value.as_str())),

@@ -47,7 +47,9 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let mut rows = Vec::new();
     let mut ranges = Vec::new();
     for id in &partitions {
-        let (first, end, target) = (firsts.known[id], ends.known[id], targets.known[id]);
+        let first = firsts.known[id];
+        let end = ends.known[id];
+        let target = targets.known[id];
         if options.before == OffsetSpec::Exactly(target) && target > end {
             check_offset(target, end, now()).map_err(|error| Failure::Usage(format!("--before: {error}")))?;
             let advice = "choose partitions with --partition, or give a time or `end`";

@@ -67,7 +67,8 @@ impl Fork {
     pub fn print(&self, out: &mut impl Write, report: &ForkReport) -> io::Result<()> {
         let Self { source, name, .. } = self;
         let bytes = report.partitions.iter().fold(0.0, |sum, one| sum + one.bytes as f64);
-        let (partitions, bytes) = (count(report.partitions.len(), "partition"), humanize::bytes(bytes));
+        let partitions = count(report.partitions.len(), "partition");
+        let bytes = humanize::bytes(bytes);
         writeln!(out, "forked topic {source} as {name}: {partitions}, {bytes} shared")?;
         let mut rows = vec![["partition", "first", "next", "left-out"].map(str::to_owned)];
         let mut is_short = false;
@@ -80,7 +81,8 @@ impl Fork {
         table::print(out, &rows)?;
         match report.snapshot {
             Some(snapshot) => {
-                let (number, time) = (snapshot.number, humanize::time(snapshot.time, "%F %T UTC"));
+                let number = snapshot.number;
+                let time = humanize::time(snapshot.time, "%F %T UTC");
                 let rest = match (snapshot.is_exact, is_short) {
                     (false, _) => {
                         "; that one is inexact, so records and parts of transactions may be missing"

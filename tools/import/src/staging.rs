@@ -236,7 +236,8 @@ mod tests {
     #[test]
     fn a_refused_or_failed_import_leaves_nothing() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (root, new) = (dir.path(), dir.path().join("new"));
+        let root = dir.path();
+        let new = dir.path().join("new");
         for target in [root, &new] {
             let staging = Staging::begin(target, &[]).expect("an empty target");
             assert!(matches!(Staging::begin(target, &[]), Err(StagingError::InUse(_))));

@@ -70,7 +70,8 @@ async fn update(
     text: TextColumns,
     mut change: impl FnMut(&mut Stored) -> bool,
 ) -> Result<Stored, LoadError> {
-    let (dir, deadline) = (format!("{topic}/{SCHEMA_DIR}"), Instant::now() + SCHEMA_WAIT.0);
+    let dir = format!("{topic}/{SCHEMA_DIR}");
+    let deadline = Instant::now() + SCHEMA_WAIT.0;
     while Instant::now() < deadline {
         if let Some(mut store) = root.claim(&dir)? {
             let found = store.manifest().await?.map(|bytes| parse(&dir, &bytes)).transpose()?;

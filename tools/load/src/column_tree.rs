@@ -279,7 +279,8 @@ fn merge(
     depth: usize,
 ) -> (Vec<Plan>, Vec<usize>) {
     let kinds: Vec<_> = wanted.iter().map(|field| Kind::of(field.shape, depth)).collect();
-    let (mut chosen, mut taken) = (vec![None; wanted.len()], vec![false; columns.len()]);
+    let mut chosen = vec![None; wanted.len()];
+    let mut taken = vec![false; columns.len()];
     // A column goes first to the field that created it, then to one that it has held, then to an alias.
     for (of_column, of_field) in [(1, 1), (usize::MAX, 1), (usize::MAX, usize::MAX)] {
         for (at, field) in wanted.iter().enumerate() {
@@ -384,7 +385,8 @@ mod tests {
     #[test]
     fn every_earlier_version_can_be_recovered_from_the_stored_tree() {
         for seed in 0..100 {
-            let (mut random, mut history) = (SmallRng::seed_from_u64(seed), vec![Tree::default()]);
+            let mut random = SmallRng::seed_from_u64(seed);
+            let mut history = vec![Tree::default()];
             for _ in 0..10 {
                 let root = Root { part: 1, message: String::new(), shape: shape(&mut random, 0) };
                 while let Some(tree) = history.last().filter(|tree| tree.plan(&root).is_none()) {

@@ -193,7 +193,8 @@ fn pairs(headers: &[RecordHeader], text: bool) -> impl Iterator<Item = Pair> {
 }
 
 fn put_cells(group: &mut Group<'_>, cells: impl Iterator<Item = Option<Bytes>>) -> Result<(), ParquetError> {
-    let (mut levels, mut present) = (Vec::new(), Vec::new());
+    let mut levels = Vec::new();
+    let mut present = Vec::new();
     for cell in cells {
         levels.push(i16::from(cell.is_some()));
         present.extend(cell.map(ByteArray::from));
@@ -207,8 +208,11 @@ fn put_lists(
     group: &mut Group<'_>,
     rows: impl Iterator<Item = impl IntoIterator<Item = Pair>>,
 ) -> Result<(), ParquetError> {
-    let (mut repetitions, mut key_levels, mut value_levels) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut keys, mut values): (Vec<ByteArray>, Vec<ByteArray>) = (Vec::new(), Vec::new());
+    let mut repetitions = Vec::new();
+    let mut key_levels = Vec::new();
+    let mut value_levels = Vec::new();
+    let mut keys: Vec<ByteArray> = Vec::new();
+    let mut values: Vec<ByteArray> = Vec::new();
     for row in rows {
         let mut row = row.into_iter().peekable();
         if row.peek().is_none() {

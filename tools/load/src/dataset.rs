@@ -67,7 +67,8 @@ async fn sample(
     partitions: &[TopicPartition],
     since: OffsetSpec,
 ) -> Result<TextColumns, LoadError> {
-    let (mut text, mut sampled) = (TextColumns::ALL, 0);
+    let mut text = TextColumns::ALL;
+    let mut sampled = 0;
     let since = if since == OffsetSpec::Latest { OffsetSpec::Earliest } else { since };
     for tp in partitions {
         let offset = consumer.offset(tp, since).await?;

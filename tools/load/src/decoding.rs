@@ -66,7 +66,8 @@ impl Decoder {
             Err(DecodeError::Denied(reason)) => return Err(Obstacle::Denied(reason)),
             Err(DecodeError::Unreachable(reason)) => return Err(Obstacle::Unreachable(reason)),
         };
-        let (schema, id) = (&resolved.schema, part.frame(record).and_then(Result::ok).map(|frame| frame.id));
+        let schema = &resolved.schema;
+        let id = part.frame(record).and_then(Result::ok).map(|frame| frame.id);
         let indexes = match resolved.payload(record, part) {
             Ok(payload) => payload.indexes,
             Err(error) => return Ok(Found::Failed(error.to_string())),

@@ -183,10 +183,8 @@ impl Job {
         let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
-        let (loaded, decoder) = (
-            Loaded::default(),
-            self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone())),
-        );
+        let loaded = Loaded::default();
+        let decoder = self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone()));
         let mut drain = Drain { job: self, tp, store, manifest, loaded, clock, tombstones: None, decoder };
         let outcome = match drain.recover(&files, &mut stop).await {
             Ok(()) => drain.run(goal, &mut stop).await,
@@ -339,7 +337,8 @@ impl Drain<'_> {
 
     /// Stores that an idle partition has no unloaded tombstones.
     async fn renew(&mut self, is_last: bool) -> Held {
-        let (next, stored) = (self.manifest.next(), self.manifest.unloaded_since);
+        let next = self.manifest.next();
+        let stored = self.manifest.unloaded_since;
         let is_due =
             |watch: Tombstones| watch.is_due(next, stored) || (is_last && watch.since(next) > stored);
         match self.tombstones.is_some_and(is_due) {
@@ -459,7 +458,8 @@ impl Drain<'_> {
     }
 
     fn put(&self, open: &mut Option<Open>, row: Row) -> io::Result<()> {
-        let (offset, bytes) = (row.record.offset, weight(&row.record));
+        let offset = row.record.offset;
+        let bytes = weight(&row.record);
         if let Some(open) = open {
             open.extent.add(offset, bytes);
             return open.staging.write(&self.store, row);

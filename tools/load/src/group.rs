@@ -99,7 +99,9 @@ impl GroupRun<'_> {
             }
             let (stop, stopped) = watch::channel(false);
             self.stops.insert(tp.clone(), stop);
-            let (job, turns, tp) = (Arc::clone(self.job), Arc::clone(&self.turns), tp.clone());
+            let job = Arc::clone(self.job);
+            let turns = Arc::clone(&self.turns);
+            let tp = tp.clone();
             self.running.spawn(async move {
                 let _turn = turns.acquire().await.expect("the semaphore is never closed");
                 let outcome = job.drain(&tp, goal, stopped).await;

@@ -261,10 +261,13 @@ async fn load_without_group(
     goals.rotate_left(turn);
     let slots = Arc::new(Semaphore::new(concurrency));
     let mut running = JoinSet::new();
-    let (stop, mut done) = (watch::Sender::new(false), Vec::new());
+    let stop = watch::Sender::new(false);
+    let mut done = Vec::new();
     loop {
         for (tp, goal) in goals.drain(..) {
-            let (job, slots, stopped) = (Arc::clone(job), Arc::clone(&slots), stop.subscribe());
+            let job = Arc::clone(job);
+            let slots = Arc::clone(&slots);
+            let stopped = stop.subscribe();
             running.spawn(async move {
                 let _turn = slots.acquire().await.expect("the semaphore is never closed");
                 if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&tp, goal, stopped).await }

@@ -65,7 +65,8 @@ impl Directory {
     }
 
     pub fn names(&self) -> Result<Vec<String>, StoreError> {
-        let (mut names, mut dirs) = (Vec::new(), vec![String::new()]);
+        let mut names = Vec::new();
+        let mut dirs = vec![String::new()];
         while let Some(dir) = dirs.pop() {
             for entry in self.entries(&dir)? {
                 let name = format!("{dir}{entry}");

@@ -160,7 +160,8 @@ pub struct Recovery {
 impl Manifest {
     /// The manifest of a partition that is not loaded yet.
     pub fn begun(subject: Subject, run: &str, start: Offset) -> Self {
-        let (run, next) = (run.to_owned(), start.raw());
+        let run = run.to_owned();
+        let next = start.raw();
         Self {
             version: match subject.layout {
                 Layout { decoded: true, .. } => VERSION,
@@ -271,7 +272,8 @@ impl Manifest {
     /// The declared file is visible, with so many records.
     pub fn committed(&self, run: &str, records: u64) -> Self {
         let pending = self.pending.expect("a file is declared before it is committed");
-        let (files, records) = (self.files + 1, self.records + records);
+        let files = self.files + 1;
+        let records = self.records + records;
         Self {
             next: pending.next.raw(),
             pending: None,

@@ -34,7 +34,8 @@ impl Tombstones {
     /// after it.
     pub fn read(&mut self, position: Offset, sent: Timestamp, has_records: bool) {
         if self.is_empty {
-            (self.fetched, self.is_empty) = (Some((position, sent)), !has_records);
+            self.fetched = Some((position, sent));
+            self.is_empty = !has_records;
         }
     }
 
@@ -68,7 +69,8 @@ mod tests {
 
     #[test]
     fn time_counts_from_the_last_end_that_was_reached() {
-        let (offset, time) = (Offset::new, Timestamp::new);
+        let offset = Offset::new;
+        let time = Timestamp::new;
         let mut watch = Tombstones::new(100, offset(0), None, true);
         assert!(!watch.may_have_expired(time(0), time(500)));
         watch.read(offset(0), time(0), true);

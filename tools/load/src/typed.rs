@@ -89,7 +89,8 @@ impl Typed {
         bytes: Option<&[u8]>,
     ) -> (usize, bool) {
         let mut row = Row { cells_left: ROW_CELLS, skipped: decoded.skipped, is_rounded: false };
-        let (mut rest, value) = (&mut self.leaves[..], &decoded.value);
+        let mut rest = &mut self.leaves[..];
+        let value = &decoded.value;
         let outcome = plans.iter().try_for_each(|plan| {
             let leaves = rest.split_off_mut(..plan.leaves).expect("the plan is of these columns");
             shred(plan, value, leaves, Level::default(), &mut row)
@@ -123,7 +124,8 @@ impl Typed {
     pub fn write(&mut self, group: &mut SerializedRowGroupWriter<'_, File>) -> Result<(), ParquetError> {
         for cells in &mut self.leaves {
             let Cells { definitions, repetitions, numbers, bytes, .. } = std::mem::take(cells);
-            let (bytes, mut start) = (Bytes::from(bytes), 0);
+            let bytes = Bytes::from(bytes);
+            let mut start = 0;
             let slices = numbers.iter().map(|&end| {
                 ByteArray::from(bytes.slice(std::mem::replace(&mut start, end as usize)..end as usize))
             });
@@ -273,7 +275,8 @@ fn shred(
                 row.skip(value);
             }
             unique.into_iter().enumerate().try_for_each(|(index, (key, value))| {
-                let (at, end) = (item(index), leaves[0].append(key.as_bytes()));
+                let at = item(index);
+                let end = leaves[0].append(key.as_bytes());
                 leaves[0].push(at.definition, at.repetition, Some(end));
                 shred(plan, value, &mut leaves[1..], at, row)
             })
@@ -298,7 +301,8 @@ fn shred_members<'a>(
     at: Level,
     row: &mut Row,
 ) -> Result<(), TooLarge> {
-    let (mut values, mut others) = (vec![&Value::Null; members.columns.len()], Vec::new());
+    let mut values = vec![&Value::Null; members.columns.len()];
+    let mut others = Vec::new();
     for (position, (name, value)) in entries.enumerate() {
         let in_order = members.fields.get(position).filter(|(expected, _)| expected == name);
         match in_order.map(|(_, column)| column).or_else(|| members.by_name.get(name)) {
@@ -359,7 +363,8 @@ fn primitive(name: &str, leaf: Leaf, repetition: Repetition) -> Result<TypePtr, 
         Leaf::Text | Leaf::Json => of(Physical::BYTE_ARRAY, Some(LogicalType::String)),
         Leaf::Bytes => of(Physical::BYTE_ARRAY, None),
         Leaf::Decimal { scale } => {
-            let (scale, precision) = (scale as i32, PRECISION as i32);
+            let scale = scale as i32;
+            let precision = PRECISION as i32;
             let builder = of(Physical::FIXED_LEN_BYTE_ARRAY, Some(LogicalType::decimal(scale, precision)));
             builder.with_length(16).with_precision(precision).with_scale(scale)
         }

@@ -86,7 +86,9 @@ impl AccessPlan {
         progress: &Progress,
         is_selected: &dyn Fn(&Acl) -> bool,
     ) -> Self {
-        let (here, there, mut plan) = (source.values(), target.values(), Self::default());
+        let here = source.values();
+        let there = target.values();
+        let mut plan = Self::default();
         let acls: BTreeMap<_, _> = source.acls.union(&target.acls).map(|acl| (acl_name(acl), acl)).collect();
         // A grant must not reach promoted topics without the denial that limits it in the source.
         let denied: BTreeSet<&str> = source
@@ -98,12 +100,13 @@ impl AccessPlan {
         let is_limited =
             |user: &str| denied.iter().any(|other| [user, ANY_USER].contains(other) || user == ANY_USER);
         for name in BTreeSet::from_iter(here.keys().chain(there.keys()).chain(records.keys())) {
-            let (acl, wanted) = (acls.get(name).copied(), here.get(name));
+            let acl = acls.get(name).copied();
+            let wanted = here.get(name);
             if acl.is_some_and(|acl| !is_selected(acl)) {
                 continue;
             }
-            let (copied, settled) =
-                (records.get(name).cloned().unwrap_or_default(), Copied::settled(wanted.cloned()));
+            let copied = records.get(name).cloned().unwrap_or_default();
+            let settled = Copied::settled(wanted.cloned());
             let serves = |topics| acl.is_some_and(|acl| serves(acl, topics, target));
             let grants = acl.is_some_and(|acl| {
                 (acl.entry.permission == Permission::Allow) == wanted.is_some()
@@ -169,7 +172,8 @@ mod tests {
 
     #[test]
     fn the_sources_changes_follow_and_the_targets_stay() {
-        let (copied, source) = (access(&["same", "revoked", "taken"]), access(&["same", "added", "taken"]));
+        let copied = access(&["same", "revoked", "taken"]);
+        let source = access(&["same", "added", "taken"]);
         let plan = plan(&copied, &source, &access(&["same", "revoked", "own"]));
         assert_eq!(
             (plan.added, plan.deleted, plan.kept.len()),
@@ -179,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_grant_does_not_follow_without_its_exception() {
-        let (none, mut source) = (Access::default(), access(&["mo*"]));
+        let none = Access::default();
+        let mut source = access(&["mo*"]);
         assert_eq!(plan(&none, &source, &none).added, source);
         let mut exception = access(&["moved"]).acls.pop_first().expect("one");
         exception.entry.permission = Permission::Deny;

@@ -14,7 +14,8 @@ const FETCH_BYTES: usize = 1 << 20;
 
 /// What was copied from the old cluster with this id.
 pub async fn read(new: &Side, cluster: &str) -> Result<Records, ClientError> {
-    let (partition, mut records) = (TopicPartition::new(TOPIC, PartitionId::new(0)), Records::new());
+    let partition = TopicPartition::new(TOPIC, PartitionId::new(0));
+    let mut records = Records::new();
     if !new.admin.cluster().refresh_all().await?.topics.contains_key(&partition.topic) {
         return Ok(records);
     }

@@ -47,7 +47,8 @@ pub fn ahead(name: &TopicName, original: &Topic, copy: &Topic) -> Vec<Finding> {
 }
 
 fn shape(name: &TopicName, original: &Topic, copy: &Topic) -> Vec<Finding> {
-    let (here, there) = (original.partitions.len(), copy.partitions.len());
+    let here = original.partitions.len();
+    let there = copy.partitions.len();
     if here != there {
         return vec![Finding::PartitionCount { topic: name.clone(), original: here, copy: there }];
     }
@@ -155,7 +156,9 @@ mod tests {
 
     /// One topic with one partition and one config, and a group that has committed `committed`.
     fn snapshot(end: i64, (name, value): (&str, &str), committed: i64) -> Snapshot {
-        let (end, name, value) = (Offset::new(end), name.to_owned(), Some(value.to_owned()));
+        let end = Offset::new(end);
+        let name = name.to_owned();
+        let value = Some(value.to_owned());
         let topic = Topic {
             replicas: 1,
             partitions: [(partition(), Offsets { start: Offset::ZERO, stable: end, end })].into(),
@@ -164,7 +167,8 @@ mod tests {
         };
         let committed = OffsetAndMetadata { offset: Offset::new(committed), metadata: String::new() };
         let group = Group { offsets: [(partition(), committed)].into(), ..Group::default() };
-        let (topics, groups) = ([("t".into(), topic)].into(), [(GroupId::new("g"), group)].into());
+        let topics = [("t".into(), topic)].into();
+        let groups = [(GroupId::new("g"), group)].into();
         Snapshot { brokers: 1, topics, groups, ..Snapshot::default() }
     }
 

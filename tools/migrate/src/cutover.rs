@@ -108,7 +108,8 @@ pub async fn settle(
     let (source, _) = migration.sides(direction);
     output::line(format_args!("catching up with {} in {}", count(topics.len(), "topic"), source.name));
     // The timeout starts after the first attempt, which may have much to copy.
-    let (mut since, mut shown) = (None, Vec::new());
+    let mut since = None;
+    let mut shown = Vec::new();
     loop {
         let findings = match attempt(migration, direction, topics, options).await {
             Err(MigrateError::Findings { findings, .. }) => findings,
@@ -178,7 +179,8 @@ async fn align_configs(
     findings: Vec<Finding>,
     options: &CutoverOptions,
 ) -> Result<(), MigrateError> {
-    let (mut withheld, mut chosen) = (Vec::new(), Vec::new());
+    let mut withheld = Vec::new();
+    let mut chosen = Vec::new();
     for finding in findings {
         match finding {
             Finding::Config { topic, name, value } if KEEPS_TIMES.iter().any(|(key, _)| *key == name) => {

@@ -9,10 +9,12 @@ use crate::output::{self, count};
 use crate::{checks, state};
 
 pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(), MigrateError> {
-    let (old, new) = (&migration.old, &migration.new);
+    let old = &migration.old;
+    let new = &migration.new;
     let selected = new.topics(&|topic| migration.is_selected(topic)).await?;
     require_none("no topic was opened", checks::unreadable(&selected).collect())?;
-    let (mut origins, old_id) = (state::origins(new, &selected).await?, cluster_id(old).await);
+    let mut origins = state::origins(new, &selected).await?;
+    let old_id = cluster_id(old).await;
     origins.retain(|_, origin| old_id.as_ref().ok().is_none_or(|id| origin.came_from(id)));
     let mut clusters = BTreeSet::from_iter(origins.values().filter_map(|origin| origin.clusters.last()));
     let cluster = clusters.pop_first().ok_or(MigrateError::NoTopic("is a closed copy"))?;

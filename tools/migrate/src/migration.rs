@@ -80,7 +80,8 @@ impl<'a> Migration<'a> {
     }
 
     pub async fn connect(self) -> Result<Self, MigrateError> {
-        let (old, new) = (&self.old, &self.new);
+        let old = &self.old;
+        let new = &self.new;
         let old_id = async { cluster_id(old).await.map_err(|error| MigrateError::SourceDown(error.into())) };
         let (old_cluster_id, new_cluster_id) = tokio::try_join!(old_id, cluster_id(new))?;
         if old_cluster_id == new_cluster_id && shares_brokers(old, new) {
@@ -158,10 +159,12 @@ impl<'a> Migration<'a> {
             once: !matches!(until, Until::Signal(_)),
             reverse: direction == Direction::Back || matches!(until, Until::RolesChanged),
         };
-        let ((stop, stopped), (reports, latest)) = (watch::channel(false), watch::channel(Report::default()));
+        let (stop, stopped) = watch::channel(false);
+        let (reports, latest) = watch::channel(Report::default());
         let watcher = async {
             let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
-            let (mut shown, mut copied) = (String::new(), None);
+            let mut shown = String::new();
+            let mut copied = None;
             loop {
                 ticks.tick().await;
                 let report = latest.borrow().clone();
@@ -351,7 +354,8 @@ impl<'a> Migration<'a> {
     /// Makes those changes in the new cluster, and returns the ones that somebody must decide.
     pub async fn copy_access(&self) -> Result<Vec<Finding>, Finding> {
         let AccessPlan { intents, settled, added, deleted, ambiguous, .. } = self.plan_access().await?;
-        let (new, cluster) = (&self.new, self.old_cluster_id.as_str());
+        let new = &self.new;
+        let cluster = self.old_cluster_id.as_str();
         new.retrying(|| access_log::append(new, cluster, &intents)).await.map_err(access_finding(BOTH))?;
         new.change_acls(&added, &deleted).await.map_err(access_finding("acls"))?;
         new.change_quotas(&added, &deleted).await.map_err(access_finding("quotas"))?;
@@ -401,7 +405,8 @@ pub async fn cluster_id(side: &Side) -> Result<String, MigrateError> {
 
 /// Clusters that were formatted from one example file have the same id, so the id alone proves nothing.
 fn shares_brokers(one: &Side, other: &Side) -> bool {
-    let (here, there) = (one.admin.cluster().known(), other.admin.cluster().known());
+    let here = one.admin.cluster().known();
+    let there = other.admin.cluster().known();
     here.brokers.values().any(|broker| there.brokers.values().any(|same| same.address() == broker.address()))
 }
 

@@ -73,7 +73,8 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
 pub async fn status(migration: &Migration<'_>) -> Result<(), MigrateError> {
     let survey = migration.survey(Direction::Forward).await?;
     let rows = survey.old.topics.iter().map(|(name, topic)| {
-        let (copy, phase) = (survey.new.topics.get(name), survey.phase(name));
+        let copy = survey.new.topics.get(name);
+        let phase = survey.phase(name);
         let (lag, back) = match copy {
             _ if phase.awaits_promotion() => (Some(topic.lag(copy)), None),
             Some(copy) if phase != Phase::Open => (None, Some(copy.lag(Some(topic)))),
@@ -167,7 +168,8 @@ impl LeftBehind {
 }
 
 pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<LeftBehind, MigrateError> {
-    let (old, new) = (&migration.old, &migration.new);
+    let old = &migration.old;
+    let new = &migration.new;
     let mut lines = settings_left_behind(survey);
     let mut name = |what: &str, items: Vec<String>| {
         if !items.is_empty() {

@@ -94,7 +94,8 @@ async fn finish(
     topics: &Names,
     options: &CutoverOptions,
 ) -> Result<(), MigrateError> {
-    let (old, new) = (&migration.old, &migration.new);
+    let old = &migration.old;
+    let new = &migration.new;
     let mut verified = settle(migration, Direction::Back, topics, options, NOT_RETURNED).await?;
     let adopted = verified.source.topics.iter().filter(|(_, topic)| topic.is_adopted());
     let adopted: Names = adopted.map(|(name, _)| name.clone()).collect();

@@ -108,7 +108,8 @@ mod tests {
 
     fn sample(records: &[(i64, &'static str)]) -> Sample {
         let entry = |&(offset, value): &(i64, &'static str)| {
-            let (offset, timestamp) = (Offset::new(offset), Timestamp::new(100));
+            let offset = Offset::new(offset);
+            let timestamp = Timestamp::new(100);
             let record =
                 Record { offset, timestamp, key: None, value: Some(value.into()), headers: Vec::new() };
             (offset, digest(&record).expect("no placeholder"))
@@ -122,8 +123,8 @@ mod tests {
         let compare = |copy: &[_], start, tolerance| {
             first_difference(&original, &sample(copy), Offset::new(start), true, tolerance).map(Offset::raw)
         };
-        let (strict, compacted) =
-            (Tolerance::default(), Tolerance { is_compacted: true, ..Tolerance::default() });
+        let strict = Tolerance::default();
+        let compacted = Tolerance { is_compacted: true, ..Tolerance::default() };
         assert_eq!(compare(&[(1, "a"), (2, "b")], 0, strict), None);
         assert_eq!(compare(&[(1, "a"), (2, "x")], 0, compacted), Some(2));
         assert_eq!(compare(&[(0, "x"), (1, "a"), (2, "b")], 0, strict), Some(0));

@@ -110,7 +110,8 @@ impl Side {
             let describe = || -> Result<Topic, ClientError> {
                 let mut partitions = BTreeMap::new();
                 for partition in partitions_of(name) {
-                    let (start, end) = (result_of(&starts, &partition)?, result_of(&ends, &partition)?);
+                    let start = result_of(&starts, &partition)?;
+                    let end = result_of(&ends, &partition)?;
                     let stable = result_of(&stable, &partition)?.min(end);
                     partitions.insert(partition, Offsets { start, stable, end });
                 }
@@ -147,8 +148,9 @@ impl Side {
         partition: &TopicPartition,
         range: Range<Offset>,
     ) -> Result<Sample, ClientError> {
-        let (consumer, mut sample, mut next) =
-            (self.consumer(Isolation::ReadCommitted), Sample::new(), range.start);
+        let consumer = self.consumer(Isolation::ReadCommitted);
+        let mut sample = Sample::new();
+        let mut next = range.start;
         while next < range.end {
             let (fetched, _) = consumer.fetch_available(partition, next, SAMPLE_BYTES).await?;
             let records = fetched.records.iter().filter(|record| range.contains(&record.offset));

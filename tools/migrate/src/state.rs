@@ -49,7 +49,8 @@ pub async fn read(new: &Side, cluster: &str) -> Result<BTreeMap<TopicName, Cutov
 pub async fn origins(new: &Side, copies: &Snapshot) -> Result<BTreeMap<TopicName, Origin>, MigrateError> {
     let stored = new.retrying(|| new.groups.committed(ORIGINS_GROUP)).await?.into_iter();
     let origins = stored.filter_map(|(partition, committed)| {
-        let (copy, origin) = (copies.topics.get(&partition.topic)?, Origin::parse(&committed.metadata)?);
+        let copy = copies.topics.get(&partition.topic)?;
+        let origin = Origin::parse(&committed.metadata)?;
         (copy.is_closed() && origin.ids.target == Some(copy.id.to_string()))
             .then_some((partition.topic, origin))
     });

@@ -56,9 +56,10 @@ impl Comparer {
         if window.is_empty() || self.equal.lock().get(&pair.source) == Some(&verified) {
             return Ok(());
         }
-        let (mut originals, mut copies) = (Vec::new(), BTreeMap::new());
-        let (from, to) =
-            (reader(&self.from, Isolation::ReadCommitted), reader(&self.to, Isolation::ReadUncommitted));
+        let mut originals = Vec::new();
+        let mut copies = BTreeMap::new();
+        let from = reader(&self.from, Isolation::ReadCommitted);
+        let to = reader(&self.to, Isolation::ReadUncommitted);
         let keep_original = |record: Record| originals.extend((!is_filler(&record)).then_some(record));
         let keep_copy = |record: Record| drop(copies.insert(record.offset, record));
         tokio::try_join!(
@@ -89,10 +90,11 @@ impl Comparer {
         target: &TopicPartition,
     ) -> Result<(), Trouble> {
         let _turn = self.scanning.acquire().await;
-        let (hasher, mut live) = (RandomState::new(), HashMap::new());
+        let hasher = RandomState::new();
+        let mut live = HashMap::new();
         let everything = Offset::ZERO..Offset::new(i64::MAX);
-        let (from, to) =
-            (reader(&self.from, Isolation::ReadCommitted), reader(&self.to, Isolation::ReadCommitted));
+        let from = reader(&self.from, Isolation::ReadCommitted);
+        let to = reader(&self.to, Isolation::ReadCommitted);
         let note = |Record { key, value, offset, .. }| {
             let Some(key) = key.map(|key| hasher.hash_one(key)) else { return };
             match value {

@@ -102,7 +102,8 @@ impl Flow {
     }
 
     fn stop(&mut self) {
-        (self.copy.stopped, self.bytes) = (Some(Instant::now()), 0);
+        self.copy.stopped = Some(Instant::now());
+        self.bytes = 0;
         self.queue.clear();
     }
 
@@ -111,7 +112,8 @@ impl Flow {
         match outcome {
             Ok(Chunk { pieces, next, readable_end, high_watermark, has_gaps }) => {
                 self.is_starved = next == copy.position && next < readable_end;
-                (copy.position, copy.source_end) = (next, high_watermark);
+                copy.position = next;
+                copy.source_end = high_watermark;
                 copy.is_held = (readable_end..high_watermark).contains(&next);
                 copy.last_gap = if has_gaps { next } else { copy.last_gap };
                 self.bytes += pieces.iter().map(Piece::bytes).sum::<usize>();
@@ -122,7 +124,8 @@ impl Flow {
             Err(Trouble::Partition(_, ClientError::OffsetOutOfRange { offset, log_start, .. }))
                 if offset < log_start =>
             {
-                (copy.position, copy.lost) = (log_start, Some(offset..log_start));
+                copy.position = log_start;
+                copy.lost = Some(offset..log_start);
             }
             // What was fetched before the trouble is still written.
             Err(_) if !self.queue.is_empty() => self.not_before = Instant::now() + RETRY_BACKOFF,
@@ -139,7 +142,8 @@ impl Flow {
     fn written(&mut self, written: Written) {
         for piece in self.queue.drain(..written.pieces.min(self.queue.len())) {
             self.bytes -= piece.bytes();
-            (self.copy.acknowledged, self.copy.trouble) = (piece.offsets().end, None);
+            self.copy.acknowledged = piece.offsets().end;
+            self.copy.trouble = None;
             if let Piece::Batch(batch) = piece {
                 Status::count(batch.header.record_count.unsigned_abs().into());
                 if let Some(producer) = self.copy.identity.as_mut().and_then(|own| own.producer.as_mut()) {
@@ -204,7 +208,8 @@ impl Tasks {
 
     fn refresh(&mut self, task: Task, cluster: &Cluster, topics: BTreeSet<TopicName>) {
         if !topics.is_empty() {
-            let (cluster, topics) = (cluster.clone(), Vec::from_iter(topics));
+            let cluster = cluster.clone();
+            let topics = Vec::from_iter(topics);
             self.spawn(task, async move {
                 // If this fails too, the next attempt says why.
                 let _ = cluster.refresh(&topics).await;
@@ -304,14 +309,16 @@ impl Copier {
 
     fn apply(&self, outcomes: Outcomes) {
         let mut flows = self.flows.lock();
-        let (mut has_stopped, mut has_arrived) = (false, false);
+        let mut has_stopped = false;
+        let mut has_arrived = false;
         let has_ended = |copy: &PartitionCopy| copy.is_done() || copy.stopped.is_some() || copy.is_held;
         for (source_tp, number, outcome) in outcomes {
             let Some(flow) = flows.by_source.get_mut(&source_tp).filter(|flow| flow.number == number) else {
                 continue;
             };
-            let (was_running, was_done, was_held) =
-                (flow.copy.stopped.is_none(), flow.copy.is_done(), flow.copy.is_held);
+            let was_running = flow.copy.stopped.is_none();
+            let was_done = flow.copy.is_done();
+            let was_held = flow.copy.is_held;
             match outcome {
                 Outcome::Fetched(chunk) => {
                     flow.is_fetching = false;
@@ -413,7 +420,8 @@ impl Copier {
         }
         for (leader, own) in by_leader {
             let share = ROUND_BYTES / own.len();
-            let (mut keys, mut writes) = (Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut writes = Vec::new();
             for (source_tp, flow) in own {
                 let most = if flow.copy.rules.given_offsets { ROUND_REQUESTS } else { 1 };
                 let mut bytes = 0;

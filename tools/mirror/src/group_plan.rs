@@ -20,8 +20,10 @@ impl GroupPlan {
     pub fn new(source: &CommittedOffsets, target: &CommittedOffsets, records: &CommittedOffsets) -> Self {
         let mut plan = Self::default();
         for (partition, wanted) in source {
-            let (found, record) = (target.get(partition), records.get(partition));
-            let (offset, copied) = (found.map(|found| found.offset), record.map(decode).unwrap_or_default());
+            let found = target.get(partition);
+            let record = records.get(partition);
+            let offset = found.map(|found| found.offset);
+            let copied = record.map(decode).unwrap_or_default();
             let (changed, intent) = reconcile(Some(&wanted.offset), offset.as_ref(), &copied);
             let follows = match changed {
                 Changed::Neither | Changed::Source => true,

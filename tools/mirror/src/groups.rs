@@ -95,7 +95,8 @@ impl Groups {
         if source.is_empty() {
             return Ok(GroupCopy::NoOffsets);
         }
-        let (known, mut offsets) = (known?, CommittedOffsets::new());
+        let known = known?;
+        let mut offsets = CommittedOffsets::new();
         for (source_tp, OffsetAndMetadata { offset, metadata }) in source {
             let (copy, end) = &copies[&source_tp];
             let end = known.get(copy).map_or(*end, |known| known.offset.max(*end));

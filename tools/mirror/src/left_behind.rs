@@ -16,7 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn warn(source: &str, spec: &Spec) {
     let cluster = Cluster::with_security(spec.from.cluster.clone(), spec.from.security.clone());
-    let (admin, groups, all) = (Admin::new(cluster.clone()), Groups::of(&cluster), AclFilter::default());
+    let admin = Admin::new(cluster.clone());
+    let groups = Groups::of(&cluster);
+    let all = AclFilter::default();
     let lookups = async {
         // The session reports a source that can't be reached.
         cluster.refresh_all().await.ok()?;

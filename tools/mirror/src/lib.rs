@@ -231,7 +231,8 @@ fn everything() -> String {
 impl Options {
     /// The sources and the target.
     fn resolve(&self) -> Result<(Vec<SourceConfig>, Target), MirrorError> {
-        let (mut to, mut to_config) = (self.route.to.clone(), self.route.to_config.clone());
+        let mut to = self.route.to.clone();
+        let mut to_config = self.route.to_config.clone();
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
             let file = config_file::read(path, |root| File::deserialize(root))?;
@@ -293,7 +294,8 @@ async fn mirror(
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
-        let (listener, shown) = (http::bind(address).await?, Arc::clone(&status));
+        let listener = http::bind(address).await?;
+        let shown = Arc::clone(&status);
         http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
     let codec = |name| Compression::from_name(name).ok_or(MirrorError::Compression);
@@ -327,7 +329,8 @@ async fn mirror(
     });
     let drawing = tokio::spawn(status.draw_progress());
     // One failed source doesn't stop the others.
-    let (mut first, mut problems) = (Ok(()), Vec::new());
+    let mut first = Ok(());
+    let mut problems = Vec::new();
     while let Some(ended) = running.join_next().await {
         let outcome = ended.map_err(MirrorError::Task).and_then(|outcome| outcome);
         if let Err(error) = &outcome {
@@ -351,7 +354,8 @@ async fn show(
     stop: watch::Receiver<bool>,
 ) -> Result<Report, MirrorError> {
     let (progress, mut latest) = watch::channel(Report::default());
-    let (name, spec) = (source.name.clone(), source.spec.clone());
+    let name = source.name.clone();
+    let spec = source.spec.clone();
     let showing = async {
         while latest.changed().await.is_ok() {
             status.show(&name, &latest.borrow_and_update());

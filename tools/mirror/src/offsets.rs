@@ -20,7 +20,8 @@ pub async fn list_offsets(
     isolation: Isolation,
     timeout: Duration,
 ) -> Results<TopicPartition, Offset> {
-    let (mut results, mut by_leader) = (Results::new(), BTreeMap::<BrokerId, Vec<TopicPartition>>::new());
+    let mut results = Results::new();
+    let mut by_leader = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
     for partition in partitions {
         results.insert(partition.clone(), Err(ClientError::NoLeader { partition: partition.clone() }));
         if let Some(leader) = metadata.leader(&partition.topic, partition.partition) {

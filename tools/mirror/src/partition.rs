@@ -75,7 +75,8 @@ impl Partition {
         stored: Option<Checked>,
         now: Timestamp,
     ) -> PartitionCopy {
-        let (end, first) = (pair.in_target.end, pair.in_source.start);
+        let end = pair.in_target.end;
+        let first = pair.in_source.start;
         let is_empty = end == Offset::ZERO;
         if is_empty {
             self.padded_to = first;
@@ -134,7 +135,8 @@ impl Partition {
     }
 
     pub fn scanned(&mut self, outcome: Result<(), Trouble>) {
-        (self.is_scanning, self.missed) = (false, None);
+        self.is_scanning = false;
+        self.missed = None;
         match outcome {
             Ok(()) => self.checked = self.pending.take().or(self.checked),
             Err(trouble) => self.missed = Some(trouble),

@@ -85,8 +85,8 @@ mod tests {
         assert_eq!(target("pay-test"), None);
         let all = Selection::new(".*", None, "").expect("a pattern");
         assert_eq!(all.target(&TopicName::from("__consumer_offsets")), None);
-        let (heartbeat, named) =
-            ("__debezium-heartbeat.db".into(), Selection::new(".*,__.*", None, "").unwrap());
+        let heartbeat = "__debezium-heartbeat.db".into();
+        let named = Selection::new(".*,__.*", None, "").unwrap();
         assert_eq!((all.target(&heartbeat), named.target(&heartbeat)), (None, Some(heartbeat)));
         assert_eq!(named.target(&TopicName::from("__consumer_offsets")), None);
         assert_eq!(alternatives("a, b{1,2},c"), "a|b{1,2}|c");

@@ -53,8 +53,14 @@ mod tests {
     fn pass(source: Option<u8>, target: &mut Option<u8>, copied: &mut Copied<u8>, writes: u8) {
         match reconcile(source.as_ref(), target.as_ref(), copied) {
             (Changed::Source, intent) if writes == 1 => *copied = intent,
-            (Changed::Source, intent) if writes == 2 => (*copied, *target) = (intent, source),
-            (Changed::Source | Changed::Neither, _) => (*copied, *target) = (Copied::settled(source), source),
+            (Changed::Source, intent) if writes == 2 => {
+                *copied = intent;
+                *target = source;
+            }
+            (Changed::Source | Changed::Neither, _) => {
+                *copied = Copied::settled(source);
+                *target = source;
+            }
             (Changed::Target | Changed::Both, _) => {}
         }
     }

@@ -165,7 +165,9 @@ mod tests {
     fn configs(text: &str) -> Vec<ConfigValue> {
         let config = |pair: &str| {
             let (name, value) = pair.split_once('=').unwrap();
-            let (name, is_own, value) = (name.to_owned(), value.starts_with('='), value.replace('=', ""));
+            let name = name.to_owned();
+            let is_own = value.starts_with('=');
+            let value = value.replace('=', "");
             ConfigValue { name, value: Some(value), is_default: false, is_own, read_only: false }
         };
         text.split_whitespace().map(config).collect()

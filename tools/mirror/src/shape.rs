@@ -168,7 +168,8 @@ struct Shaper<'a> {
 impl Shaper<'_> {
     /// Adds the records of a batch from the offset `from` on.
     fn add(&mut self, batch: &Batch, from: Offset, merges: bool) -> Result<(), ShapeError> {
-        let (header, rules) = (batch.header, self.rules);
+        let header = batch.header;
+        let rules = self.rules;
         let unreadable = |error| ShapeError::Batch(header.base_offset, error);
         let codec = header.compression().map_err(unreadable)?;
         let kind = Kind { codec: rules.codec.unwrap_or(codec), append_time: rules.append_time(batch) };
@@ -187,7 +188,8 @@ impl Shaper<'_> {
                 for Record { offset, timestamp, key, value, headers } in &records {
                     if *offset >= first.max(self.end) {
                         self.bridge(*offset, *timestamp, kind)?;
-                        let (key, value) = (key.as_deref(), value.as_deref());
+                        let key = key.as_deref();
+                        let value = value.as_deref();
                         self.append(
                             *offset,
                             &RecordView { timestamp: *timestamp, key, value, headers },
@@ -326,7 +328,9 @@ mod tests {
 
     /// A transactional batch at `base` with a record of so many bytes after each skip.
     fn batch(base: Offset, compression: Compression, records: &[(i32, usize)]) -> Batch {
-        let (id, epoch, base_sequence) = (ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(0));
+        let id = ProducerId::new(7);
+        let epoch = ProducerEpoch::new(0);
+        let base_sequence = Sequence::new(0);
         let producer = Some(BatchProducer { id, epoch, base_sequence });
         let options = BatchOptions { compression, producer, transactional: true, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);

@@ -57,10 +57,13 @@ impl Status {
                 TopicState::Paused | TopicState::CameFromTarget => (problem, None),
             };
             for (number, one) in &topic.partitions {
-                let (partition, lag) = (format!("{name}-{number}"), one.lag());
-                let (mirrored_to, source_end) = (one.mirrored_to.raw(), one.source_end.raw());
+                let partition = format!("{name}-{number}");
+                let lag = one.lag();
+                let mirrored_to = one.mirrored_to.raw();
+                let source_end = one.source_end.raw();
                 lag_of(source, &partition, lag);
-                let (paused, problem) = (paused.clone(), problem.clone());
+                let paused = paused.clone();
+                let problem = problem.clone();
                 shown.insert(partition, Progress { mirrored_to, source_end, lag, paused, problem });
             }
         }
@@ -81,7 +84,8 @@ impl Status {
         let mut starts = BTreeMap::new();
         while !bar.is_hidden() {
             tokio::time::sleep(DRAW_INTERVAL).await;
-            let (mut copied, mut lag) = (0, 0);
+            let mut copied = 0;
+            let mut lag = 0;
             for (source, partitions) in &*self.sources.lock() {
                 for (partition, progress) in partitions {
                     let start =

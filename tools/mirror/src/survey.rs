@@ -74,7 +74,9 @@ impl Survey {
 
     /// Reads the log starts and high watermarks of partitions, without retries.
     pub async fn read_ranges(&mut self, partitions: Vec<TopicPartition>) {
-        let (admin, metadata, isolation) = (&self.admin, &self.metadata, Isolation::ReadUncommitted);
+        let admin = &self.admin;
+        let metadata = &self.metadata;
+        let isolation = Isolation::ReadUncommitted;
         let list = |at| list_offsets(admin, metadata, &partitions, at, isolation, BROKER_TIMEOUT);
         let (starts, mut ends) = tokio::join!(list(EARLIEST), list(LATEST));
         for (partition, start) in starts {

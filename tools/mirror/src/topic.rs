@@ -120,7 +120,8 @@ impl Topic {
     async fn decide(&mut self, pass: &Pass<'_>) -> Result<TopicState, Trouble> {
         let Pass { source, from, to, .. } = *pass;
         let (metadata, copy) = self.metadata(pass)?;
-        let (theirs, ours) = (from.origin(&self.name), to.origin(&self.target));
+        let theirs = from.origin(&self.name);
+        let ours = to.origin(&self.target);
         let returning = theirs.filter(|origin| origin.has_passed(&to.cluster_id));
         if let Some(origin) = returning
             && !(origin.came_from(&to.cluster_id) && copy.is_some_and(|copy| origin.ids.is_source(copy)))
@@ -140,7 +141,8 @@ impl Topic {
             return Err(Trouble::NotReady(self.target.clone()));
         };
         let in_target = describe(&to.admin, &self.target).await.map_err(|error| self.failed(error))?;
-        let (mode, ids) = (in_target.value(APPEND_OFFSETS), TopicIds::of(metadata, copy));
+        let mode = in_target.value(APPEND_OFFSETS);
+        let ids = TopicIds::of(metadata, copy);
         // An original that has never been this topic's copy has no origin that counts here.
         let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
         let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
@@ -198,7 +200,8 @@ impl Topic {
     ) -> Result<(&'a TopicMetadata, Option<&'a TopicMetadata>), Trouble> {
         let Pass { source, from, to, .. } = *pass;
         source.spec.selection.target(&self.name).ok_or_else(|| Trouble::NameTooLong(self.name.clone()))?;
-        let (metadata, copy) = (&from.metadata.topics[&self.name], to.metadata.topics.get(&self.target));
+        let metadata = &from.metadata.topics[&self.name];
+        let copy = to.metadata.topics.get(&self.target);
         for known in [Some(metadata), copy].into_iter().flatten() {
             known.error.ok().map_err(|code| self.failed(ClientError::refused("reading metadata", code)))?;
         }
@@ -262,7 +265,8 @@ impl Topic {
         ids: &TopicIds,
         in_target: &[ConfigValue],
     ) -> Result<Vec<(Pair, bool)>, Trouble> {
-        let (mut compared, copies) = (Vec::new(), pass.to.partitions(&self.target).len());
+        let mut compared = Vec::new();
+        let copies = pass.to.partitions(&self.target).len();
         for (index, source) in pass.from.partitions(&self.name).into_iter().enumerate() {
             let target = TopicPartition::new(self.target.clone(), source.partition);
             let range = if index < copies { pass.to.range(&target)? } else { Offset::ZERO..Offset::ZERO };
@@ -285,7 +289,8 @@ impl Topic {
         in_target: &[ConfigValue],
         was_opened: bool,
     ) -> Result<bool, Trouble> {
-        let (spec, pairs) = (&pass.source.spec, self.compare(pass, ids, in_target).await?);
+        let spec = &pass.source.spec;
+        let pairs = self.compare(pass, ids, in_target).await?;
         let has_news =
             pairs.iter().any(|(pair, is_same)| !is_same || pair.in_source.end > pair.in_target.end);
         let fork = pairs.iter().find(|(pair, is_same)| !is_same || pair.in_target.end > pair.in_source.end);
@@ -397,7 +402,8 @@ impl Topic {
             true => settings::config_differences(plan, &in_target),
             false => plan.changes(&in_target, before),
         };
-        let (owner, mut baseline) = (ConfigOwner::Topic(self.target.clone()), plan.baseline());
+        let owner = ConfigOwner::Topic(self.target.clone());
+        let mut baseline = plan.baseline();
         self.rejected.retain(|name, (value, _)| changes.get(name) == Some(&*value));
         self.left_behind.clear();
         for config in &mut in_target {

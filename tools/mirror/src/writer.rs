@@ -51,7 +51,8 @@ async fn new_producer(cluster: &Cluster) -> Result<Option<BatchProducer>, Client
         response => response?,
     };
     check(response.error_code, "requesting a producer id")?;
-    let (id, epoch) = (ProducerId::new(response.producer_id.0), ProducerEpoch::new(response.producer_epoch));
+    let id = ProducerId::new(response.producer_id.0);
+    let epoch = ProducerEpoch::new(response.producer_epoch);
     Ok(Some(BatchProducer { id, epoch, base_sequence: Sequence::new(0) }))
 }
 
@@ -160,7 +161,8 @@ fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {
         batch.header.give_offset(batch.header.base_offset);
         return batch;
     };
-    (batch.header.base_offset, batch.header.leader_epoch) = (Offset::ZERO, LeaderEpoch::NONE);
+    batch.header.base_offset = Offset::ZERO;
+    batch.header.leader_epoch = LeaderEpoch::NONE;
     if let Some(BatchProducer { id, epoch, base_sequence }) = identity.producer {
         batch.restamp_producer(id, epoch, base_sequence);
     }
@@ -168,7 +170,8 @@ fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {
 }
 
 fn acknowledged(write: &Write, piece: &Piece, response: PartitionProduceResponse) -> Result<(), Failure> {
-    let (expected, code) = (piece.offsets().start, ErrorCode::new(response.error_code));
+    let expected = piece.offsets().start;
+    let code = ErrorCode::new(response.error_code);
     if code.is_none() {
         return landed(write, expected, Offset::new(response.base_offset));
     }
@@ -219,7 +222,8 @@ async fn mark(
     write: &Write,
     offsets: &Range<Offset>,
 ) -> Result<(), Failure> {
-    let (admin, target) = (Admin::new(cluster.clone()), &write.target);
+    let admin = Admin::new(cluster.clone());
+    let target = &write.target;
     let what = "writing transaction markers";
     let end = async {
         let producer = write.identity.and_then(|identity| identity.marker);

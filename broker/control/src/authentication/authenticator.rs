@@ -267,8 +267,9 @@ impl Authenticator {
     #[boxed]
     pub async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
         let Shared { trust, security, revocations, .. } = &*self.shared;
-        let (mut modes, mut users, mut revoked) =
-            (trust.changes(), security.store.changes(), revocations.changes());
+        let mut modes = trust.changes();
+        let mut users = security.store.changes();
+        let mut revoked = revocations.changes();
         let tls = self.settings.tls.as_ref().filter(|_| matches!(grant.basis, Basis::Truststore(_)));
         let mut reloads = tls.map(Tls::changes);
         let needs_open_mode = !is_encrypted && self.settings.protocol.is_none();

@@ -71,7 +71,8 @@ impl Revocations {
 /// that is issued within the returned time is revoked too.
 pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
     // Certificates carry the time of the machine that issued them.
-    let (path, now) = (path(user), clock::now().max(clock::local()).raw());
+    let path = path(user);
+    let now = clock::now().max(clock::local()).raw();
     let rest_of_second = 1000 - now.rem_euclid(1000);
     registry.create_parents(&path).await?;
     registry.session().create_if_absent(&path, &[]).await?;

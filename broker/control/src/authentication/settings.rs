@@ -235,8 +235,8 @@ fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateD
 }
 
 fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
-    let (listener, scope) =
-        (&spec.name, Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name()));
+    let listener = &spec.name;
+    let scope = Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name());
     let config = scope.config();
     let issuer = config
         .sasl_oauthbearer_expected_issuer
@@ -269,7 +269,8 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
         );
     }
     issuer_roots(configs, listener)?;
-    let (configs, listener) = (Arc::clone(configs), listener.clone());
+    let configs = Arc::clone(configs);
+    let listener = listener.clone();
     let source = KeySource {
         jwks_url: config.sasl_oauthbearer_jwks_endpoint_url,
         roots: Arc::new(move || issuer_roots(&configs, &listener)),

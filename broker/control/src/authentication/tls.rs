@@ -167,7 +167,9 @@ impl Tls {
     fn set_pair(&self, pair: KeyPair) {
         let mut current = self.current.lock();
         if current.pair.as_ref().is_none_or(|old| old.certified.cert != pair.certified.cert) {
-            (current.pair, current.config, current.warned_days) = (Some(pair), None, None);
+            current.pair = Some(pair);
+            current.config = None;
+            current.warned_days = None;
         }
     }
 
@@ -189,7 +191,8 @@ impl Tls {
 
     fn renew_verifier(&self, current: &mut Loaded) {
         // A new config also drops the TLS sessions that clients could resume.
-        (current.verifier, current.config) = (Some(self.verifier(&[], current)), None);
+        current.verifier = Some(self.verifier(&[], current));
+        current.config = None;
         self.changes.send_replace(());
     }
 

@@ -55,7 +55,8 @@ struct Verified {
 
 impl Users {
     pub(super) fn new(store: Store, registry: Registry, trust: Trust) -> Self {
-        let (syncs, hashing) = (Semaphore::new(SYNCS_MAX), Arc::new(Semaphore::new(1)));
+        let syncs = Semaphore::new(SYNCS_MAX);
+        let hashing = Arc::new(Semaphore::new(1));
         Self { store, registry, trust, syncs, hashing, verified: Mutex::default() }
     }
 

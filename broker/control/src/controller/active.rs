@@ -82,7 +82,8 @@ impl Controller {
         if seen.is_none() {
             return;
         }
-        let (mut balanced, mut settled) = (Instant::now(), None);
+        let mut balanced = Instant::now();
+        let mut settled = None;
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.controller != Some(self.me) {

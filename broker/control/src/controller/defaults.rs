@@ -28,7 +28,9 @@ impl Admin {
             -1 => brokers.num_partitions,
             given => given,
         };
-        let (mut size, mut configs, mut grows) = (ClusterSize::default(), spec.configs.clone(), false);
+        let mut size = ClusterSize::default();
+        let mut configs = spec.configs.clone();
+        let mut grows = false;
         let is_own = spec.is_internal || schemas::is_writable(&spec.configs);
         let factor = if factor != -1 {
             factor

@@ -164,7 +164,8 @@ pub struct Admin {
 
 impl Admin {
     pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
-        let (start, started) = (Arc::new(start), Instant::now());
+        let start = Arc::new(start);
+        let started = Instant::now();
         Self {
             me,
             registry,

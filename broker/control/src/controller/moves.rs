@@ -66,7 +66,8 @@ impl Admin {
                     .collect();
             }
         };
-        let (mut due, mut results): (Vec<(TopicPartition, NewState)>, Vec<_>) = (Vec::new(), Vec::new());
+        let mut due: Vec<(TopicPartition, NewState)> = Vec::new();
+        let mut results: Vec<_> = Vec::new();
         for topic_partition in all {
             match election_of(&view, &topic_partition, unclean, &fence) {
                 Ok(state) => due.push((topic_partition, state)),
@@ -189,8 +190,8 @@ impl Admin {
         let state = |((name, id), elected): (TopicPartition, Elected)| {
             new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
         };
-        let (due, mut written): (Vec<NewState>, _) =
-            (elections.into_iter().filter_map(state).collect(), Vec::new());
+        let due: Vec<NewState> = elections.into_iter().filter_map(state).collect();
+        let mut written = Vec::new();
         for chunk in due.chunks(STATES_MAX) {
             match self.registry.set_states_apart(chunk, &[], &[fence.check()]).await {
                 Ok(fates) => {
@@ -208,9 +209,11 @@ impl Admin {
     /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
     /// number. Rejected ones are left to [`Admin::retire`].
     pub async fn transfer_leaderships(&self, written: impl Fn(&[NewState])) -> Result<usize, AdminError> {
-        let (fence, view) = (self.registry.current_fence().await?, self.metadata.view());
+        let fence = self.registry.current_fence().await?;
+        let view = self.metadata.view();
         let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         let checks = [fence.check()];
         let writes: Vec<_> = due
             .chunks(STATES_MAX)
@@ -223,7 +226,8 @@ impl Admin {
                 Err(RegistryError::Refused { .. }) => continue,
                 Err(error) => return Err(error.into()),
             }
-            (count, last) = (count + chunk.len(), chunk.last());
+            count += chunk.len();
+            last = chunk.last();
         }
         self.metadata.wait_for(super::VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
         Ok(count)
@@ -317,7 +321,8 @@ fn steps_of(
     targets: &BTreeMap<PartitionId, Target>,
 ) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
     let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
-    let (mut steps, mut rejected) = (BTreeMap::new(), BTreeMap::new());
+    let mut steps = BTreeMap::new();
+    let mut rejected = BTreeMap::new();
     for (id, target) in targets {
         let is_alive = |broker: BrokerId| topic.is_some_and(|topic| view.is_online(broker, topic.id, *id));
         let step = match topic.and_then(|topic| topic.partitions.get(id)) {

@@ -107,8 +107,9 @@ mod tests {
         partition.adding = step.assignment.adding;
         partition.removing = step.assignment.removing;
         if let Some(state) = step.state {
-            (partition.leader, partition.leader_epoch, partition.isr) =
-                (state.leader, state.leader_epoch, state.isr);
+            partition.leader = state.leader;
+            partition.leader_epoch = state.leader_epoch;
+            partition.isr = state.isr;
         }
     }
 

@@ -68,7 +68,8 @@ mod tests {
         let with = |configs: &Configs, name: &str, value: &str| {
             configs.clone().into_iter().chain([(name.to_owned(), value.to_owned())]).collect::<Configs>()
         };
-        let (topic, none) = (TopicName::from(TOPIC), Configs::new());
+        let topic = TopicName::from(TOPIC);
+        let none = Configs::new();
         let mut writable = with(&with(&none, "cleanup.policy", "delete"), WRITABLE.name, "true");
         assert_eq!(pin(&"orders".into(), 1, &none, &mut writable), Err(SchemasError::OtherTopic));
         assert_eq!(pin(&topic, 2, &none, &mut writable), Err(SchemasError::OtherTopic));

@@ -68,7 +68,8 @@ impl Admin {
         if self.is_finalized(feature) {
             return Ok(());
         }
-        let (session, view) = (self.registry.session(), self.metadata.view());
+        let session = self.registry.session();
+        let view = self.metadata.view();
         let Some(marker) = marker(feature) else { return self.check_support(&view, feature).await };
         if session.get_latest(marker).await?.is_none() {
             // A view without this broker may lack others too.
@@ -179,7 +180,8 @@ mod tests {
         let broker = |features: &&[&str]| {
             let (host, port, replication, endpoints, rack, incarnation_count, incarnations) =
                 Default::default();
-            let (features, epoch) = (features.iter().map(ToString::to_string).collect(), BrokerEpoch::new(1));
+            let features = features.iter().map(ToString::to_string).collect();
+            let epoch = BrokerEpoch::new(1);
             BrokerView {
                 host,
                 port,
@@ -237,7 +239,8 @@ mod tests {
             assert_eq!(mixed[0].require(feature).await.is_ok(), stays, "{feature:?}");
         }
 
-        let (none, on) = (Configs::new(), |key: &str| Configs::from([(key.to_owned(), true.to_string())]));
+        let none = Configs::new();
+        let on = |key: &str| Configs::from([(key.to_owned(), true.to_string())]);
         let validated = on(confluent_value_schema_validation.name);
         let rejected = mixed[1].require_for_configs(&none, &validated).await;
         assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
@@ -249,7 +252,8 @@ mod tests {
         assert!(mixed[1].require_for_configs(&none, &on(HELD_TOPICS.name)).await.is_err());
         assert_eq!(mixed[1].require_for_configs(&on(HELD_TOPICS.name), &none).await, Ok(()));
 
-        let (shared, tiered) = ([&new[..], &[TIER_STORE]].concat(), on("remote.storage.enable"));
+        let shared = [&new[..], &[TIER_STORE]].concat();
+        let tiered = on("remote.storage.enable");
         for (admin, expected) in [
             (admin(&registry, &[&new], &[]), "Ok"),
             (admin(&registry, &[&shared, &shared], &[]), "Ok"),

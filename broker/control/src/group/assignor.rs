@@ -137,7 +137,8 @@ fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partitio
         let subscribers: Vec<&&Subscriber> =
             order.iter().filter(|member| member.topics.contains(&topic)).collect();
         let partitions: Vec<TopicIdPartition> = all_of(topic, topics).collect();
-        let (least, more) = (partitions.len() / subscribers.len(), partitions.len() % subscribers.len());
+        let least = partitions.len() / subscribers.len();
+        let more = partitions.len() % subscribers.len();
         let mut rest = partitions.into_iter();
         for (at, subscriber) in subscribers.iter().enumerate() {
             let share = least + usize::from(at < more);
@@ -177,7 +178,8 @@ fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, 
         return;
     }
     let total = free.len() + assignment.values().map(BTreeSet::len).sum::<usize>();
-    let (least, more) = (total / count, total % count);
+    let least = total / count;
+    let more = total % count;
     // The members that hold the most get the larger shares, so that fewer partitions move.
     let mut order: Vec<MemberId> = assignment.keys().cloned().collect();
     order.sort_by_key(|id| std::cmp::Reverse(assignment[id].len()));

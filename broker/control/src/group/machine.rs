@@ -88,7 +88,8 @@ impl Machine {
     fn convert(&mut self, now: Instant, config: &GroupConfig, event: &Event, actions: &mut Vec<Action>) {
         match (&mut *self, event) {
             (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == JOINING => {
-                let (limits, topics) = (config.consumer.clone(), Arc::clone(&config.topics));
+                let limits = config.consumer.clone();
+                let topics = Arc::clone(&config.topics);
                 if let Some(group) = ConsumerState::upgraded(state, limits, topics, now, actions) {
                     *self = Self::Consumer(group);
                 }

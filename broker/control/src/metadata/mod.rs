@@ -81,7 +81,8 @@ impl Metadata {
     /// Waits for a view with a topic that meets `condition`; `None` if there will be no more views.
     #[boxed]
     pub async fn wait_for_topic(&self, condition: fn(&TopicView) -> bool) -> Option<Arc<View>> {
-        let (mut views, mut before) = (self.changes(), Arc::new(View::default()));
+        let mut views = self.changes();
+        let mut before = Arc::new(View::default());
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.topic_changes(&before).any(|change| change.after.is_some_and(|topic| condition(topic))) {
@@ -284,7 +285,8 @@ impl Watcher {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
         loop {
-            let (mut subjects, mut groups) = (BTreeSet::new(), BTreeSet::new());
+            let mut subjects = BTreeSet::new();
+            let mut groups = BTreeSet::new();
             let mut note = |path: String| match path::group_of_config(&path) {
                 Some(group) => groups.insert(group),
                 None if path.starts_with(offline::ROOT) || path == broker_states::NODE => {
@@ -351,7 +353,8 @@ impl Watcher {
             match reading.await {
                 Ok(()) => {
                     view.version += 1;
-                    let (changes, elapsed_ms) = (subjects.len(), began.elapsed().as_millis() as u64);
+                    let changes = subjects.len();
+                    let elapsed_ms = began.elapsed().as_millis() as u64;
                     if view.brokers.keys().ne(&known) {
                         let live = view.brokers.keys();
                         tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "the set of live brokers changed");

@@ -267,7 +267,8 @@ impl View {
 
     /// The configs of a broker that was started with `startup`.
     pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
-        let (broker, cluster_default) = (self.dynamic_configs(Some(broker)), self.dynamic_configs(None));
+        let broker = self.dynamic_configs(Some(broker));
+        let cluster_default = self.dynamic_configs(None);
         BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
     }
 

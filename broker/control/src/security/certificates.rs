@@ -47,7 +47,8 @@ impl Security {
 
     /// Records each user's certificate at its first use, so that it outlives a replacement of the secret.
     pub(super) async fn record_certificates(&self, registry: &Registry) {
-        let (mut policies, mut recorded) = (self.trust.changes(), BTreeSet::new());
+        let mut policies = self.trust.changes();
+        let mut recorded = BTreeSet::new();
         loop {
             let credentials = self.trust.credentials();
             let recording = async {

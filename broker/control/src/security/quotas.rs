@@ -83,7 +83,8 @@ impl Quotas {
         if !self.store.has_quotas() || matches!(principal, Principal::Server | Principal::Unauthenticated) {
             return Throttle::default();
         }
-        let (version, user) = (self.store.version(), principal.name());
+        let version = self.store.version();
+        let user = principal.name();
         let mut cached = cached.lock();
         if !cached.0.as_ref().is_some_and(|known| {
             known.version == version && known.user == user && known.client_id == client_id
@@ -100,7 +101,8 @@ impl Quotas {
     }
 
     fn limits(&self, user: &str, client_id: &str) -> BTreeMap<QuotaType, Limit> {
-        let (user, client) = (EntityName::new(Some(user)), EntityName::new(Some(client_id)));
+        let user = EntityName::new(Some(user));
+        let client = EntityName::new(Some(client_id));
         // Clients choose their ids, of up to 32 KiB.
         let short = EntityName::Named(printable(client_id));
         let state = self.store.state();
@@ -123,7 +125,8 @@ impl Quotas {
             key.1 = set_for.clone();
         }
         let shared = meters.entry(key).or_insert_with(|| {
-            let (bucket, set_for) = (TokenBucket::new(limit, self.window, now), set_for.clone());
+            let bucket = TokenBucket::new(limit, self.window, now);
+            let set_for = set_for.clone();
             Arc::new(Mutex::new(Meter {
                 bucket,
                 limit,
@@ -133,7 +136,8 @@ impl Quotas {
             }))
         });
         let mut meter = shared.lock();
-        (meter.limit, meter.set_for) = (limit, set_for.clone());
+        meter.limit = limit;
+        meter.set_for = set_for.clone();
         meter.bucket.set_rate(limit, now);
         Limit {
             meter: Arc::clone(shared),
@@ -241,7 +245,8 @@ mod tests {
 
     #[test]
     fn precedence_and_sharing_are_kafkas() {
-        let (user, client) = (EntityName::new(Some("u")), EntityName::new(Some("c")));
+        let user = EntityName::new(Some("u"));
+        let client = EntityName::new(Some("c"));
         let lines = precedence(&user, &client)
             .into_iter()
             .map(|entity| format!("{entity} => {}", sharers(&entity, &user, &client)));

@@ -64,7 +64,8 @@ impl UnenforcedDenials {
 
 /// Keeps this broker's report current.
 pub(super) async fn publish(me: BrokerId, registry: Registry, denials: &UnenforcedDenials) {
-    let (mut published, mut published_at) = (ClientReport::default(), Instant::now());
+    let mut published = ClientReport::default();
+    let mut published_at = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let report = denials.sweep();
@@ -72,7 +73,10 @@ pub(super) async fn publish(me: BrokerId, registry: Registry, denials: &Unenforc
             report.refusals.len() != published.refusals.len() || published_at.elapsed() >= COUNTS_INTERVAL;
         if is_due && report != published {
             match registry.set_client_report(me, &truncated(report.clone())).await {
-                Ok(()) => (published, published_at) = (report, Instant::now()),
+                Ok(()) => {
+                    published = report;
+                    published_at = Instant::now();
+                }
                 Err(error) => tracing::debug!(%error, "can't publish the client report; retrying"),
             }
         }

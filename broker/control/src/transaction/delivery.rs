@@ -122,7 +122,8 @@ impl Transactions {
             producer: ProducerId::new(marker.producer_id.0),
             number: marker.coordinator_epoch,
         };
-        let (groups, outcome) = (Arc::clone(&self.groups), Outcome::of(marker.transaction_result));
+        let groups = Arc::clone(&self.groups);
+        let outcome = Outcome::of(marker.transaction_result);
         // A task of its own, so that the deadline doesn't interrupt the loading of a large group.
         let ending = tokio::spawn(async move { groups.end_transaction(&group, key, outcome).await });
         match tokio::time::timeout(GROUP_DEADLINE, ending).await {

@@ -96,7 +96,8 @@ impl Driver {
             while let Some(result) = self.in_flight.try_join_next() {
                 self.on_result(result);
             }
-            let (now, view) = (now(), self.shared.metadata.view());
+            let now = now();
+            let view = self.shared.metadata.view();
             self.machine.poll(now, &|participant| routing::destination(&view, participant), &mut actions);
             actions.drain(..).for_each(|action| self.perform(action));
             if gauges_at <= now.instant {

@@ -77,7 +77,9 @@ fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
 impl Transactions {
     /// Scans this broker's buckets whenever that is due, until the task is cancelled.
     pub(super) async fn keep_inventory(&self) {
-        let (mut scanned_for, mut scanned_at, mut interval) = (Vec::new(), Instant::now(), SCAN_EVERY);
+        let mut scanned_for = Vec::new();
+        let mut scanned_at = Instant::now();
+        let mut interval = SCAN_EVERY;
         loop {
             let brokers = broker_epochs(&self.metadata.view());
             if self.ids.load(Ordering::Relaxed) > self.share_of_ids() {
@@ -94,7 +96,8 @@ impl Transactions {
                 self.needs_scan.fetch_or(!is_scanned || !is_routine, Ordering::Relaxed);
                 if is_scanned {
                     interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };
-                    (scanned_for, scanned_at) = (brokers.clone(), Instant::now());
+                    scanned_for = brokers.clone();
+                    scanned_at = Instant::now();
                 }
             }
             self.metadata.wait_for(CHECK_EVERY, |view| broker_epochs(view) != brokers).await;
@@ -117,7 +120,9 @@ impl Transactions {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
         let idle_before =
             clock::confirmed().map_or(i64::MIN, |now| now.raw().saturating_sub(min_idle.as_millis() as i64));
-        let (mut count, mut unfinished, mut idle) = (0_usize, Vec::new(), Vec::new());
+        let mut count = 0_usize;
+        let mut unfinished = Vec::new();
+        let mut idle = Vec::new();
         let before = self.ids.load(Ordering::Relaxed);
         let mut visit = |id, StoredTransaction { record, version }| {
             count += 1;
@@ -209,7 +214,8 @@ impl Transactions {
         which: Buckets,
         visit: &mut (dyn FnMut(TransactionalId, StoredTransaction) + Send),
     ) -> Result<(), ErrorCode> {
-        let (view, connection) = (self.metadata.view(), self.registry.session().connection());
+        let view = self.metadata.view();
+        let connection = self.registry.session().connection();
         let mut buckets = self.registry.transaction_buckets().await.map_err(|error| unavailable(&error))?;
         buckets.retain(|bucket| {
             which == Buckets::All || routing::coordinator_of_bucket(&view, bucket) == Some(self.me)
@@ -241,8 +247,9 @@ mod tests {
     fn an_orphan_of_protocol_version_1_is_committed_only_if_every_candidate_was() {
         let producer = Producer::new(7, 0);
         let mut record = TransactionRecord::new(producer, 1000, Timestamp::new(50));
-        (record.number, record.commits_since, record.state) =
-            (5, Some(3), TransactionState::Complete(Outcome::Commit));
+        record.number = 5;
+        record.commits_since = Some(3);
+        record.state = TransactionState::Complete(Outcome::Commit);
         let is_committed = |record: &TransactionRecord, last_marker, written| {
             let participant = Participant::Group("g".into());
             let open =

@@ -115,7 +115,9 @@ impl Transactions {
         must_be_stable: impl Fn(&TopicNamePartition) -> bool,
     ) -> Result<FetchedOffsets, ErrorCode> {
         let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
-        let (mut awaited, now, mut age_ms) = (Vec::new(), clock::now().raw(), 0);
+        let mut awaited = Vec::new();
+        let now = clock::now().raw();
+        let mut age_ms = 0;
         for (partition, record) in offsets
             .iter()
             .filter(|(partition, record)| !record.pending().is_empty() && must_be_stable(partition))

@@ -29,7 +29,8 @@ pub(super) struct Invisible {
 
 impl Invisible {
     pub(super) fn contains(&self, header: &BatchHeader) -> bool {
-        let (producer, offset) = (header.producer_id, header.base_offset);
+        let producer = header.producer_id;
+        let offset = header.base_offset;
         let is_aborted = || {
             let latest = self.aborted.range(..=(producer, offset)).next_back();
             latest.is_some_and(|((id, _), marker)| *id == producer && offset < *marker)
@@ -127,13 +128,15 @@ impl Filter {
     }
 
     fn try_filter_records(&mut self, batch: &Batch) -> Result<Verdict, BatchError> {
-        let (header, expiry) = (&batch.header, self.expiry);
+        let header = &batch.header;
+        let expiry = self.expiry;
         let horizon = header.delete_horizon().filter(|_| header.base_offset < expiry.first_dirty);
         let has_expired = horizon.is_some_and(|horizon| horizon <= expiry.now)
             && header.base_offset < expiry.removable_before;
         let is_free = |key: &[u8]| self.pinned.as_ref().is_some_and(|pinned| !pinned.contains(key));
         let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
-        let (mut retained, mut needs_horizon) = (Vec::new(), false);
+        let mut retained = Vec::new();
+        let mut needs_horizon = false;
         while let Some(record) = records.next_record()? {
             let is_superseded = !header.is_control()
                 && record.key.is_some_and(|key| self.latest.is_superseded(key, record.offset));
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_tombstone_outlives_an_undecodable_batch_with_its_key() {
-        let (now, end) = (Timestamp::new(9), Offset::new(9));
+        let now = Timestamp::new(9);
+        let end = Offset::new(9);
         let expiry = Expiry {
             now,
             delete_retention_ms: 0,
@@ -201,7 +205,8 @@ mod tests {
         // Two records with the same offset delta.
         let mut twice = batch(0, b"pinned", Some(b"value"));
         twice.payload = twice.payload.repeat(2).into();
-        (twice.header.record_count, twice.header.last_offset_delta) = (2, 1);
+        twice.header.record_count = 2;
+        twice.header.last_offset_delta = 1;
         assert!(matches!(filter.judge(&twice), Verdict::Keep));
         assert!(matches!(filter.judge(&batch(2, b"pinned", None)), Verdict::Keep));
         let Verdict::Replace(expiring) = filter.judge(&batch(3, b"other", None)) else {

@@ -232,7 +232,8 @@ impl Compaction {
         let mut state = self.state.lock();
         assert!(writer.changes > state.truncated_at, "each truncation has its own number");
         assert!(writer.changes > state.checkpointed.changes, "no earlier checkpoint allows a swap");
-        (state.truncated_at, state.checkpointed) = (writer.changes, Checkpointed::default());
+        state.truncated_at = writer.changes;
+        state.checkpointed = Checkpointed::default();
         Ok(())
     }
 

@@ -82,7 +82,8 @@ impl OffsetMap {
 
     /// They are collected first, because a record of an undecodable batch supersedes none.
     fn keys_of(&self, batch: &Batch, start: Offset) -> Result<Vec<(Digest, u32)>, BatchError> {
-        let (mut records, mut keys) = (RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?, Vec::new());
+        let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
+        let mut keys = Vec::new();
         while let Some(record) = records.next_record()? {
             keys.extend(record.key.map(|key| (self.digest(key), (record.offset.raw() - start.raw()) as u32)));
         }

@@ -34,8 +34,8 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn create(log: &Log, base: Offset) -> io::Result<Self> {
-        let (path, index_interval) =
-            (log.core.dir.join(file_name(base, CLEANED_SUFFIX)), log.core.index_interval());
+        let path = log.core.dir.join(file_name(base, CLEANED_SUFFIX));
+        let index_interval = log.core.index_interval();
         let file =
             log.core.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let segment = Arc::new(Segment::bare(&log.core.files, &log.core.dir, base, 0));

@@ -46,13 +46,15 @@ pub(super) struct Pass<'a, 'r> {
 impl Pass<'_, '_> {
     /// Cleans the log before `planned`, or as far as the offset map reaches.
     pub(super) fn run(&mut self, planned: Offset) -> Result<Cleaned, LogError> {
-        let (log, before) = (self.log, self.state.progress);
+        let log = self.log;
+        let before = self.state.progress;
         let invisible = self.invisible(planned)?;
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
         let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
         log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
-        let (mut rest, mut bytes_after) = (&sources[..], 0);
+        let mut rest = &sources[..];
+        let mut bytes_after = 0;
         while !rest.is_empty() {
             bytes_after += self.replace_some(&mut rest, &mut filter, upto)?;
         }
@@ -135,7 +137,9 @@ impl Pass<'_, '_> {
         filter: &mut Filter,
         upto: Offset,
     ) -> Result<u64, LogError> {
-        let (log, config, base) = (self.log, self.log.config(), sources[0].segment.base);
+        let log = self.log;
+        let config = self.log.config();
+        let base = sources[0].segment.base;
         let failed = |error| LogError::io("write a cleaned segment in", &log.core.dir, error);
         let mut output = Output::create(log, base).map_err(failed)?;
         let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
@@ -155,7 +159,8 @@ impl Pass<'_, '_> {
             })?;
             assert_eq!(source.segment.base, swap.offsets.end, "only neighbouring segments are merged");
             swap.old.push(Arc::clone(&source.segment));
-            (swap.offsets.end, changed) = (source.end, changed.max(facts.changed));
+            swap.offsets.end = source.end;
+            changed = changed.max(facts.changed);
         }
         assert!(!swap.old.is_empty(), "every step of a pass replaces a segment");
         *sources = &sources[swap.old.len()..];
@@ -170,7 +175,9 @@ impl Pass<'_, '_> {
     fn scan(&mut self, source: &Source, visit: &mut Visitor<'_>) -> Result<(), LogError> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
-        let (mut buffer, mut position, mut next) = (BytesMut::new(), 0, segment.base);
+        let mut buffer = BytesMut::new();
+        let mut position = 0;
+        let mut next = segment.base;
         let epochs = self.log.epochs();
         while position < segment.len() {
             self.fill(&mut buffer, segment, position, HEADER_LEN)?;
@@ -188,7 +195,8 @@ impl Pass<'_, '_> {
             if visit(&batch)?.is_break() {
                 return Ok(());
             }
-            (position, next) = (position + batch.len() as u64, header.next_offset());
+            position += batch.len() as u64;
+            next = header.next_offset();
         }
         if segment.follows(next, source.end) { Ok(()) } else { Err(corrupt(position)) }
     }
@@ -201,7 +209,8 @@ impl Pass<'_, '_> {
         position: u64,
         needed: usize,
     ) -> Result<(), LogError> {
-        let (buffered, left) = (buffer.len(), segment.len().saturating_sub(position) as usize);
+        let buffered = buffer.len();
+        let left = segment.len().saturating_sub(position) as usize;
         if buffered >= needed {
             return Ok(());
         }

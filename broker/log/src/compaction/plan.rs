@@ -39,9 +39,11 @@ impl Progress {
 
     /// What is appended from `end` on is dirty again. A log that starts there has nothing cleaned left.
     pub(crate) fn truncate(&mut self, end: Offset, start: Offset) {
-        (self.first_dirty, self.removed_before) = (self.first_dirty.min(end), self.removed_before.min(end));
+        self.first_dirty = self.first_dirty.min(end);
+        self.removed_before = self.removed_before.min(end);
         if end <= start {
-            (self.cleaned_before, self.removed_before) = (Offset::ZERO, Offset::ZERO);
+            self.cleaned_before = Offset::ZERO;
+            self.removed_before = Offset::ZERO;
         }
     }
 
@@ -97,12 +99,14 @@ impl Planner {
     /// The pass that is due among the sealed segments before `limit`, if any.
     pub(super) fn plan(&self, bounds: CleaningBounds, limit: Offset) -> Option<Plan> {
         let CleaningBounds { stable, fully_replicated, now } = bounds;
-        let (limit, (clean, dirty)) = (limit.min(stable), self.split());
+        let limit = limit.min(stable);
+        let (clean, dirty) = self.split();
         let is_cleanable = |pair: &&[SegmentFacts]| {
             pair[1].base <= limit && age(newest(&pair[0]), now) >= self.config.min_compaction_lag_ms
         };
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
-        let (upto, ratio) = (rest.first()?.base, dirty_ratio(clean, cleanable));
+        let upto = rest.first()?.base;
+        let ratio = dirty_ratio(clean, cleanable);
         debug_assert!((0.0..=1.0).contains(&ratio), "an overdue log is more urgent than any other");
         let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
         let is_due =
@@ -120,7 +124,8 @@ impl Planner {
     /// Whether to close the active segment so that it can be cleaned, even if nothing more is appended.
     pub(super) fn must_roll(&self, segment_ms: i64, now: Timestamp) -> bool {
         let Some(active) = self.segments.last().filter(|active| active.len > 0) else { return false };
-        let (open_for, (clean, dirty)) = (age(active.begun, now), self.split());
+        let open_for = age(active.begun, now);
+        let (clean, dirty) = self.split();
         let is_worthwhile = active.len >= ROLL_BYTES_MIN
             && open_for >= ROLL_AGE_MIN_MS.max(self.config.min_compaction_lag_ms)
             && dirty_ratio(clean, dirty) >= self.config.min_cleanable_dirty_ratio;

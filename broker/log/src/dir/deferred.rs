@@ -96,7 +96,8 @@ impl LogDir {
             })
             .ok()
         }) {
-            let (replica, log) = (log.id.replica(), log.into_log(&inner.files, &inner.commit));
+            let replica = log.id.replica();
+            let log = log.into_log(&inner.files, &inner.commit);
             inner.logs.write().insert(replica, log.clone());
             // A request from before the log could be found may have been dropped.
             log.integrity.request_repair();

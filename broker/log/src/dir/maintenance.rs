@@ -40,7 +40,9 @@ impl Inner {
     fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
-        let (mut pause, mut erased_at, mut busy_until) = (TICK_ACTIVE, Instant::now(), Instant::now());
+        let mut pause = TICK_ACTIVE;
+        let mut erased_at = Instant::now();
+        let mut busy_until = Instant::now();
         while self.sleep(pause) {
             let is_waiting = self.commit.tick();
             let has_more = self.commit.write_back(TICK);
@@ -48,7 +50,8 @@ impl Inner {
                 busy_until = Instant::now() + TICK_ACTIVE;
             }
             if self.commit.failure().is_none() {
-                let (erasure, journal) = (&self.commit.erasure, self.commit.journal());
+                let erasure = &self.commit.erasure;
+                let journal = self.commit.journal();
                 if erased_at.elapsed() >= self.options.checkpoint_interval && erasure.begin(journal) {
                     erased_at = Instant::now();
                 }

@@ -537,7 +537,8 @@ mod tests {
     fn a_log_deleted_while_a_checkpoint_begins_stays_deleted() {
         let (disk, dir, log) = with_a_log();
         log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
-        let (lsn, seen) = (dir.inner.commit.journal().durable_end(), dir.inner.capture());
+        let lsn = dir.inner.commit.journal().durable_end();
+        let seen = dir.inner.capture();
         dir.delete(&[log]).expect("deleted");
         dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
         // The next one releases the journal past the deletion.
@@ -556,7 +557,8 @@ mod tests {
             dir.checkpoint().expect("a checkpoint");
             let from = dir.inner.commit.journal().durable_end();
             if is_stray { dir.set_aside(&mut logs) } else { dir.delete(&logs) }.expect("deleted");
-            let (path, mut groups) = (Path::new("/data"), Vec::new());
+            let path = Path::new("/data");
+            let mut groups = Vec::new();
             let copy: Arc<dyn Disk> = Arc::new(disk.after_crash(1, Faults::default()));
             let mut count = |replayed| match replayed {
                 Replayed::Group { entries, .. } => groups.push(entries.len()),

@@ -78,7 +78,8 @@ impl Inner {
 impl LogDir {
     /// Takes no lock that is held during I/O, so it returns even if the disk hangs.
     pub fn disk_status(&self) -> DiskStatus {
-        let (commit, journal) = (&self.inner.commit, self.inner.commit.journal());
+        let commit = &self.inner.commit;
+        let journal = self.inner.commit.journal();
         let probe = Some(self.inner.probing.steps.load(Ordering::Acquire)).filter(|steps| steps % 2 == 1);
         DiskStatus {
             failure: commit.failure(),
@@ -92,7 +93,8 @@ impl LogDir {
     /// Writes a page durably, and looks for space if some was lacking. The outcome shows in
     /// [`LogDir::disk_status`]. Waits for the disk.
     pub fn probe(&self) {
-        let (inner, disk_status) = (&self.inner, self.disk_status());
+        let inner = &self.inner;
+        let disk_status = self.disk_status();
         let mut kept = inner.probing.file.lock();
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
         let needs_space = disk_status.is_full || disk_status.waits_for_space;

@@ -26,7 +26,8 @@ impl Remover {
             Some(queue) => return queue.extend(paths),
             idle => *idle = Some(paths),
         }
-        let (thread, remover) = (thread::Builder::new().name("log-deletion".to_owned()), Arc::clone(self));
+        let thread = thread::Builder::new().name("log-deletion".to_owned());
+        let remover = Arc::clone(self);
         if is_inline || thread.spawn(move || remover.run()).is_err() {
             self.run();
         }

@@ -95,7 +95,8 @@ impl LogDir {
             // No entry in the queue concerns these logs.
             room.write(entries, Order::First)?;
         }
-        let (mut logs, config) = (Vec::with_capacity(made.len()), Arc::new(config.clone()));
+        let mut logs = Vec::with_capacity(made.len());
+        let config = Arc::new(config.clone());
         for id in made {
             let path = match replica_dir::create(inner.disk.as_ref(), &inner.path, &id) {
                 Ok(path) => path,
@@ -193,7 +194,8 @@ impl Inner {
 
     fn creation_failed(&self, id: &LogId, error: io::Error) -> LogError {
         let dir = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        let (topic, partition) = (&id.topic, id.partition);
+        let topic = &id.topic;
+        let partition = id.partition;
         tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
         let error = LogError::io("make", &dir, error);
         // Other errors may concern this name alone.

@@ -25,7 +25,8 @@ impl LogDir {
         if strays.is_empty() {
             return Ok(());
         }
-        let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
+        let disk = &self.inner.disk;
+        let all = self.path().join(STRAYS);
         let dir = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
         let ready = self
@@ -98,7 +99,8 @@ impl LogDir {
 
     /// Deletes the stray replicas whose week is over. Waits for the disk.
     pub fn expire_strays(&self, now: Timestamp) {
-        let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
+        let disk = &self.inner.disk;
+        let all = self.path().join(STRAYS);
         let oldest = now.raw().saturating_sub(KEPT_MS);
         let entries = disk.list(&all).unwrap_or_default().into_iter();
         for old in entries.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {

@@ -28,7 +28,8 @@ impl LogDir {
     /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is
     /// compared.
     pub fn clear_suspicion(&self) -> Result<(), LogError> {
-        let (disk, path) = (&self.inner.disk, self.path().join(SUSPECT_FILE));
+        let disk = &self.inner.disk;
+        let path = self.path().join(SUSPECT_FILE);
         match disk.remove_file(&path).and_then(|()| disk.sync_dir(self.path())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(LogError::io("remove", &path, error))

@@ -90,7 +90,9 @@ impl Reader {
 
     /// Continues at another batch.
     pub(super) const fn seek(&mut self, position: u64) {
-        (self.position, self.offset, self.read_bytes) = (position, self.segment.base, READ_BYTES.start);
+        self.position = position;
+        self.offset = self.segment.base;
+        self.read_bytes = READ_BYTES.start;
     }
 
     /// These bytes, as far as the file has them.
@@ -104,7 +106,8 @@ impl Reader {
             self.file
                 .read_exact_at(&mut bytes, position)
                 .map_err(ImportError::io("read", &self.segment.path))?;
-            (self.buffer, self.buffer_position) = (bytes.into(), position);
+            self.buffer = bytes.into();
+            self.buffer_position = position;
             self.read_bytes = READ_BYTES.end.min(self.read_bytes * 2);
         }
         let at = (position - self.buffer_position) as usize;
@@ -170,14 +173,16 @@ impl Reader {
 
     /// Fails unless the rest of the file, which begins with no intact batch, can be left out.
     fn check_rest(&mut self) -> Result<(), ImportError> {
-        let (path, position, left) =
-            (self.segment.path.clone(), self.position, self.segment.len - self.position);
+        let path = self.segment.path.clone();
+        let position = self.position;
+        let left = self.segment.len - self.position;
         let head = self.bytes(position, HEADER_LEN)?;
         let mut is_followed = false;
         if let Some(mut prefix) = head.get(..PREFIX_LEN) {
-            let (offset, len) =
-                (Offset::new(prefix.get_i64()), u64::from(prefix.get_u32()) + LENGTH_PREFIX as u64);
-            let (crc, magic) = (prefix.get_u32(), prefix.get_i8());
+            let offset = Offset::new(prefix.get_i64());
+            let len = u64::from(prefix.get_u32()) + LENGTH_PREFIX as u64;
+            let crc = prefix.get_u32();
+            let magic = prefix.get_i8();
             if (PREFIX_LEN as u64..=left).contains(&len) {
                 let is_other_format = match magic {
                     MAGIC => false,
@@ -220,7 +225,8 @@ impl<'a> Batches<'a> {
     /// # Errors
     /// The disk's.
     pub fn of_dir(disk: &'a dyn Disk, dir: &Path, from: Offset) -> Result<Self, ImportError> {
-        let (segments, is_clean) = (segments(disk, dir)?, source::is_clean(disk, dir)?);
+        let segments = segments(disk, dir)?;
+        let is_clean = source::is_clean(disk, dir)?;
         let rest = segments.iter().enumerate().map(|(at, segment)| {
             (
                 segment.clone(),
@@ -266,7 +272,8 @@ impl Iterator for Batches<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let read = self.read();
         if read.is_err() {
-            (self.rest, self.reader) = (VecDeque::new(), None);
+            self.rest = VecDeque::new();
+            self.reader = None;
         }
         read.transpose()
     }

@@ -128,9 +128,14 @@ pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result
 }
 
 fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId, ProducerState)> {
-    let (id, epoch) = (ProducerId::new(entry.get_i64()), ProducerEpoch::new(entry.get_i16()));
-    let (last, last_offset, delta) = (Sequence::new(entry.get_i32()), entry.get_i64(), entry.get_i32());
-    let (timestamp, coordinator_epoch, first_offset) = (entry.get_i64(), entry.get_i32(), entry.get_i64());
+    let id = ProducerId::new(entry.get_i64());
+    let epoch = ProducerEpoch::new(entry.get_i16());
+    let last = Sequence::new(entry.get_i32());
+    let last_offset = entry.get_i64();
+    let delta = entry.get_i32();
+    let timestamp = entry.get_i64();
+    let coordinator_epoch = entry.get_i32();
+    let first_offset = entry.get_i64();
     if last_offset >= end.raw() || first_offset >= end.raw() || delta < 0 {
         return None;
     }
@@ -167,7 +172,8 @@ pub(super) fn aborted(
             return Err(Malformed::Corrupt);
         }
         let producer_id = ProducerId::new(entry.get_i64());
-        let (first_offset, last_offset) = (Offset::new(entry.get_i64()), Offset::new(entry.get_i64()));
+        let first_offset = Offset::new(entry.get_i64());
+        let last_offset = Offset::new(entry.get_i64());
         if !(from..offsets.end).contains(&last_offset) || !(Offset::ZERO..last_offset).contains(&first_offset)
         {
             return Err(Malformed::Corrupt);

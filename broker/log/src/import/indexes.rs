@@ -73,12 +73,15 @@ impl<const N: usize> Table<N> {
 
     /// The last entry that ends with a `u32` of at most `key`.
     fn last_upto(&self, key: u64) -> io::Result<Option<[u8; N]>> {
-        let (mut low, mut high, mut found) = (0, self.count, None);
+        let mut low = 0;
+        let mut high = self.count;
+        let mut found = None;
         while low < high {
             let middle = low.midpoint(high);
             let entry = self.entry(middle)?;
             if u64::from((&entry[N - 4..]).get_u32()) <= key {
-                (low, found) = (middle + 1, Some(entry));
+                low = middle + 1;
+                found = Some(entry);
             } else {
                 high = middle;
             }
@@ -90,7 +93,8 @@ impl<const N: usize> Table<N> {
 /// Outlines a segment, and returns the headers that it has read. `None` if an index is missing or doesn't
 /// fit, if offsets are missing, or if a read fails: a scan then finds out why.
 pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline, Vec<BatchHeader>)> {
-    let (base, len) = (segment.base, segment.len);
+    let base = segment.base;
+    let len = segment.len;
     let mut outline = Outline { len, ..Outline::empty(base) };
     if len == 0 {
         return Some((outline, Vec::new()));
@@ -108,13 +112,15 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
     let steps = (0..u32::BITS).rev().map(|doublings| LAST_STEP << doublings).filter(|step| *step < len);
     for step in steps.chain([0]) {
         let Some(entry) = positions.last_upto(len - step).ok()? else { continue };
-        let (relative, position) = ((&entry[..4]).get_u32(), u64::from((&entry[4..]).get_u32()));
+        let relative = (&entry[..4]).get_u32();
+        let position = u64::from((&entry[4..]).get_u32());
         if position < reader.position {
             continue;
         }
         // The greatest time is known after the append, and not before it.
         reader.seek(position);
-        let (after, mut next) = (base.plus(i64::from(relative) + 1), None);
+        let after = base.plus(i64::from(relative) + 1);
+        let mut next = None;
         while reader.offset < after {
             let header =
                 reader.skip().ok()?.filter(|header| next.is_none_or(|next| next == header.base_offset))?;
@@ -122,7 +128,8 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
             seen.push(header);
         }
         let max_before = time_upto(relative.into())?;
-        let (relative, position) = (relative.checked_add(1)?, u32::try_from(reader.position).ok()?);
+        let relative = relative.checked_add(1)?;
+        let position = u32::try_from(reader.position).ok()?;
         let last = outline.entries.last()?;
         (reader.offset == after && last.relative < relative && last.max_before <= max_before).then_some(())?;
         if reader.position < len {

@@ -143,7 +143,8 @@ fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     work: impl Fn(&T) -> Result<R, ImportError> + Sync,
 ) -> Result<Vec<R>, ImportError> {
-    let (next, results) = (AtomicUsize::new(0), loggos_sync::Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let results = loggos_sync::Mutex::new(Vec::new());
     let run = || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);

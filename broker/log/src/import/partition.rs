@@ -89,7 +89,8 @@ pub(super) fn write(
         open_transactions: producers
             .states()
             .filter_map(|(id, state)| {
-                let (producer_id, producer_epoch) = (*id, state.epoch);
+                let producer_id = *id;
+                let producer_epoch = state.epoch;
                 Some(ImportedTransaction { producer_id, producer_epoch, first_offset: state.first_offset()? })
             })
             .collect(),
@@ -158,7 +159,8 @@ fn write_segments<'a>(
 /// # Errors
 /// Those that its import would have in reading.
 pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Result<(u64, u64), ImportError> {
-    let (segments, mut linked) = (survey::survey(disk, source, now)?.segments, 0);
+    let segments = survey::survey(disk, source, now)?.segments;
+    let mut linked = 0;
     for (at, segment) in segments.iter().enumerate() {
         linked += linked_part(segment, at + 1 == segments.len(), source).map_or(0, |part| part.len);
     }
@@ -173,7 +175,8 @@ fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
     let first_dirty = source.first_dirty;
     let is_valid = survey.segments.last().is_some_and(|active| first_dirty <= active.outline.base);
     let first_dirty = if is_valid { first_dirty } else { Offset::ZERO };
-    let (cleaned, next_horizon) = (first_dirty.max(survey.gaps_before), survey.next_horizon);
+    let cleaned = first_dirty.max(survey.gaps_before);
+    let next_horizon = survey.next_horizon;
     Progress {
         first_dirty,
         next_horizon,
@@ -186,7 +189,8 @@ fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
 /// The start of a segment that can be linked. If Kafka starts again, it appends to the active one, and may
 /// truncate down to the high watermark.
 fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> Option<Outline> {
-    let (mut outline, high_watermark) = (segment.outline.clone(), source.high_watermark);
+    let mut outline = segment.outline.clone();
+    let high_watermark = source.high_watermark;
     // A link is closed, so the cleaner would take an active segment before its time.
     if segment.has_gaps || (is_active && (source.is_compacted || outline.len <= ACTIVE_COPIED_MAX)) {
         return None;
@@ -234,11 +238,13 @@ impl Writer<'_> {
     ) -> Result<(), ImportError> {
         let Outline { base, end, len, .. } = segment.outline;
         let path = self.dir.join(file_name(base, LOG_SUFFIX));
-        let (mut offset, mut position) = (base, 0);
+        let mut offset = base;
+        let mut position = 0;
         if let Some(linked) = linked
             && self.disk.hard_link(&segment.file.path, &path).is_ok()
         {
-            (offset, position) = (linked.end, linked.len);
+            offset = linked.end;
+            position = linked.len;
             self.linked += linked.len;
             self.index(linked)?;
         }
@@ -306,7 +312,8 @@ impl Output {
     /// Adds placeholders up to `offset`, one for each leader epoch.
     fn fill_to(&mut self, offset: Offset, epochs: &Epochs) -> io::Result<()> {
         while self.offsets.end < offset {
-            let (from, pairs) = (self.offsets.end, epochs.pairs());
+            let from = self.offsets.end;
+            let pairs = epochs.pairs();
             let next_epoch = pairs.get(pairs.partition_point(|(_, start)| *start <= from));
             let end = next_epoch.map_or(offset, |(_, start)| offset.min(*start));
             let count = i32::try_from(end.raw() - from.raw()).unwrap_or(i32::MAX);

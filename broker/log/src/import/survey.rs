@@ -65,7 +65,8 @@ pub(super) fn survey(
     let deleted = files.windows(2).take_while(|pair| pair[1].base <= source.log_start).count();
     files.drain(..deleted);
     let epochs = unless_corrupt(source::parse(disk, &source.dir.join(source::EPOCHS_FILE), formats::epochs))?;
-    let (is_clean, epochs) = (source::is_clean(disk, &source.dir)?, Epochs::new(epochs.unwrap_or_default()));
+    let is_clean = source::is_clean(disk, &source.dir)?;
+    let epochs = Epochs::new(epochs.unwrap_or_default());
     let surveyor = Surveyor { disk, source, files, is_clean, epochs, now };
     let first = surveyor.files.first().map_or(source.log_start, |first| first.base);
     let mut survey = surveyor.trusted()?.unwrap_or_else(|| Survey { end: first, ..Survey::default() });
@@ -149,10 +150,12 @@ impl Surveyor<'_> {
 
     /// Reads a segment, and adds it to the survey.
     fn scan(&self, at: usize, survey: &mut Survey) -> Result<(), ImportError> {
-        let (file, next) = (&self.files[at], self.files.get(at + 1).map(|next| next.base));
+        let file = &self.files[at];
+        let next = self.files.get(at + 1).map(|next| next.base);
         let mut reader =
             Reader::open(self.disk, file, next, batches::may_be_torn(&self.files, at, self.is_clean))?;
-        let (mut indexed, gaps_before) = (Indexed::new(PathBuf::new()), survey.gaps_before);
+        let mut indexed = Indexed::new(PathBuf::new());
+        let gaps_before = survey.gaps_before;
         let seen = if next.is_some() { self.now.min(Timestamp::new(file.modified)) } else { self.now };
         while let Some(batch) = reader.next()? {
             let header = batch.header;
@@ -193,7 +196,8 @@ impl Surveyor<'_> {
         for (epoch, start) in first.into_iter().chain(later.take_while(|(_, start)| *start < offset)) {
             survey.epochs.assign(next.map_or(epoch, |next| next.min(epoch)), start);
         }
-        (survey.end, survey.gaps_before) = (offset, offset);
+        survey.end = offset;
+        survey.gaps_before = offset;
     }
 }
 

@@ -85,7 +85,8 @@ mod tests {
         let state = all.state(id).cloned().unwrap_or_default();
         let epoch = ProducerEpoch::new(state.epoch.raw() + i16::from(random.random_ratio(1, 8)));
         let mut batch = if state.transaction.is_some() && (epoch != state.epoch || random.random()) {
-            let (committed, coordinator_epoch) = (random.random(), offset as i32);
+            let committed = random.random();
+            let coordinator_epoch = offset as i32;
             Marker { producer_id: id, producer_epoch: epoch, committed, coordinator_epoch }.to_batch(NOW)
         } else {
             let producer = Some(BatchProducer { id, epoch, base_sequence: state.expected(epoch) });
@@ -102,9 +103,11 @@ mod tests {
     fn a_replica_that_began_later_inherits_the_state_of_one_that_has_every_batch() {
         for seed in 0..500 {
             let mut random = SmallRng::seed_from_u64(seed);
-            let (mut all, mut late, start) =
-                (Producers::default(), Producers::default(), random.random_range(0..40));
-            let (copied_at, mut copy) = (random.random_range(start..40), Producers::default());
+            let mut all = Producers::default();
+            let mut late = Producers::default();
+            let start = random.random_range(0..40);
+            let copied_at = random.random_range(start..40);
+            let mut copy = Producers::default();
             let inherited_at = random.random_range(copied_at..40);
             for offset in 0..40 {
                 let batch = next_batch(&all, offset, &mut random);

@@ -97,7 +97,9 @@ impl Producers {
     pub(super) fn adopt(&mut self, states: BTreeMap<ProducerId, ProducerState>, end: Offset) {
         self.unstable = states.values().filter_map(ProducerState::first_offset).collect();
         self.unreplicated.clear();
-        (self.states, self.undoable_from, self.is_saved) = (states, end, false);
+        self.states = states;
+        self.undoable_from = end;
+        self.is_saved = false;
     }
 
     /// Adds an aborted transaction of another log's index, whose marker is after all known ones.
@@ -243,7 +245,8 @@ impl Producers {
 
     /// Notes that a file of the state is lost.
     pub(super) const fn invalidate(&mut self) {
-        (self.needs_rebuild, self.is_saved) = (true, false);
+        self.needs_rebuild = true;
+        self.is_saved = false;
     }
 
     pub(super) const fn aborted_index(&self) -> &AbortedIndex {

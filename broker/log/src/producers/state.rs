@@ -130,7 +130,9 @@ impl ProducerState {
     }
 
     pub(super) fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
-        let (producer, epoch, found) = (header.producer_id, header.producer_epoch, header.base_sequence);
+        let producer = header.producer_id;
+        let epoch = header.producer_epoch;
+        let found = header.base_sequence;
         if epoch < self.epoch {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
         }
@@ -158,7 +160,9 @@ impl ProducerState {
         marker: &Marker,
         source: MarkerSource,
     ) -> Result<MarkerVerdict, SequenceError> {
-        let (producer, epoch, found) = (marker.producer_id, marker.producer_epoch, marker.coordinator_epoch);
+        let producer = marker.producer_id;
+        let epoch = marker.producer_epoch;
+        let found = marker.coordinator_epoch;
         // A version 2 marker carries the epoch of the transaction after its own.
         let is_bumped_already = source == MarkerSource::CoordinatorV2 && epoch == self.epoch;
         if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
@@ -217,7 +221,8 @@ impl ProducerState {
 
     fn seen_in(&mut self, epoch: ProducerEpoch, now: Timestamp) {
         if epoch != self.epoch {
-            (self.epoch, self.batches) = (epoch, VecDeque::new());
+            self.epoch = epoch;
+            self.batches = VecDeque::new();
             if self.has_sequence() {
                 self.next_sequence = Sequence::new(0);
             }

@@ -101,7 +101,8 @@ fn marker(epoch: i16, coordinator_epoch: i32) -> Marker {
 
 /// A record of epoch 0, then `marker`.
 fn ended_by(marker: Marker) -> Producers {
-    let (mut producers, mut batch) = (Producers::default(), marker.to_batch(NOW));
+    let mut producers = Producers::default();
+    let mut batch = marker.to_batch(NOW);
     batch.header.base_offset = Offset::new(1);
     producers.appended(&transactional(0, 0, 0), NOW);
     producers.appended(&batch, NOW);
@@ -127,7 +128,8 @@ fn a_transaction_that_loses_its_marker_is_open_again_and_never_expires() {
 
 #[test]
 fn an_emptied_batch_opens_no_transaction() {
-    let (mut producers, mut batch) = (Producers::default(), transactional(0, 0, 0));
+    let mut producers = Producers::default();
+    let mut batch = transactional(0, 0, 0);
     batch.header.record_count = 0;
     producers.appended(&batch, NOW);
     assert_eq!(producers.last_stable_offset(Offset::new(1)), Offset::new(1));

@@ -134,7 +134,8 @@ impl Recovery {
         let is_corrupt = matches!(checkpoint, Found::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
-            let (is_many, mut due) = (checkpoint.logs.len() >= defer_from, Vec::new());
+            let is_many = checkpoint.logs.len() >= defer_from;
+            let mut due = Vec::new();
             let records = checkpoint.logs.into_iter().filter_map(|record| {
                 let replica = record.id()?.replica();
                 recovery
@@ -213,7 +214,8 @@ impl Recovery {
         if std::mem::replace(&mut self.is_suspect, true) {
             return Ok(());
         }
-        let (disk, path) = (self.files.disk(), self.path.join(SUSPECT_FILE));
+        let disk = self.files.disk();
+        let path = self.path.join(SUSPECT_FILE);
         let made = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
         made.and_then(|_| disk.sync_dir(&self.path)).map_err(|error| LogError::io("create", &path, error))
     }
@@ -480,9 +482,11 @@ impl Recovery {
             log.finish(&self.files, self.now).map(|has_changed| (log, before, has_changed))
         });
         let finished: Vec<_> = finished.collect::<Result<_, _>>()?;
-        let (mut logs, mut tails) = (Vec::with_capacity(finished.len()), Vec::new());
+        let mut logs = Vec::with_capacity(finished.len());
+        let mut tails = Vec::new();
         for (log, (end, location), has_changed) in finished {
-            let (replica, has_tail) = (log.id.replica(), log.end != end);
+            let replica = log.id.replica();
+            let has_tail = log.end != end;
             if has_changed {
                 self.changed = true;
                 self.untouched.remove(&replica);

@@ -74,8 +74,8 @@ pub(super) fn load(
     let mut compaction = record.compaction;
     if record.exact_epochs_from.is_none() {
         // An earlier version wrote the checkpoint, and kept neither offset.
-        (compaction.cleaned_before, compaction.removed_before) =
-            (compaction.first_dirty, compaction.first_dirty);
+        compaction.cleaned_before = compaction.first_dirty;
+        compaction.removed_before = compaction.first_dirty;
     }
     let mut epochs = Epochs::new(record.epochs);
     epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
@@ -104,7 +104,8 @@ pub(crate) fn recover(
     now: Timestamp,
 ) -> Result<(Box<Recovering>, bool), LogError> {
     let (mut log, was_there) = load(files, path, record)?;
-    let (end, has_new_names) = (log.end, !was_there || needs_directory_sync(&log));
+    let end = log.end;
+    let has_new_names = !was_there || needs_directory_sync(&log);
     let has_changed = log.finish(files, now)?;
     check_written(&log)?;
     if has_new_names || has_changed {
@@ -151,7 +152,8 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
         };
         if let Err(error) = done {
             tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");
-            (log.failure, log.is_incomplete) = (Some(error), true);
+            log.failure = Some(error);
+            log.is_incomplete = true;
         }
     }
 }

@@ -19,7 +19,8 @@ impl Recovering {
     pub(crate) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
         assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
         assert!(self.failure.is_none(), "a log whose replay failed is not served");
-        let (failed, start) = (self.failed("recover"), self.start);
+        let failed = self.failed("recover");
+        let start = self.start;
         // Deleted segments may reappear, because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..removed) {
@@ -109,7 +110,8 @@ impl Recovering {
 
     /// Recreates a lost first segment, and a lost active one at its promised length; whether it did.
     fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
-        let (start, (active, len)) = (self.start, self.location);
+        let start = self.start;
+        let (active, len) = self.location;
         let lost = self.missing.iter().filter(|missing| missing.upto > start);
         self.integrity.reported.extend(lost.map(|missing| missing.segment.max(start)));
         let before = (self.segments.len(), self.segments.last().map(|last| last.len()));
@@ -137,7 +139,8 @@ impl Recovering {
         for pair in self.segments.windows(2) {
             let mut listed = self.closed.range(pair[0].base..pair[1].base);
             let Some((base, len)) = listed.next() else { continue };
-            let (file_len, interval) = (pair[0].len(), CONFIG.index_interval_bytes);
+            let file_len = pair[0].len();
+            let interval = CONFIG.index_interval_bytes;
             let len = len.unwrap_or(file_len);
             if *base == pair[0].base && listed.next().is_none() && len <= file_len {
                 if len == file_len {

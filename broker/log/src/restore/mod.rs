@@ -340,7 +340,8 @@ impl Recovering {
         self.start = self.start.min(end);
         self.epochs.truncate(end);
         self.producers.truncate(end);
-        (self.end, self.location) = (end, location);
+        self.end = end;
+        self.location = location;
         Ok(())
     }
 
@@ -375,14 +376,18 @@ impl Recovering {
 
     /// Discards the state from before the segment with this base offset.
     fn begin_at(&mut self, base: Offset) {
-        (self.end, self.location, self.producers_from) = (base, (base, 0), base);
-        (self.epochs, self.producers) = (Epochs::default(), Producers::default());
+        self.end = base;
+        self.location = (base, 0);
+        self.producers_from = base;
+        self.epochs = Epochs::default();
+        self.producers = Producers::default();
     }
 
     /// Recovers the intact batches after the known end, until `upto`. Anything else ends the scan as a torn
     /// tail, unless the log is suspect.
     fn scan(&mut self, upto: Option<Offset>, now: Timestamp) -> Result<(), LogError> {
-        let (failed, upto) = (self.failed("scan"), upto.unwrap_or(UNLIMITED));
+        let failed = self.failed("scan");
+        let upto = upto.unwrap_or(UNLIMITED);
         while self.end < upto {
             let base = self.location.0;
             let next = self.segments.iter().map(|next| next.base).find(|next| *next > base);

@@ -60,7 +60,8 @@ impl Segment {
         self.file.set_synced(len);
         self.name_changes.store(0, Ordering::Release);
         let mut known = self.index.lock();
-        (known.begun, known.changed) = (changed, changed);
+        known.begun = changed;
+        known.changed = changed;
     }
 
     /// Makes it independent of its paths, which another segment is about to take: the file stays open, and

@@ -52,18 +52,22 @@ impl Segment {
         let mut add = |offsets: Range<Offset>, bytes: Range<u64>| match holes.last_mut() {
             _ if bytes.is_empty() && self.follows(offsets.start, offsets.end) => {}
             Some(last) if last.bytes.end == bytes.start => {
-                (last.offsets.end, last.bytes.end) = (offsets.end, bytes.end);
+                last.offsets.end = offsets.end;
+                last.bytes.end = bytes.end;
             }
             _ => holes.push(Hole { offsets, bytes }),
         };
-        let (mut scanner, mut position, mut expected) = (Scanner::new(self, len), 0, self.base);
+        let mut scanner = Scanner::new(self, len);
+        let mut position = 0;
+        let mut expected = self.base;
         while expected < end
             && let Some((at, batch)) = scanner.next_intact(position, expected..end)?
         {
             let header = &batch.header;
             debug_assert!(at >= position && header.base_offset >= expected, "a survey moves forward");
             add(expected..header.base_offset, position..at);
-            (position, expected) = (at + batch.len() as u64, header.next_offset());
+            position = at + batch.len() as u64;
+            expected = header.next_offset();
             if !has_right_epoch(header) {
                 add(header.base_offset..expected, at..position);
             }
@@ -106,7 +110,8 @@ impl<'a> Scanner<'a> {
                 let available = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
                 read_lossy(file.as_ref(), &mut bytes[..available], position)?;
             }
-            (self.buffer, self.buffer_position) = (bytes.into(), position);
+            self.buffer = bytes.into();
+            self.buffer_position = position;
         }
         let at = (position - self.buffer_position) as usize;
         debug_assert!(at + count <= self.buffer.len(), "the buffer has the requested bytes");
@@ -139,7 +144,8 @@ impl<'a> Scanner<'a> {
         expected: Offset,
         failed: impl Fn(io::Error) -> LogError,
     ) -> Result<Batch, LogError> {
-        let (segment, batch) = (self.segment, self.batch_at(position).map_err(failed)?);
+        let segment = self.segment;
+        let batch = self.batch_at(position).map_err(failed)?;
         let batch = batch.filter(|batch| segment.follows(expected, batch.header.base_offset));
         batch.ok_or_else(|| LogError::Corrupt { path: segment.path().to_owned(), position })
     }
@@ -151,7 +157,8 @@ impl<'a> Scanner<'a> {
         position: u64,
         offsets: Range<Offset>,
     ) -> io::Result<Option<(u64, Batch)>> {
-        let (segment, here) = (self.segment, self.batch_at(position)?);
+        let segment = self.segment;
+        let here = self.batch_at(position)?;
         if let Some(batch) = here.filter(|batch| segment.follows(offsets.start, batch.header.base_offset)) {
             return Ok(Some((position, batch)));
         }
@@ -160,7 +167,8 @@ impl<'a> Scanner<'a> {
         let following_at = self.header_at(position)?.map(|header| position + header.total_len() as u64);
         for at in [position].into_iter().chain(following_at).chain(position + 1..self.len) {
             let Some(header) = self.header_at(at)? else { continue };
-            let (next, end) = (header.next_offset(), at + header.total_len() as u64);
+            let next = header.next_offset();
+            let end = at + header.total_len() as u64;
             if !(offsets.contains(&header.base_offset) && header.base_offset < next && next <= offsets.end) {
                 continue;
             }

@@ -262,20 +262,25 @@ impl Segment {
         visit: &mut dyn FnMut(BatchPosition) -> bool,
     ) -> io::Result<u64> {
         let file = self.file()?;
-        let (mut buffer, mut step) = (Vec::new(), HEADER_LEN);
-        let (mut at, mut start, mut buffered) = (from, from, 0usize);
+        let mut buffer = Vec::new();
+        let mut step = HEADER_LEN;
+        let mut at = from;
+        let mut start = from;
+        let mut buffered = 0usize;
         let mut holes = self.holes().into_iter().skip_while(|hole| hole.bytes.start < from).peekable();
         let mut expected = (from == 0).then_some(self.base);
         loop {
             while let Some(hole) = holes.next_if(|hole| hole.bytes.start == at) {
-                (at, expected) = (hole.bytes.end.min(end), Some(hole.offsets.end));
+                at = hole.bytes.end.min(end);
+                expected = Some(hole.offsets.end);
             }
             if at + HEADER_LEN as u64 > end {
                 break;
             }
             let within = (at - start) as usize;
             if at < start || within + HEADER_LEN > buffered {
-                (start, buffered) = (at, 0);
+                start = at;
+                buffered = 0;
                 let needed = step.min((end - at) as usize);
                 buffer.resize(needed, 0);
                 while buffered < needed {

@@ -153,7 +153,8 @@ impl Segment {
         let known = segment.index.get_mut();
         known.index = Index::trust_sealed(segment.index_path.clone());
         let modified = Timestamp::new(found.modified);
-        (known.begun, known.changed) = (modified, modified);
+        known.begun = modified;
+        known.changed = modified;
         segment
     }
 
@@ -231,8 +232,10 @@ impl Segment {
     pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         self.file.check()?;
         let file = self.file.open_to_write()?;
-        let (position, len) = (self.len(), piece.batch.len() as u64);
-        let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
+        let position = self.len();
+        let len = piece.batch.len() as u64;
+        let header = piece.batch.header.encode();
+        let payload = &piece.batch.payload;
         debug_assert_eq!(
             len,
             piece.batch.header.total_len() as u64,
@@ -321,7 +324,8 @@ impl Segment {
     pub(super) fn set_times(&self, first: Option<Timestamp>, max: Timestamp, is_timed: bool) {
         let mut known = self.index.lock();
         known.first_timestamp = first.filter(|first| first.raw() >= 0);
-        (known.max_timestamp, known.is_timed) = (max, is_timed);
+        known.max_timestamp = max;
+        known.is_timed = is_timed;
     }
 
     /// Makes it final: nothing is appended any more.
@@ -414,7 +418,8 @@ impl Segment {
     /// Makes its bytes and its name durable. Returns whether that took a sync of its directory.
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.file.sync()?;
-        let (name_changes, is_named) = (self.name_changes.load(Ordering::Acquire), self.is_named());
+        let name_changes = self.name_changes.load(Ordering::Acquire);
+        let is_named = self.is_named();
         if !is_named {
             if let Some(dir) = self.path().parent() {
                 self.disk().sync_dir(dir)?;
@@ -443,7 +448,8 @@ impl Segment {
     /// the cache lacks.
     pub(super) fn refill(&self, restored: &Unchecked) -> io::Result<Option<u64>> {
         let Some(from) = self.lost_from() else { return Ok(None) };
-        let (mut at, mut failed) = (from, Ok(()));
+        let mut at = from;
+        let mut failed = Ok(());
         let walked = self.walk(from, self.len(), &mut |located| {
             let rewritten = match self.batch_at(&located) {
                 Ok(_) if restored.covers(located.position, located.end()) => Ok(()),

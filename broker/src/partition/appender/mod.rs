@@ -147,7 +147,9 @@ impl Appender {
         epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Ticket, AppendError> {
-        let (header, config, moment) = (batch.header, self.replica.config(), clock::moment());
+        let header = batch.header;
+        let config = self.replica.config();
+        let moment = clock::moment();
         // A copy keeps the append times of its source.
         let restamps = config.uses_append_time() && !header.has_given_offset();
         let append_time = if restamps { now } else { Timestamp::NONE };

@@ -78,7 +78,8 @@ impl Appender {
 
     /// Admits `first` and the batches parked after it. Those of a rejected transaction get the same error.
     async fn admit_in_order(self: Arc<Self>, first: Pending) {
-        let (mut next, mut rejected) = (Some(first), None);
+        let mut next = Some(first);
+        let mut rejected = None;
         while let Some(Pending { request, deadline, reply }) = next {
             let header = &request.batch.header;
             let result = match rejected {
@@ -109,7 +110,8 @@ impl Appender {
 
     /// Appends the batch unless it needs a verification that `verified` does not provide.
     fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
-        let (header, now) = (&request.batch.header, clock::moment());
+        let header = &request.batch.header;
+        let now = clock::moment();
         let epoch = match self.leader.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
             Err(code) => return Attempt::Done(Err(code)),

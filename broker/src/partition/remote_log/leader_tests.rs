@@ -34,7 +34,8 @@ pub(super) fn lone_leader(
     let fencing = Arc::new(Fencing::default());
     fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
     let partition = Partition::new(ME, log, config, fencing);
-    let (elr, isr) = (Default::default(), [ME].into());
+    let elr = Default::default();
+    let isr = [ME].into();
     partition.set_role(Role {
         leader: ME,
         leader_epoch,
@@ -52,7 +53,8 @@ fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, Lo
     let configs = [("remote.storage.enable", "true"), ("cleanup.policy", policy)];
     let configs = BTreeMap::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let config = Arc::new(TopicConfig::new(&configs, &BrokerConfig::default()));
-    let (dir, epoch) = (open(Arc::new(SimDisk::new(0, Faults::default()))), head.last_epoch.next());
+    let dir = open(Arc::new(SimDisk::new(0, Faults::default())));
+    let epoch = head.last_epoch.next();
     let id = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
     let leader = lone_leader(dir.create(&[id], &config).unwrap().remove(0), config, epoch);
     let settler = Settler::new(&leader.remote, epoch, StoredHead { head, version: Some(0) });
@@ -63,11 +65,14 @@ fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, Lo
 #[test]
 fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
     for outcomes in [[true, false], [false, true]] {
-        let (history, mut head) = (History::new(Arc::new(MemoryStore::default())), Head::default());
+        let history = History::new(Arc::new(MemoryStore::default()));
+        let mut head = Head::default();
         for (number, committed) in (0..).zip(outcomes) {
             let (leader, _dir) = successor(&history, head, "delete");
             leader.remote.inherit_producers(&history).unwrap();
-            let (id, epoch, now) = (ProducerId::new(7), ProducerEpoch::new(number), clock::now());
+            let id = ProducerId::new(7);
+            let epoch = ProducerEpoch::new(number);
+            let now = clock::now();
             let producer = Some(BatchProducer { id, epoch, base_sequence: Sequence::new(0) });
             let mut builder =
                 BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });

@@ -20,7 +20,8 @@ pub(super) struct Losses {
 impl Losses {
     /// Known losses hold eviction back until the next check, although another leader may have repaired them.
     pub(super) fn begin_epoch(&mut self) {
-        (self.listing, self.is_suspected) = (None, !self.found.is_empty());
+        self.listing = None;
+        self.is_suspected = !self.found.is_empty();
         self.rewrites += 1;
     }
 
@@ -69,7 +70,8 @@ impl RemoteLog {
     /// Whether the tier has all its corrupt offsets, but evicting those would take the only copy of others.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
         let (Some(start), Some(head)) = (self.repair_start(), self.head()) else { return false };
-        let (holes, losses) = (self.log.integrity().holes(), self.losses());
+        let holes = self.log.integrity().holes();
+        let losses = self.losses();
         let are_tiered = holes.iter().all(|hole| {
             hole.end <= head.end
                 && losses.iter().all(|loss| loss.offsets.end <= hole.start || hole.end <= loss.offsets.start)

@@ -220,11 +220,13 @@ mod tests {
 
     #[test]
     fn a_history_is_deleted_even_if_delete_on_disable_is_unset_at_once() {
-        let (topic_id, partition) = (TopicId::from_bytes([1; 16]), PartitionId::new(0));
+        let topic_id = TopicId::from_bytes([1; 16]);
+        let partition = PartitionId::new(0);
         let part = PartName { topic_id, partition, stamp: Stamp::default(), random: 0 };
         for root in [Some(Location { part, position: 0, len: 0, crc: 0 }), None] {
             let dir = leader_tests::open(Arc::new(SimDisk::new(0, Faults::default())));
-            let (id, config) = ((topic_id, TopicName::new("t"), partition), Arc::new(TopicConfig::default()));
+            let id = (topic_id, TopicName::new("t"), partition);
+            let config = Arc::new(TopicConfig::default());
             let log = dir.create(&[id], &config).unwrap().remove(0);
             let tiering = &leader_tests::lone_leader(log, config, LeaderEpoch::new(1)).remote;
             tiering.configure(&TopicConfig { remote_storage_enable: true, ..TopicConfig::default() });

@@ -39,7 +39,8 @@ pub struct Settler {
 impl Settler {
     /// `stored` must have been read after the election of `epoch`.
     pub fn new(remote: &Arc<RemoteLog>, epoch: LeaderEpoch, stored: StoredHead) -> Self {
-        let (log, replica) = (Arc::clone(&remote.log), Arc::clone(&remote.replica));
+        let log = Arc::clone(&remote.log);
+        let replica = Arc::clone(&remote.replica);
         Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
     }
 
@@ -105,7 +106,8 @@ impl Settler {
     fn serve(&self) {
         let mut state = self.remote.state.lock();
         state.head = Some(StoredHead { head: self.head, version: self.version });
-        (state.downloading_in, state.obstacle) = (None, None);
+        state.downloading_in = None;
+        state.obstacle = None;
         state.losses.begin_epoch();
         self.remote.settled.fetch_max(self.epoch.next().raw(), Ordering::AcqRel);
         drop(state);
@@ -148,7 +150,8 @@ impl Settler {
     /// Empties the log. A compacted one begins at the log start, because it has to be whole.
     fn restart(&self) -> Result<(), LogError> {
         let _turn = self.hold_role()?;
-        let (start, end) = (self.log.log_start(), self.log.log_end());
+        let start = self.log.log_start();
+        let end = self.log.log_end();
         if start < end {
             let (LogId { topic, partition, .. }, tiered_end) = (self.log.id(), self.head.end);
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
@@ -213,7 +216,8 @@ impl Settler {
 
     /// Tells replication where the log ends now.
     fn follow_log(&self) {
-        let (end, flushed) = (self.log.log_end(), self.log.flushed_end());
+        let end = self.log.log_end();
+        let flushed = self.log.flushed_end();
         self.replica.progress.change(|replication| {
             replication.appended(end, clock::moment());
             replication.flushed(flushed);

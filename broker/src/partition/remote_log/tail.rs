@@ -36,7 +36,8 @@ impl RemoteLog {
             let Some((epoch, known)) = self.led_head().filter(|_| self.replica.knows_high_watermark()) else {
                 break;
             };
-            let (head, upto) = (known.starting_at(self.log_start()), self.replica.high_watermark());
+            let head = known.starting_at(self.log_start());
+            let upto = self.replica.high_watermark();
             let attempt = Attempt { remote: self, previous, head, upto };
             let led = outcome.insert(attempt.confirm(epoch));
             match attempt.pack(led.clone(), packer, is_late) {
@@ -119,7 +120,8 @@ impl Attempt<'_> {
         let first = reusable_end(before_end(reusable_end(0))?);
         let mut next = first;
         while next < upto {
-            let (start, mut batches) = (next, Vec::new());
+            let start = next;
+            let mut batches = Vec::new();
             while next < upto
                 && let limit = (PACK_BYTES.saturating_sub(batches.len()), batches.is_empty())
                 && let Some(slice) = log.read(next, upto, limit)?

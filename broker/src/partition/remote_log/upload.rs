@@ -85,7 +85,8 @@ impl RemoteLog {
         let Some((epoch, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
             return Ok(Backlog::default());
         };
-        let (from, upto) = (head.end.max(self.log.log_start()), self.uploadable_end());
+        let from = head.end.max(self.log.log_start());
+        let upto = self.uploadable_end();
         let known = self.state.lock().waiting;
         let bytes = match known.measured {
             _ if from >= upto => 0,
@@ -94,7 +95,8 @@ impl RemoteLog {
         };
         let since = known.since.filter(|_| known.measured.0 == from).unwrap_or_else(clock::moment);
         let mut state = self.state.lock();
-        (state.waiting.measured, state.waiting.since) = ((from, upto, bytes), (bytes > 0).then_some(since));
+        state.waiting.measured = (from, upto, bytes);
+        state.waiting.since = (bytes > 0).then_some(since);
         drop(state);
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
@@ -172,7 +174,8 @@ impl Upload {
         let Partition { log, remote, cleaner, .. } = partition.as_ref();
         let Some((epoch, base)) = remote.led_head() else { return Ok(None) };
         remote.inherit_producers(history)?;
-        let (local_start, is_rewrite) = (log.log_start(), kind == UploadKind::Rewrite);
+        let local_start = log.log_start();
+        let is_rewrite = kind == UploadKind::Rewrite;
         let (head, root) = if is_rewrite {
             history.truncated(&base, remote.repair_start().unwrap_or(base.start))?
         } else {
@@ -216,7 +219,8 @@ impl Upload {
         random: u64,
         now: Timestamp,
     ) -> Result<Option<Built>, TieringError> {
-        let (log, first) = (&self.partition.log, self.builder.head.end);
+        let log = &self.partition.log;
+        let first = self.builder.head.end;
         let is_time_unknown = clock::reference() == Reference::Unknown;
         if first >= self.upto {
             return Ok(None);
@@ -281,12 +285,15 @@ impl Upload {
         let at = batches.len();
         batches.resize(at + slice.len(), 0);
         let is_read = slice.file().read_exact_at(&mut batches[at..], slice.position()).is_ok();
-        let (mut next, mut len, mut is_usual) = (first, 0, true);
+        let mut next = first;
+        let mut len = 0;
+        let mut is_usual = true;
         for view in
             batch::scan(&batches[at..]).map_while(Result::ok).take_while(|view| view.check_crc().is_ok())
         {
             is_usual &= log.epoch_of(view.header.last_offset()) == Some(view.header.leader_epoch);
-            (next, len) = (view.header.next_offset(), len + view.bytes.len());
+            next = view.header.next_offset();
+            len += view.bytes.len();
         }
         if !is_read || len == 0 || !is_usual {
             // The log checks what the checksums leave out, and has corruption repaired.

@@ -91,7 +91,9 @@ impl Table {
     /// still deferred become offline. Waits for the disk.
     pub fn add_recovered(&self, recovered: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
         let _applying = self.applying.lock();
-        let (view, mut topics, mut unassigned) = (self.view(), Vec::new(), Vec::new());
+        let view = self.view();
+        let mut topics = Vec::new();
+        let mut unassigned = Vec::new();
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
             unassigned.extend(lost.filter_map(|(topic, id)| self.dir.log(*topic, *id)));
@@ -122,7 +124,8 @@ impl Table {
     }
 
     fn take_configs(&self, view: &View) -> bool {
-        let (broker, cluster_default) = (view.dynamic_configs(Some(self.me)), view.dynamic_configs(None));
+        let broker = view.dynamic_configs(Some(self.me));
+        let cluster_default = view.dynamic_configs(None);
         let mut configs = self.configs.write();
         if configs.sources().broker == broker && configs.sources().cluster_default == cluster_default {
             return false;
@@ -175,10 +178,13 @@ impl Table {
 
     /// Applies configs and roles to the replicas that exist, and wakes the tasks that follow them.
     fn update(&self, topics: &[ChangedTopic<'_>]) {
-        let (began, mut taken, mut given) = (Instant::now(), 0, 0);
+        let began = Instant::now();
+        let mut taken = 0;
+        let mut given = 0;
         for topic in topics.iter().filter(|changed| self.topics.read().contains_key(&changed.topic.id)) {
             let led = self.update_topic(topic);
-            (taken, given) = (taken + led.0, given + led.1);
+            taken += led.0;
+            given += led.1;
         }
         if taken + given > 0 {
             let elapsed_ms = began.elapsed().as_millis() as u64;
@@ -191,7 +197,9 @@ impl Table {
     fn update_topic(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
         let config = topic_config(topic, &self.configs());
         let epoch = *self.epoch.lock();
-        let (mut taken, mut given, mut changed) = (0, 0, Vec::new());
+        let mut taken = 0;
+        let mut given = 0;
+        let mut changed = Vec::new();
         for &(id, view) in partitions {
             let Some(partition) = self.get_by_id(topic.id, *id) else { continue };
             if *partition.config() != *config {
@@ -315,7 +323,8 @@ mod tests {
     fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {
         let mut view = View { version, session: Some(1), ..View::default() };
         for (name, id) in topics {
-            let (name, id) = (TopicName::new(*name), TopicId::from_bytes([*id; 16]));
+            let name = TopicName::new(*name);
+            let id = TopicId::from_bytes([*id; 16]);
             let partition = PartitionView { replicas: vec![ME], leader: ME, ..PartitionView::default() };
             let topic = TopicView {
                 name: name.clone(),
@@ -398,7 +407,8 @@ mod tests {
     #[test]
     fn a_stray_keeps_its_path_until_it_is_set_aside() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (table, obstacle) = (table_with_record(dir.path()), dir.path().join("stray"));
+        let table = table_with_record(dir.path());
+        let obstacle = dir.path().join("stray");
         std::fs::write(&obstacle, "").expect("a file");
         let recreated = View { read_whole_at: 2, ..View::clone(&view(2, &[("a", 2)])) };
         table.apply(&Arc::new(recreated)).expect("applied");
@@ -445,9 +455,11 @@ mod tests {
         table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
         let mut elected = View::clone(&view(2, &[("b", 2)]));
         let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("b")]);
-        let (state, leader) = (&mut topic.partitions[&PartitionId::new(0)], BrokerId::new(2));
-        (state.leader, state.leader_epoch, state.state_version) =
-            (leader, state.leader_epoch.next(), Some(1));
+        let state = &mut topic.partitions[&PartitionId::new(0)];
+        let leader = BrokerId::new(2);
+        state.leader = leader;
+        state.leader_epoch = state.leader_epoch.next();
+        state.state_version = Some(1);
         std::thread::scope(|scope| {
             // The deletion needs this lock.
             let (_blocked, applied) = (table.strays.lock(), table.applied());

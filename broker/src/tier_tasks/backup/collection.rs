@@ -51,7 +51,8 @@ impl Collecting {
     pub(super) async fn take_outcome(&mut self) -> Option<Outcome> {
         let (collector, outcome) = self.running.take_if(|running| running.is_finished())?.await.ok()?;
         TIER_COLLECTED_OBJECTS_TOTAL.increment(outcome.deleted);
-        (self.collector, self.is_clean) = (collector, self.is_clean && !outcome.has_more);
+        self.collector = collector;
+        self.is_clean = self.is_clean && !outcome.has_more;
         Some(outcome)
     }
 
@@ -93,9 +94,11 @@ impl Backup {
             Ok(roots) => roots,
             Err(error) => return tracing::info!(%error, "garbage collection waits for the next round"),
         };
-        let (history, is_owner) = (self.tier.history.retrying(), self.is_owner());
+        let history = self.tier.history.retrying();
+        let is_owner = self.is_owner();
         let mut collector = std::mem::take(&mut collecting.collector);
-        (collecting.is_clean, collecting.is_scan_requested) = (true, false);
+        collecting.is_clean = true;
+        collecting.is_scan_requested = false;
         collecting.running = Some(tasks::spawn_blocking(move || {
             let outcome = collector.collect(&history, &roots, scans, &is_owner);
             (collector, outcome)
@@ -107,7 +110,8 @@ impl Backup {
         let session = self.tier.registry.session();
         let connection = session.connection();
         // A fork has a node without heads for the id of its new parts, until its own heads reach them.
-        let (names, mut forks) = (session.latest_children(heads::HEADS).await?, Vec::new());
+        let names = session.latest_children(heads::HEADS).await?;
+        let mut forks = Vec::new();
         let (mut heads, mut topics) = heads_and_topics(session).await?;
         let mut has_removed = false;
         for name in names {
@@ -142,7 +146,8 @@ impl Backup {
         }
         let epochs =
             round.snapshot.partitions().map(|(topic_id, id, state)| ((topic_id, id), state.leader_epoch));
-        let (epochs, removed) = (epochs.collect(), std::mem::take(&mut collecting.removed));
+        let epochs = epochs.collect();
+        let removed = std::mem::take(&mut collecting.removed);
         Ok(Roots { newest: round.catalog.newest, epochs, removed, heads, topics })
     }
 }

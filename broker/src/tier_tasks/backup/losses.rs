@@ -29,8 +29,10 @@ impl Backup {
     }
 
     async fn check_parts(&self, partition: Arc<Partition>, listing: Option<Timestamp>) {
-        let (leader, history) = (Arc::clone(&partition), self.tier.history.retrying());
-        let (topic, id) = (partition.topic(), partition.id());
+        let leader = Arc::clone(&partition);
+        let history = self.tier.history.retrying();
+        let topic = partition.topic();
+        let id = partition.id();
         if let Err(error) = blocking(move || leader.remote.check_parts(&history, listing)).await {
             tracing::debug!(%topic, partition = %id, %error, "can't check the parts in the tier; retrying");
         } else if let Some(first) = partition.remote.losses().first() {

@@ -48,7 +48,8 @@ impl Backup {
 
     /// The controller tells a restore elsewhere that this cluster still runs.
     pub(super) async fn show_liveness(&self) {
-        let (mut last, mut polled) = (None, Instant::now());
+        let mut last = None;
+        let mut polled = Instant::now();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let owner = {
@@ -135,7 +136,8 @@ impl Backup {
         let registry = &self.tier.registry;
         for _ in 0..ATTEMPTS {
             let (catalog, version) = catalog::read(registry).await?;
-            let (cluster_id, known) = (self.metadata.view().cluster_id.clone(), catalog.clone());
+            let cluster_id = self.metadata.view().cluster_id.clone();
+            let known = catalog.clone();
             match self.on_store(move |store| ownership::check(store, &cluster_id, &known)).await? {
                 Verdict::Created(header) if self.is_controller() => {
                     let catalog = Catalog { is_restoring: catalog.is_restoring, ..Catalog::of(header) };
@@ -182,7 +184,8 @@ impl Backup {
         let found = self.on_store(move |store| ownership::after_loss(store, &known, is_reset)).await?;
         if !is_reset && found.as_ref().is_some_and(|before| before.kept.is_empty()) {
             // A topic that is newer than the last snapshot may have parts in another store.
-            let (heads, view) = (walk::all_heads(self.tier.registry.session()).await?, self.metadata.view());
+            let heads = walk::all_heads(self.tier.registry.session()).await?;
+            let view = self.metadata.view();
             if heads.iter().any(|((id, _), head)| head.root.is_some() && view.topic_by_id(*id).is_some()) {
                 return Ok(None);
             }
@@ -227,7 +230,8 @@ impl Backup {
         mut catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
-        let (token, view) = (*catalog.pending.get_or_insert_with(rand::random), self.metadata.view());
+        let token = *catalog.pending.get_or_insert_with(rand::random);
+        let view = self.metadata.view();
         catalog::write(&self.tier.registry, &catalog, version).await?;
         self.on_store(move |store| ownership::claim(store, &before, &view.cluster_id, token, clock::now()))
             .await

@@ -20,7 +20,8 @@ const NODE_BYTES_MAX: usize = 128 << 10;
 
 impl Backup {
     pub(super) async fn pack_for_rounds(&self) {
-        let (mut seen, mut last) = (self.seen.subscribe(), None);
+        let mut seen = self.seen.subscribe();
+        let mut last = None;
         while seen.changed().await.is_ok() {
             let round = seen.borrow_and_update().round;
             if !round.is_packing || last == Some(round.id) {
@@ -30,8 +31,8 @@ impl Backup {
             let failed =
                 |error: BackupError| Report { obstacle: Some(error.to_string()), ..Report::default() };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
-            let (path, data) =
-                (catalog::report_path(self.me), [&round.id.to_be_bytes()[..], &report[..]].concat());
+            let path = catalog::report_path(self.me);
+            let data = [&round.id.to_be_bytes()[..], &report[..]].concat();
             if let Err(error) = catalog::overwrite(&self.tier.registry, &path, &data).await {
                 tracing::debug!(%error, "can't report the tails for a snapshot");
             }
@@ -69,10 +70,12 @@ impl Backup {
             }
             tokio::time::sleep(READY_POLL).await;
         };
-        let (previous, is_owner) = (self.previous(round.previous).await?, self.is_owner());
+        let previous = self.previous(round.previous).await?;
+        let is_owner = self.is_owner();
         let name = PackName { number: round.number, broker: self.me, random: rand::random() };
         self.on_store(move |store| {
-            let (previous, mut packer) = (previous.by_key(), Packer::new(store, name));
+            let previous = previous.by_key();
+            let mut packer = Packer::new(store, name);
             let mut report = Report::default();
             let packs = round.checks_packs.then(|| pack::list(store)).transpose()?;
             for partition in partitions {

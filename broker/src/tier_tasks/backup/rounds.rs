@@ -31,7 +31,9 @@ const REASONS_MAX: usize = 10;
 
 impl Backup {
     pub(super) async fn lead_rounds(&self) {
-        let (mut collecting, mut last, mut served) = (Collecting::default(), (Instant::now(), false), 0);
+        let mut collecting = Collecting::default();
+        let mut last = (Instant::now(), false);
+        let mut served = 0;
         let mut checked = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -39,7 +41,8 @@ impl Backup {
                 self.change_status(|status| collection::record(&mut status.collection, outcome)).await;
             }
             if !self.is_controller() {
-                (last, served) = ((Instant::now(), false), 0);
+                last = (Instant::now(), false);
+                served = 0;
                 collecting.forget();
                 continue;
             }
@@ -77,7 +80,8 @@ impl Backup {
 
     /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks.
     async fn round(&self, purpose: Option<Purpose>, checks: bool) -> Result<Finished, BackupError> {
-        let (registry, session) = (&self.tier.registry, self.tier.registry.session());
+        let registry = &self.tier.registry;
+        let session = self.tier.registry.session();
         let fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
         let (catalog, version) = self.check_or_reset(purpose == Some(Purpose::Reset)).await?;
         if catalog.is_restoring {
@@ -107,7 +111,8 @@ impl Backup {
             checks_packs: checks,
         };
         let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
-        let (secret, configs) = (self.secret()?, self.tier.table.configs());
+        let secret = self.secret()?;
+        let configs = self.tier.table.configs();
         let keeping = Keeping {
             newest: configs.loggos_tier_snapshots_newest,
             hours: confirmed.map_or(u32::MAX, |_| configs.loggos_tier_snapshots_hours),
@@ -173,7 +178,9 @@ impl Backup {
         round: u64,
         leaders: BTreeSet<BrokerId>,
     ) -> Result<BTreeMap<BrokerId, Report>, BackupError> {
-        let (session, began, mut reports) = (self.tier.registry.session(), Instant::now(), BTreeMap::new());
+        let session = self.tier.registry.session();
+        let began = Instant::now();
+        let mut reports = BTreeMap::new();
         loop {
             let view = self.metadata.view();
             let is_awaited =
@@ -199,7 +206,8 @@ impl Backup {
     async fn fetch(&self, report: Report) -> Result<Report, BackupError> {
         let Some(stored) = report.stored else { return Ok(report) };
         self.on_store(move |store| {
-            let (name, bytes) = (stored.pack.to_string(), stored.read(store)?);
+            let name = stored.pack.to_string();
+            let bytes = stored.read(store)?;
             store.delete(std::slice::from_ref(&name))?;
             Report::decode(&bytes).ok_or(TierError::Corrupt(name))
         })

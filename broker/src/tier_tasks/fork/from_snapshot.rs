@@ -67,9 +67,10 @@ impl Forker<'_> {
         is_partial: bool,
     ) -> Result<Source, AdminError> {
         let kept = catalog::read(self.registry()).await?.0.newest.kept;
-        let (store, credentials) =
-            (Retrying::new(Arc::clone(self.reporter.tier.history.store())), self.trust.credentials());
-        let (wanted, defaults) = (name.clone(), self.reporter.tier.table.configs());
+        let store = Retrying::new(Arc::clone(self.reporter.tier.history.store()));
+        let credentials = self.trust.credentials();
+        let wanted = name.clone();
+        let defaults = self.reporter.tier.table.configs();
         let search = move || -> Result<Option<Source>, SnapshotError> {
             for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
                 let snapshot = snapshot::load(&store, summary.number)?;
@@ -137,7 +138,8 @@ impl Forker<'_> {
         source: &Source,
         kept: &Kept,
     ) -> Result<Vec<Share>, AdminError> {
-        let (session, starts) = (self.registry().session(), self.permitted_starts(source).await?);
+        let session = self.registry().session();
+        let starts = self.permitted_starts(source).await?;
         let round = session.get_latest(ROUND).await?.map(|node| node.version);
         let parts_id = TopicId::from_bytes(rand::random());
         session.create_path(&heads::topic_path(parts_id)).await?;
@@ -189,7 +191,8 @@ impl Forker<'_> {
                     reads_all: is_compacted && kept.is_partial,
                 }
             }));
-        let (history, decisions) = (Arc::new(tier.history.retrying()), Arc::clone(&kept.decisions));
+        let history = Arc::new(tier.history.retrying());
+        let decisions = Arc::clone(&kept.decisions);
         let converter = Converter { history, decisions, is_read_only: false };
         let converted = timeout_at(self.deadline, converter.convert_all(conversions, TAIL_BYTES_MAX)).await;
         let converted = converted

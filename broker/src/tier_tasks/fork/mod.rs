@@ -252,7 +252,8 @@ impl Forker<'_> {
                 self.copy_heads(topic.id, source, &Originals::Live(self.upload_tails(source).await?)).await
             }
         };
-        let (session, parent) = (self.registry().session(), heads::topic_path(topic.id));
+        let session = self.registry().session();
+        let parent = heads::topic_path(topic.id);
         let created = match copied {
             Ok(shares) => {
                 let last =
@@ -277,7 +278,9 @@ impl Forker<'_> {
     async fn upload_tails(&self, source: &Source) -> Result<Vec<Goal>, ForkError> {
         let mut query = TierQuery::partitions_of(Some(source.name.clone()));
         query.upload = true;
-        let (began, mut goals, mut connections) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
+        let began = Instant::now();
+        let mut goals = BTreeMap::new();
+        let mut connections = BTreeMap::new();
         let mut pending: BTreeSet<PartitionId> = source.partitions.iter().copied().collect();
         loop {
             let topic = self.metadata.view().topic_by_id(source.id).cloned();
@@ -285,7 +288,8 @@ impl Forker<'_> {
             let leaders: BTreeSet<BrokerId> = pending.iter().filter_map(leader_of).collect();
             let queries = leaders.into_iter().map(|id| self.query(id, connections.remove(&id), &query));
             let responses = join_all(Vec::from_iter(queries)).await;
-            let (waits_for_transactions, mut obstacle) = (began.elapsed() < TRANSACTION_WAIT, None);
+            let waits_for_transactions = began.elapsed() < TRANSACTION_WAIT;
+            let mut obstacle = None;
             for (broker, connection, mut facts) in responses.into_iter().flatten() {
                 connections.extend(connection.map(|connection| (broker, connection)));
                 let store = facts.store.unwrap_or_default();
@@ -360,7 +364,9 @@ impl Forker<'_> {
     ) -> Result<Vec<Share>, AdminError> {
         let session = self.registry().session();
         session.create_path(&heads::topic_path(id)).await?;
-        let (mut copied, mut batch_len, mut conflicts) = (Vec::new(), BATCH_MAX, 0);
+        let mut copied = Vec::new();
+        let mut batch_len = BATCH_MAX;
+        let mut conflicts = 0;
         while copied.len() < source.partitions.len() {
             let batch = copied.len()..source.partitions.len().min(copied.len() + batch_len);
             let (shares, mut ops) = self.shares(source, originals, batch.clone()).await?;
@@ -373,11 +379,13 @@ impl Forker<'_> {
             match session.multi(&ops).await {
                 Ok(_) => {
                     copied.extend(shares);
-                    (batch_len, conflicts) = ((batch_len * 2).min(BATCH_MAX), 0);
+                    batch_len = (batch_len * 2).min(BATCH_MAX);
+                    conflicts = 0;
                 }
                 // Some head of a busy source moves all the time, but a single one rarely does.
                 Err(RegistryError::Refused { .. }) if conflicts < CONFLICTS_MAX => {
-                    (batch_len, conflicts) = (batch_len.div_ceil(4), conflicts + 1);
+                    batch_len = batch_len.div_ceil(4);
+                    conflicts += 1;
                 }
                 Err(RegistryError::Refused { .. }) => return Err(ForkError::Overtaken.into()),
                 Err(error) => return Err(error.into()),
@@ -401,7 +409,8 @@ impl Forker<'_> {
         };
         let keys: Vec<_> = source.partitions[batch.clone()].iter().map(|id| (source.id, *id)).collect();
         let stored = heads::read(self.registry(), &keys).await?;
-        let (mut shares, mut checks) = (Vec::new(), Vec::new());
+        let mut shares = Vec::new();
+        let mut checks = Vec::new();
         for ((&(id, partition), stored), goal) in keys.iter().zip(stored).zip(&goals[batch]) {
             // As after the source's deletion.
             if !goal.is_reached_by(stored.head.end) {
@@ -424,7 +433,10 @@ fn report(source: &Source, shares: &[Share]) -> ForkReport {
     report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.partitions.extend(shares.iter().map(|Share { head, source_end }| {
         let mut one = ForkedPartition::default();
-        (one.start, one.end, one.bytes, one.source_end) = (head.start, head.end, head.bytes, *source_end);
+        one.start = head.start;
+        one.end = head.end;
+        one.bytes = head.bytes;
+        one.source_end = *source_end;
         one
     }));
     report

@@ -148,7 +148,8 @@ impl Cluster {
     }
 
     fn collect(&mut self, scans: bool) -> Outcome {
-        let (history, roots) = (self.history(), self.roots());
+        let history = self.history();
+        let roots = self.roots();
         self.collector.collect(&history, &roots, scans, &|| true)
     }
 
@@ -227,7 +228,8 @@ const SEEDS: std::ops::Range<u64> = 0..40;
 
 /// Returns the invariant that the run breaks.
 fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
-    let (mut cluster, mut roots) = (Cluster::new(seed), None);
+    let mut cluster = Cluster::new(seed);
+    let mut roots = None;
     for _ in 0..120 {
         cluster.step(true);
         match cluster.random.random_range(0..8) {
@@ -247,7 +249,8 @@ fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
                     }
                     None => {}
                 }
-                let (history, scans) = (cluster.history(), cluster.random.random_bool(0.5));
+                let history = cluster.history();
+                let scans = cluster.random.random_bool(0.5);
                 let calls = std::cell::Cell::new(cluster.random.random_range(0..60));
                 cluster.collector.collect(&history, &roots, scans, &|| calls.replace(calls.get() - 1) > 0);
                 let lacks_a_page = |head: &Head| history.parts_from(head, head.start, usize::MAX).is_err();
@@ -354,7 +357,9 @@ fn a_replaced_owner_deletes_nothing_that_its_successor_needs() {
     let head = cluster.heads[&key];
     cluster.delete(key);
     cluster.snapshot(0);
-    let (history, old_roots, mut old) = (cluster.history(), cluster.roots(), Collector::default());
+    let history = cluster.history();
+    let old_roots = cluster.roots();
+    let mut old = Collector::default();
     cluster.newest =
         ownership::claim_for_restore(cluster.store.as_ref(), "second", 2, Timestamp::NONE).unwrap();
     cluster.heads.insert(key, head);
@@ -372,7 +377,8 @@ fn a_lost_page_keeps_no_deleted_records_in_the_store() {
     let parts = cluster.history().parts_from(&head, head.start, usize::MAX).unwrap();
     cluster.heads.insert(key, head.starting_at(parts[20].start));
     (0..2).for_each(|_| cluster.snapshot(0));
-    let (mut needed, lost) = (cluster.needed(), parts[26].location.part.to_string());
+    let mut needed = cluster.needed();
+    let lost = parts[26].location.part.to_string();
     assert!(needed.remove(&lost) && !needed.contains(&parts[0].location.part.to_string()));
     cluster.store.delete(&[lost]).unwrap();
     assert_eq!(cluster.collect(true).missing, Some(1));

@@ -83,7 +83,8 @@ impl Decisions {
     /// The marker of a producer's decided transaction. Records after it are aborted.
     pub fn own_marker(&self, producer_id: ProducerId) -> Option<Marker> {
         let TransactionState::Prepare(decision) = self.record(producer_id)?.state else { return None };
-        let (producer_epoch, committed) = (decision.producer.epoch, decision.outcome == Outcome::Commit);
+        let producer_epoch = decision.producer.epoch;
+        let committed = decision.outcome == Outcome::Commit;
         Some(Marker { producer_id, producer_epoch, committed, coordinator_epoch: decision.number })
     }
 

@@ -85,7 +85,8 @@ fn data(producer: Option<Producer>) -> Batch {
 
 impl Cluster {
     fn step(&mut self, random: &mut StdRng, is_before_snapshot: bool) {
-        let (id, at) = (random.random_range(0..IDS), random.random_range(0..PARTITIONS));
+        let id = random.random_range(0..IDS);
+        let at = random.random_range(0..PARTITIONS);
         let log = &mut self.logs[at];
         match random.random_range(0..10) {
             0 => log.append(data(None), None),
@@ -101,7 +102,8 @@ impl Cluster {
 
     /// Even ids speak protocol version 2, and those that began before the snapshot soon exhaust their epochs.
     fn advance(&mut self, id: usize, at: usize, random: &mut StdRng, is_before_snapshot: bool) {
-        let (is_v2, group) = (id.is_multiple_of(2), Participant::Group(GroupId::new("group")));
+        let is_v2 = id.is_multiple_of(2);
+        let group = Participant::Group(GroupId::new("group"));
         self.last_producer += 1;
         let Some(record) = &mut self.records[id] else {
             let epoch = if is_v2 && is_before_snapshot { i16::MAX - 3 } else { 0 };
@@ -112,7 +114,8 @@ impl Cluster {
         let key = TransactionKey { producer: record.producer.id, number: record.number };
         match (record.state, random.random_range(0..5)) {
             (TransactionState::Empty | TransactionState::Complete(_), _) => {
-                (record.state, record.previous) = (TransactionState::Ongoing, None);
+                record.state = TransactionState::Ongoing;
+                record.previous = None;
                 record.number += 1;
                 record.participants.insert(partition(at));
             }
@@ -128,7 +131,8 @@ impl Cluster {
                 self.offsets[id] = Some(OffsetRecord::with_pending(self.offsets[id].take(), pending));
             }
             (TransactionState::Ongoing, _) => {
-                let (outcome, mut producer) = (Outcome::of(random.random_ratio(3, 4)), record.producer);
+                let outcome = Outcome::of(random.random_ratio(3, 4));
+                let mut producer = record.producer;
                 if is_v2 {
                     producer.epoch = ProducerEpoch::new(producer.epoch.raw() + 1);
                     let is_exhausted = producer.epoch.raw() == i16::MAX;
@@ -171,7 +175,8 @@ impl Cluster {
 
 /// Restores a random snapshot, and returns the invariant that this breaks.
 fn run_model(seed: u64, bug: Option<Bug>) -> Option<Invariant> {
-    let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::default());
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut cluster = Cluster::default();
     (0..random.random_range(0..250)).for_each(|_| cluster.step(&mut random, true));
     let snapshot = cluster.clone();
     let records = snapshot.records.iter().enumerate().filter_map(|(id, one)| Some((name(id), one.clone()?)));
@@ -248,7 +253,8 @@ fn the_model_catches_planted_bugs() {
 #[test]
 fn the_commits_of_an_expired_transactional_id_stay() {
     let commit = |producer, age_ms| {
-        let (producer_id, producer_epoch) = (ProducerId::new(producer), ProducerEpoch::new(0));
+        let producer_id = ProducerId::new(producer);
+        let producer_epoch = ProducerEpoch::new(0);
         let marker = Marker { producer_id, producer_epoch, committed: true, coordinator_epoch: 1 };
         marker.to_batch(Timestamp::new(NOW.raw() - age_ms))
     };
@@ -263,7 +269,8 @@ fn an_id_that_begins_during_the_round_is_truncated_whatever_its_leaders_clock_sh
     let marker = Marker { producer_id, producer_epoch, committed: true, coordinator_epoch: 1 };
     let tail = [data(None), marker.to_batch(Timestamp::new(NOW.raw() - 3_600_000))];
     let record = TransactionRecord::new(Producer::new(7, 0), 60_000, NOW);
-    let (before, after) = (Nodes::new(), Nodes::from([(path::transaction(&name(0)), record.to_bytes())]));
+    let before = Nodes::new();
+    let after = Nodes::from([(path::transaction(&name(0)), record.to_bytes())]);
     let mut snapshot = Snapshot { later_producers: later_producers(&before, &after), ..Snapshot::default() };
     snapshot.header.time = NOW;
     assert_eq!(Decisions::of(&snapshot, &before).expect("no nodes").known_len(&tail, Offset::ZERO), 1);

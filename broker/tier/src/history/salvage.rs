@@ -37,10 +37,8 @@ impl History {
             return Ok(error.is_data_loss());
         }
         let name = location.part.to_string();
-        let (alone, longer) = (
-            self.store.get(&name, Some(location.range()))?,
-            self.store.get(&name, Some(0..location.range().end))?,
-        );
+        let alone = self.store.get(&name, Some(location.range()))?;
+        let longer = self.store.get(&name, Some(0..location.range().end))?;
         Ok(crc32fast::hash(&alone) != location.crc && longer.ends_with(&alone))
     }
 
@@ -103,7 +101,8 @@ impl History {
         if let Some(known) = self.unrivalled.lock().get(lost) {
             return Ok(Some(known));
         }
-        let (part, mut rivals) = (lost.part, Vec::new());
+        let part = lost.part;
+        let mut rivals = Vec::new();
         let precedes = |other: &PartName| {
             other.lineage() == part.lineage()
                 && Some(other.stamp.sequence) == part.stamp.sequence.checked_sub(1)
@@ -145,7 +144,8 @@ impl History {
         if let Some(known) = self.salvaged.lock().get(&lost.location) {
             return Ok(Page::clone(&known));
         }
-        let (part, mut listed) = (lost.location.part, BTreeSet::new());
+        let part = lost.location.part;
+        let mut listed = BTreeSet::new();
         self.store.list(&part.directory(), &mut |object| listed.extend(PartName::parse(&object.name)))?;
         let is_earlier = |other: &&PartName| {
             other.lineage() == part.lineage()

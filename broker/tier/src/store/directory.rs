@@ -80,7 +80,8 @@ impl DirectoryStore {
     }
 
     fn remove_abandoned(&self) {
-        let (now, incoming) = (clock::now().raw(), self.root.join(INCOMING));
+        let now = clock::now().raw();
+        let incoming = self.root.join(INCOMING);
         if now.abs_diff(self.cleaned.load(Ordering::Relaxed)) < ABANDONED_MS.unsigned_abs() {
             return;
         }

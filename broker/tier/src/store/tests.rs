@@ -88,7 +88,8 @@ fn one_of_racing_creates_wins() {
 #[test]
 fn a_directory_is_created_late_and_an_unmounted_one_is_not_empty() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (root, away) = (dir.path().join("store"), dir.path().join("away"));
+    let root = dir.path().join("store");
+    let away = dir.path().join("away");
     let store = open(&format!("file://{}", root.display())).expect("a store");
     assert!(names(&*store, "parts").is_empty() && !root.exists());
     let name = "parts/t/0/a".to_owned();

@@ -130,7 +130,8 @@ impl GroupStore {
     #[boxed]
     pub async fn delete_subtree(&self, nodes: &GroupNodes, root: &str) -> Result<(), RegistryError> {
         for _ in 0..CLAIMS {
-            let (mut paths, mut listed) = (vec![root.to_owned()], 0);
+            let mut paths = vec![root.to_owned()];
+            let mut listed = 0;
             while listed < paths.len() {
                 let parents = &paths[listed..paths.len().min(listed + READS)];
                 let names =
@@ -177,7 +178,8 @@ fn child_ops(nodes: &mut GroupNodes, change: &GroupChange) -> Result<Vec<Op>, Re
     for (id, value) in &change.members {
         nodes.member_ops(id, value.as_ref(), &mut ops)?;
     }
-    let (group, mut topics) = (&nodes.group, nodes.owner_topics.clone());
+    let group = &nodes.group;
+    let mut topics = nodes.owner_topics.clone();
     for (key, owner) in &change.owners {
         let (topic, partition) = key;
         let path = path::owner(group, topic, *partition);
@@ -237,12 +239,14 @@ fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
 /// Splits operations into requests that fit the size limit, with space for one check.
 pub(super) fn chunks(ops: &[Op]) -> Vec<&[Op]> {
     let mut pieces = Vec::new();
-    let (mut start, mut bytes) = (0, 0);
+    let mut start = 0;
+    let mut bytes = 0;
     for (at, op) in ops.iter().enumerate() {
         let weight = op.bytes();
         if at > start && (at - start + 1 >= OPS_MAX || bytes + weight > BYTES_MAX) {
             pieces.push(&ops[start..at]);
-            (start, bytes) = (at, 0);
+            start = at;
+            bytes = 0;
         }
         bytes += weight;
     }

@@ -228,7 +228,8 @@ impl GroupStore {
             Some((format!("{}/{name}", path::members(group)), id))
         });
         let members = self.read_many(members.collect()).await?;
-        let (mut owners, mut offsets) = (Vec::new(), Vec::new());
+        let mut owners = Vec::new();
+        let mut offsets = Vec::new();
         for (topic, names) in self.topics_below(&path::owners(group)).await? {
             let each = partitions_in(&topic, &names);
             owners.extend(each.map(|key| (path::owner(group, &topic, key.1), key)));
@@ -237,7 +238,8 @@ impl GroupStore {
             let each = partitions_in(&topic, &names);
             offsets.extend(each.map(|key| (path::offset(group, &topic, key.1), key)));
         }
-        let (owners, offsets) = (self.read_many(owners).await?, self.read_many(offsets).await?);
+        let owners = self.read_many(owners).await?;
+        let offsets = self.read_many(offsets).await?;
         Ok(SeenGroup { members, owners, offsets })
     }
 

@@ -49,7 +49,8 @@ impl GroupNodes {
         if self.members.get(member) == value {
             return Ok(());
         }
-        let (path, obsolete) = (path::member(&self.group, member), self.pieces.names.remove(member));
+        let path = path::member(&self.group, member);
+        let obsolete = self.pieces.names.remove(member);
         let data = match value {
             Some(value) if self.pieces.is_allowed && self.needs_pieces(member, value) => {
                 Some(self.split(member, value, ops)?)

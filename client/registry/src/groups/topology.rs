@@ -23,7 +23,8 @@ impl TopologyNode {
         if std::mem::take(&mut self.is_obsolete) {
             return std::mem::take(&mut self.exists).then(|| delete_op(path::topology(group)));
         }
-        let (data, path) = (self.staged.take()?, path::topology(group));
+        let data = self.staged.take()?;
+        let path = path::topology(group);
         let exists = std::mem::replace(&mut self.exists, true);
         Some(if exists { Op::Set { path, data, version: None } } else { Op::create(path, data) })
     }

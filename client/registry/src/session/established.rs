@@ -78,7 +78,8 @@ impl Established {
     /// Writes the timeout after which the ensemble may expire this session.
     pub async fn declare(&self, timeout: Duration) -> Result<(), RegistryError> {
         let client = unrooted(&self.client)?;
-        let (path, text) = (declared_path(SessionId::new(self.id())), timeout.as_millis().to_string());
+        let path = declared_path(SessionId::new(self.id()));
+        let text = timeout.as_millis().to_string();
         if self.touching(call(|| client.check_stat(&path))).await?.is_some() {
             return self.touching(call(|| client.set_data(&path, text.as_bytes(), None))).await.map(drop);
         }

@@ -201,7 +201,8 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
     if let Some((host, port)) = servers.first().filter(|_| !servers.security.has_tls())
         && servers.security.four_letter_word(host, port, "srvr").await == WORD_REFUSED
     {
-        let (cluster, reason) = (servers.text().to_owned(), REQUIRES_TLS.to_owned());
+        let cluster = servers.text().to_owned();
+        let reason = REQUIRES_TLS.to_owned();
         return RegistryError::Unreachable { cluster, reason };
     }
     std::future::pending().await
@@ -235,7 +236,8 @@ async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     // The timeout is negotiated again, and must not become shorter than the lease assumes.
     let timeout = shared.established.read().client.session_timeout();
     let connector = zk::Client::connector().with_session_timeout(deliberate(timeout)).with_session(session);
-    let (servers, security) = (shared.dialer.servers.rooted().await, &shared.dialer.servers.security);
+    let servers = shared.dialer.servers.rooted().await;
+    let security = &shared.dialer.servers.security;
     let client = tokio::time::timeout(CONNECT_DEADLINE, security.connect(connector, &servers));
     client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))
 }

@@ -76,7 +76,8 @@ impl Session {
 
     /// Returns the paths of the node's children.
     async fn update_acl(&self, path: &str) -> Result<Vec<String>, RegistryError> {
-        let (client, acls) = (self.client(), self.acls(path));
+        let client = self.client();
+        let acls = self.acls(path);
         match call(|| client.set_acl(path, &acls, None)).await {
             Ok(_) | Err(RegistryError::Absent) => {}
             Err(error) => return Err(error),

@@ -161,7 +161,8 @@ impl<R> Heartbeat<R> {
         };
         let (mailbox, mut commands) = Mailbox::new();
         let failure = Arc::new(OnceLock::new());
-        let (reason, mut task) = (Arc::clone(&failure), JoinSet::new());
+        let reason = Arc::clone(&failure);
+        let mut task = JoinSet::new();
         task.spawn(async move {
             if let Err(error) = member.run(&mut assignee, &mut commands, auto_commit).await {
                 tracing::error!(%error, group = %member.broker.group, "the group heartbeat failed permanently; the member stops");
@@ -232,7 +233,9 @@ impl Member {
         assignee.clear();
         self.target.clear();
         self.is_subscription_new = true;
-        (self.broker.epoch, self.broker.lease, self.next_heartbeat) = (JOIN_EPOCH, None, Instant::now());
+        self.broker.epoch = JOIN_EPOCH;
+        self.broker.lease = None;
+        self.next_heartbeat = Instant::now();
     }
 
     /// Commits when no caller waits for the result. The next commit makes up for a failure.
@@ -304,7 +307,8 @@ impl Member {
 
     /// A mistyped topic looks the same as a quiet one.
     async fn explain_idle_topics(&self) {
-        let (group, names) = (&self.broker.group, self.subscription.as_ref().and_then(Subscription::names));
+        let group = &self.broker.group;
+        let names = self.subscription.as_ref().and_then(Subscription::names);
         let read: BTreeSet<_> = self.target.keys().map(|partition| &partition.topic).collect();
         let mut missing: Vec<_> =
             names.into_iter().flatten().filter(|name| !read.contains(name)).cloned().collect();

@@ -108,7 +108,8 @@ impl Assignee for Relay {
 
     async fn handle(&mut self, member: &mut Member, held: Self::Request) {
         if self.held != held {
-            (self.held, member.next_heartbeat) = (held, Instant::now());
+            self.held = held;
+            member.next_heartbeat = Instant::now();
         }
     }
 }

@@ -168,7 +168,8 @@ impl Assignee for Reconciler {
                 drop(reply.send(Ok(GroupOffsets::of_member(&member.broker, offsets))))
             }
             Request::Drain(reply) => {
-                (self.is_closing, self.drained) = (true, Some(reply));
+                self.is_closing = true;
+                self.drained = Some(reply);
                 self.stop_unless_in(&Assignment::new());
                 self.advance();
             }

@@ -178,7 +178,8 @@ impl GroupCoordinator {
         request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
         let response = self.send(&request, i16::MAX, timeout).await?;
-        let (code, message) = (response.error_code, response.error_message.clone());
+        let code = response.error_code;
+        let message = response.error_message.clone();
         check_with(code, message, format_args!("taking part in group '{}'", self.group))?;
         Ok(response)
     }
@@ -251,7 +252,8 @@ impl GroupCoordinator {
         &mut self,
         partitions: &Assignment,
     ) -> Result<BTreeSet<TopicPartition>, ClientError> {
-        let (keepers, mut outdated) = (Baseline::keepers(partitions.keys()), BTreeSet::new());
+        let keepers = Baseline::keepers(partitions.keys());
+        let mut outdated = BTreeSet::new();
         // Another member's transactions may keep these offsets unstable.
         for (partition, (_, metadata)) in self.fetch_offsets(&keepers, false).await? {
             self.baseline.inherit(&partition.topic, &metadata);

@@ -32,7 +32,8 @@ impl TransactionalConsumer {
 
     /// As [`new`](Self::new), with TLS and a login as `security` says.
     pub fn with_security(mut config: GroupConfig, security: Security) -> Self {
-        (config.auto_commit, config.fetch.isolation) = (None, Isolation::ReadCommitted);
+        config.auto_commit = None;
+        config.fetch.isolation = Isolation::ReadCommitted;
         Self(GroupConsumer::start(config, None, security, true))
     }
 

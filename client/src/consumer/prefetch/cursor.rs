@@ -55,7 +55,8 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn new(partition: TopicPartition, queue: Chunks, changes: Changes, progress: Progress) -> Arc<Self> {
-        let (progress, is_announced) = (Mutex::new(progress), AtomicBool::new(false));
+        let progress = Mutex::new(progress);
+        let is_announced = AtomicBool::new(false);
         Arc::new(Self { partition, queue, progress, changes, is_announced })
     }
 
@@ -112,7 +113,9 @@ impl Cursor {
         outcome: Result<Outcome, ClientError>,
         reset: Option<OffsetReset>,
     ) -> bool {
-        let (progress, partition, offset) = (&mut *self.progress(), &self.partition, from.offset);
+        let progress = &mut *self.progress();
+        let partition = &self.partition;
+        let offset = from.offset;
         if progress.fetch != Some(from) || progress.state != CursorState::Reading {
             return false;
         }
@@ -126,7 +129,8 @@ impl Cursor {
                 }
             }
             (Ok(Outcome::Diverged { epoch, end, log_start }), _) => {
-                let (point, offset) = (progress.divergence(epoch, end), progress.delivered.offset);
+                let point = progress.divergence(epoch, end);
+                let offset = progress.delivered.offset;
                 let end = point.offset;
                 if end < offset && reset == Some(OffsetReset::Fail) {
                     progress.discard_prefetched();
@@ -166,7 +170,8 @@ impl Cursor {
     fn push(self: &Arc<Self>, progress: &mut Progress, content: Result<Option<FetchedBatches>, ClientError>) {
         progress.fetch.take_if(|_| content.is_err());
         let bytes = content.iter().flatten().map(|batches| batches.bytes).sum();
-        let (generation, next) = (progress.generation, progress.fetch.unwrap_or(progress.delivered));
+        let generation = progress.generation;
+        let next = progress.fetch.unwrap_or(progress.delivered);
         self.queue.push(Chunk { cursor: Arc::clone(self), generation, content, next, bytes }, bytes);
     }
 }

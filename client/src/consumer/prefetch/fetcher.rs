@@ -179,7 +179,8 @@ impl Fetcher {
         if !self.stale.is_empty()
             && let Some(at) = self.refreshed_at.take()
         {
-            let (cluster, partitions) = (self.consumer.cluster().clone(), std::mem::take(&mut self.stale));
+            let cluster = self.consumer.cluster().clone();
+            let partitions = std::mem::take(&mut self.stale);
             let failures = if at.elapsed() < RECOVERED_AFTER { self.failures } else { 0 };
             self.failures = failures.saturating_add(1);
             self.in_flight.spawn(async move {
@@ -197,7 +198,8 @@ impl Fetcher {
             }
             leader.is_busy = true;
             self.link.counters.lock().fetch_requests += 1;
-            let (consumer, mut session) = (self.consumer.clone(), std::mem::take(&mut leader.session));
+            let consumer = self.consumer.clone();
+            let mut session = std::mem::take(&mut leader.session);
             let is_partial = leader.feeds.iter().any(|feed| feed.is_held_back);
             let max_wait =
                 consumer.config().max_wait.min(if is_partial { PARTIAL_WAIT } else { Duration::MAX });
@@ -230,7 +232,8 @@ impl Fetcher {
 
     fn changed(&mut self, cursor: Arc<Cursor>) {
         cursor.noticed();
-        let (partition, is_active) = (cursor.partition.clone(), cursor.progress().is_active());
+        let partition = cursor.partition.clone();
+        let is_active = cursor.progress().is_active();
         // A closed cursor's successor may have come first.
         if is_active || self.routes.get(&partition).is_some_and(|route| Arc::ptr_eq(&route.cursor, &cursor)) {
             self.set_leader(&partition, None);
@@ -246,7 +249,8 @@ impl Fetcher {
     fn route(&mut self, partition: TopicPartition, metadata: &Metadata) {
         let Some(Route { cursor, .. }) = self.routes.get(&partition) else { return };
         let leader = metadata.topics.get(&partition.topic).and_then(|topic| {
-            let (known, mut progress) = (topic.partitions.get(&partition.partition)?, cursor.progress());
+            let known = topic.partitions.get(&partition.partition)?;
+            let mut progress = cursor.progress();
             if progress.delivered.topic == TopicId::NONE {
                 progress.identify(topic.id);
             }
@@ -278,7 +282,8 @@ impl Fetcher {
             session.entries().iter().map(|(at, entry)| (at.clone(), *entry, Err(error.clone()))).collect()
         });
         let leader = self.leaders.entry(broker).or_default();
-        (leader.is_busy, leader.session) = (false, session);
+        leader.is_busy = false;
+        leader.session = session;
         leader.changed.extend(outcomes.iter().map(|(partition, ..)| partition.clone()));
         let metadata = self.consumer.cluster().known();
         for (partition, entry, outcome) in outcomes {

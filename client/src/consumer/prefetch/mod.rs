@@ -73,7 +73,9 @@ impl Prefetch {
         let consumer = SimpleConsumer::with_security(config.fetch.clone(), security);
         let mut fetcher =
             Fetcher::new(consumer.clone(), Policy { reset: Some(config.reset), follows_recreation });
-        let (link, lease, mut task) = (fetcher.link.clone(), Arc::new(Lease::expired()), JoinSet::new());
+        let link = fetcher.link.clone();
+        let lease = Arc::new(Lease::expired());
+        let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
                 fetcher.receive().await;
@@ -107,7 +109,9 @@ impl Prefetch {
         baseline: &Baseline,
         timeout: Duration,
     ) -> Result<Positions, ClientError> {
-        let (mut starts, mut earliest, mut latest) = (Positions::new(), Vec::new(), Vec::new());
+        let mut starts = Positions::new();
+        let mut earliest = Vec::new();
+        let mut latest = Vec::new();
         for (partition, &topic) in partitions {
             let is_added =
                 baseline.is_added(partition, topic) && !Bug::AddedPartitionStartsAtItsEnd.is_planted();
@@ -222,7 +226,8 @@ impl Prefetch {
         let cursors = chosen.keys().map(|partition| self.cursor(partition)).collect::<Result<Vec<_>, _>>()?;
         for (cursor, offset) in cursors.iter().zip(chosen.values()) {
             let mut progress = cursor.progress();
-            (progress.stored, progress.committed) = (progress.position_at(*offset), None);
+            progress.stored = progress.position_at(*offset);
+            progress.committed = None;
         }
         Ok(cursors)
     }

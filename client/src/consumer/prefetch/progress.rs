@@ -143,13 +143,15 @@ impl Progress {
                 }
                 self.epochs.push_back((epoch, fetch.offset));
             }
-            (fetch.epoch, fetch.offset) = (epoch, next);
+            fetch.epoch = epoch;
+            fetch.offset = next;
         }
     }
 
     /// The application has finished with all delivered records.
     pub const fn acknowledge(&mut self) {
-        (self.is_processing, self.processed) = (false, self.delivered);
+        self.is_processing = false;
+        self.processed = self.delivered;
         if self.auto_store {
             self.stored = self.delivered;
         }
@@ -172,7 +174,8 @@ impl Progress {
 
     /// Fetches from a position that is unrelated to the present one.
     pub fn jump(&mut self, position: Position) {
-        (self.fetch, self.validated) = (Some(position), LeaderEpoch::NONE);
+        self.fetch = Some(position);
+        self.validated = LeaderEpoch::NONE;
         self.epochs.clear();
     }
 
@@ -184,7 +187,8 @@ impl Progress {
 
     pub fn seek_with_epoch(&mut self, offset: Offset, epoch: LeaderEpoch) {
         let position = Position { offset, epoch, ..self.delivered };
-        (self.delivered, self.processed) = (position, position);
+        self.delivered = position;
+        self.processed = position;
         if self.auto_store {
             self.stored = position;
         }
@@ -205,7 +209,10 @@ impl Progress {
 
     /// Starts over in a topic that has replaced the one of the same name.
     pub fn restart(&mut self, start: Position) {
-        (self.delivered, self.stored, self.committed, self.end) = (start, start, None, None);
+        self.delivered = start;
+        self.stored = start;
+        self.committed = None;
+        self.end = None;
         self.seek(start.offset);
     }
 
@@ -260,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_position_without_a_record_is_validated_with_the_epoch_of_its_last_leader() {
-        let (mut progress, old) = (from_zero(true), LeaderEpoch::new(4));
+        let mut progress = from_zero(true);
+        let old = LeaderEpoch::new(4);
         progress.fetched(old, std::iter::empty());
         assert_eq!(progress.epoch_to_validate(old), LeaderEpoch::NONE);
         assert_eq!(progress.epoch_to_validate(old.next()), old);

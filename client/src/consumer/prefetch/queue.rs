@@ -41,7 +41,8 @@ impl<T> Queue<T> {
             waker: None,
             alive_at: Instant::now(),
         };
-        let (was_polled, records) = (AtomicBool::new(true), AtomicU64::new(0));
+        let was_polled = AtomicBool::new(true);
+        let records = AtomicU64::new(0);
         Arc::new(Self { state: Mutex::new(state), limit: limit.max(1), drained, was_polled, records })
     }
 

@@ -131,7 +131,8 @@ impl Receiver {
         }
         match record {
             Some(Ok((record, epoch))) => {
-                (progress.delivered.offset, progress.delivered.epoch) = (record.offset.next(), epoch);
+                progress.delivered.offset = record.offset.next();
+                progress.delivered.epoch = epoch;
                 if !std::mem::replace(&mut progress.is_processing, true) {
                     self.processing.push(Arc::clone(cursor));
                 }

@@ -78,7 +78,8 @@ impl Session {
         if std::mem::replace(&mut self.version, version) != version {
             self.reset();
         }
-        (request.session_id, request.session_epoch) = (self.id, std::mem::take(&mut self.epoch));
+        request.session_id = self.id;
+        request.session_epoch = std::mem::take(&mut self.epoch);
         let mut named = Vec::from_iter(std::mem::take(&mut self.changed));
         if request.session_epoch == 0 {
             named = self.entries.keys().cloned().collect();
@@ -90,7 +91,8 @@ impl Session {
         let by_id = version >= TOPIC_ID_VERSION;
         let named: Vec<_> = named.iter().map(|id| (id, self.entries[id])).collect();
         for run in named.chunk_by(|a, b| (&a.0.topic, a.1.from.topic) == (&b.0.topic, b.1.from.topic)) {
-            let (name, id) = (&run[0].0.topic, run[0].1.from.topic);
+            let name = &run[0].0.topic;
+            let id = run[0].1.from.topic;
             self.topics.insert(id, name.clone());
             let partitions = run.iter().map(|(at, entry)| {
                 FetchPartition::default()
@@ -113,7 +115,8 @@ impl Session {
         }
         let forgotten = Vec::from_iter(std::mem::take(&mut self.forgotten));
         for run in forgotten.chunk_by(|a, b| (&a.0.topic, a.1) == (&b.0.topic, b.1)) {
-            let (name, id) = (&run[0].0.topic, run[0].1);
+            let name = &run[0].0.topic;
+            let id = run[0].1;
             let topic = ForgottenTopic::default()
                 .with_partitions(run.iter().map(|(at, _)| at.partition.raw()).collect());
             let topic = if by_id { topic.with_topic_id(id.raw()) } else { topic.with_topic(wire_name(name)) };

@@ -25,7 +25,8 @@ impl Portion {
             let index = ranges.partition_point(|range| range.last_offset < offset);
             ranges.get(index).is_some_and(|range| range.first_offset <= offset)
         };
-        let (mut found, mut read_end) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut read_end = 0;
         let mut read = || -> Result<(), BatchError> {
             for batch in split_any_format(data.records.clone().unwrap_or_default())? {
                 batch.check_crc()?;
@@ -41,7 +42,8 @@ impl Portion {
         let mut portion = Self { error: read().err(), ..Self::default() };
         let mut found = found.into_iter().peekable();
         for range in ranges {
-            let (mut next, last) = (range.first_offset, range.last_offset.min(read_end.saturating_sub(1)));
+            let mut next = range.first_offset;
+            let last = range.last_offset.min(read_end.saturating_sub(1));
             while let Some(record) = found.next_if(|record| record.offset.raw() <= last) {
                 let offset = record.offset.raw();
                 portion.gaps.extend((next < offset).then(|| next..=offset - 1));

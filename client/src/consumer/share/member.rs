@@ -24,7 +24,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until the consumer is closed.
 pub async fn run(shared: Arc<Shared>) {
     let link = CoordinatorLink::new(Key::Group(shared.config.group.clone()));
-    let (mut member, mut sessions) = (Member { shared: &shared, link, epoch: JOIN_EPOCH }, JoinSet::new());
+    let mut member = Member { shared: &shared, link, epoch: JOIN_EPOCH };
+    let mut sessions = JoinSet::new();
     tokio::select! {
         error = member.stay() => shared.update(|state| state.failure = Some(error.into())),
         () = route(&shared, &mut sessions) => {}

@@ -55,7 +55,8 @@ pub struct Session {
 
 impl Session {
     pub async fn run(shared: Arc<Shared>, broker: BrokerId) {
-        let (partitions, sent) = (BTreeSet::new(), AcksByPartition::new());
+        let partitions = BTreeSet::new();
+        let sent = AcksByPartition::new();
         let lock_duration = DEFAULT_LOCK;
         let mut session =
             Self { shared, broker, connection: None, epoch: OPEN_EPOCH, partitions, lock_duration, sent };
@@ -100,8 +101,11 @@ impl Session {
 
     /// Decides on the next request, and takes the acknowledgements that go with it.
     fn choose(&mut self, state: &mut ShareState) -> Option<Step> {
-        let (now, is_closing, fetches) = (Instant::now(), state.is_closing, state.fetches);
-        let (max_records, wait) = (state.max_records, self.fetch_wait(state));
+        let now = Instant::now();
+        let is_closing = state.is_closing;
+        let fetches = state.fetches;
+        let max_records = state.max_records;
+        let wait = self.fetch_wait(state);
         let leader = state.leader(self.broker);
         let Some(connection) = &self.connection else {
             return if is_closing {
@@ -135,7 +139,8 @@ impl Session {
         leader.acks_begun += u64::from(!self.sent.is_empty());
         leader.activity = Activity::Acknowledging;
         if matches!(step, Step::Fetch { .. }) {
-            (leader.activity, leader.last_fetch) = (Activity::Fetching, fetches + 1);
+            leader.activity = Activity::Fetching;
+            leader.last_fetch = fetches + 1;
             state.fetches += 1;
         }
         // In `RecordLimit` mode, another session may have left the turn to this one.
@@ -177,7 +182,8 @@ impl Session {
             if let Some(connection) = self.connection.take() {
                 connection.disconnect("its share session failed");
             }
-            (self.epoch, self.partitions) = (OPEN_EPOCH, BTreeSet::new());
+            self.epoch = OPEN_EPOCH;
+            self.partitions = BTreeSet::new();
             state.lose(self.broker, |_| true, error);
             self.report(&mut state, error.clone());
         }
@@ -209,8 +215,8 @@ impl Session {
         request: &T,
         wait: Duration,
     ) -> Result<T::Response, ClientError> {
-        let (cluster, connection) =
-            (&self.shared.cluster, self.connection.as_ref().ok_or(ClientError::Closed)?);
+        let cluster = &self.shared.cluster;
+        let connection = self.connection.as_ref().ok_or(ClientError::Closed)?;
         let pending = connection.begin(request, wait + cluster.config().request_timeout).await?;
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         // A silent broker may stay in the cluster while others take over its partitions.
@@ -226,7 +232,8 @@ impl Session {
     }
 
     async fn acknowledge(&mut self, step: &Step) -> Result<(), ClientError> {
-        let (is_renewal, sent_at) = (matches!(step, Step::Renew), Instant::now());
+        let is_renewal = matches!(step, Step::Renew);
+        let sent_at = Instant::now();
         let partitions = self.sent.iter().map(|(&(topic, index), acks)| {
             let batches = acks.batches().into_iter().map(|(first, last, kind)| {
                 let batch = ack::AcknowledgementBatch::default().with_acknowledge_types(vec![kind as i8]);
@@ -256,7 +263,8 @@ impl Session {
                         state.leader(self.broker).locks.renewed(key, renewals, sent_at + self.lock_duration);
                     }
                     Some(_) => {
-                        let (partition, code) = (state.name(key), ErrorCode::new(data.error_code));
+                        let partition = state.name(key);
+                        let code = ErrorCode::new(data.error_code);
                         tracing::warn!(%partition, %code, "locks were not renewed; their records will be delivered again");
                     }
                     None => {}
@@ -320,7 +328,8 @@ impl Session {
         check_with(response.error_code, response.error_message, what)?;
         self.partitions = wanted;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
-        let (mut has_records, mut has_errors) = (false, false);
+        let mut has_records = false;
+        let mut has_errors = false;
         for topic in response.responses {
             for data in topic.partitions {
                 has_records |= !data.acquired_records.is_empty();
@@ -338,7 +347,9 @@ impl Session {
     }
 
     fn receive(&mut self, key: PartitionKey, data: PartitionData) {
-        let (portion, acquired, broker) = (Portion::of(&data), Instant::now(), self.broker);
+        let portion = Portion::of(&data);
+        let acquired = Instant::now();
+        let broker = self.broker;
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         self.confirm(&mut state, key, data.acknowledge_error_code, data.acknowledge_error_message);

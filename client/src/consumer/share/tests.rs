@@ -76,7 +76,8 @@ fn closing_releases_what_the_program_has_not_finished() {
 
 #[test]
 fn a_lock_is_renewed_until_max_hold_and_then_lost() {
-    let (start, max_hold) = (Instant::now(), Duration::from_secs(100));
+    let start = Instant::now();
+    let max_hold = Duration::from_secs(100);
     let (mut locks, ids) = holding(2, start);
     assert!(locks.renewals(start + LOCK / 4, LOCK, max_hold).is_empty());
     let mut last_held = start;

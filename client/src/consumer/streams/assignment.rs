@@ -57,8 +57,8 @@ pub fn assign(registries: &Registries, consumer: &MemberId) -> BTreeMap<TopicPar
     for topic in subscription.keys() {
         let Some(partitions) = registries.topics.get(topic) else { continue };
         let threads = threads(registries, topic);
-        let (share, extra) =
-            (partitions.len() / threads.len().max(1), partitions.len() % threads.len().max(1));
+        let share = partitions.len() / threads.len().max(1);
+        let extra = partitions.len() % threads.len().max(1);
         let mut unassigned = partitions.iter();
         for (index, (owner, number)) in threads.into_values().enumerate() {
             let count = share + usize::from(index < extra);

@@ -14,7 +14,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Runs until session `id` is replaced. Delivery pauses while the lease has lapsed, and continues if the
 /// session turns out to be alive.
 pub async fn renew(session: Session, id: i64, prefetch: Arc<Prefetch>) {
-    let (mut keep_alive, mut expiry) = (KeepAlive::new(session), None);
+    let mut keep_alive = KeepAlive::new(session);
+    let mut expiry = None;
     loop {
         let sent = Instant::now();
         let probed = {

@@ -141,7 +141,8 @@ impl Member {
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut sessions = self.registry.generation();
         sessions.mark_unchanged();
-        let (mut commit_at, mut review_at) = (next_commit(self.config.group.auto_commit), Instant::now());
+        let mut commit_at = next_commit(self.config.group.auto_commit);
+        let mut review_at = Instant::now();
         loop {
             while !sessions.has_changed().unwrap_or(true) && !self.awaits_release() {
                 let Some(action) = self.actions.pop_front() else { break };
@@ -195,8 +196,8 @@ impl Member {
     }
 
     fn review_readers(&mut self) {
-        let (hung, session) =
-            (self.config.group.rebalance_timeout.max(REVIEW_INTERVAL), self.config.session_timeout);
+        let hung = self.config.group.rebalance_timeout.max(REVIEW_INTERVAL);
+        let session = self.config.session_timeout;
         // A program may drop its streams before its last commit.
         let dropped = if self.config.group.auto_commit.is_some() { hung.min(session) } else { hung };
         let changed = self.readers.review(|queue: &Chunks| if queue.is_closed() { dropped } else { hung });
@@ -395,7 +396,8 @@ impl Member {
             self.known.insert(id, topics.collect());
         }
         let mut topics = BTreeMap::new();
-        let (mut ids, owned) = (BTreeMap::new(), self.prefetch.assignment());
+        let mut ids = BTreeMap::new();
+        let owned = self.prefetch.assignment();
         self.renumbered.retain(|topic| owned.keys().any(|partition| partition.topic == *topic));
         for topic in self.readers.topics() {
             let found = self.registry.topic_partitions(topic).await?;
@@ -420,7 +422,8 @@ impl Member {
     /// there were any.
     async fn release(&mut self) -> Result<bool, ConsumerError> {
         let mut partitions: BTreeSet<_> = self.revoked.keys().cloned().collect();
-        let (mut cursors, mut lost) = (Vec::new(), Vec::new());
+        let mut cursors = Vec::new();
+        let mut lost = Vec::new();
         for cursor in self.revoked_cursors() {
             if cursor.queue.is_closed()
                 || cursor.queue.unattended_for() >= self.config.group.rebalance_timeout
@@ -476,7 +479,8 @@ impl Member {
         self.waiting.abort_all();
         if let Some(partition) = threads.keys().find(|partition| !claimed.contains(*partition)) {
             let owner = path::owner(&self.member.group, &partition.topic, partition.partition);
-            let (registry, changed) = (self.registry.clone(), self.watches.notifier());
+            let registry = self.registry.clone();
+            let changed = self.watches.notifier();
             self.waiting.spawn(async move {
                 if registry.session().wait_gone(&owner, OWNER_DEADLINE).await.is_ok() {
                     changed.notify(owner);
@@ -567,6 +571,7 @@ impl Member {
 
 /// `<group>_<client>-<ms>-<8 hex>`, as Kafka 0.8's; a new one for each session.
 fn fresh_id(config: &StreamsConfig) -> MemberId {
-    let (group, client) = (&config.group.group, &config.group.fetch.cluster.client_id);
+    let group = &config.group.group;
+    let client = &config.group.fetch.cluster.client_id;
     MemberId::new(format!("{group}_{client}-{}-{:08x}", now().raw(), rand::random::<u32>()))
 }

@@ -218,8 +218,8 @@ impl ConsumerConnector {
 
     /// Waits until no partition is on its way to this member, or the status `suffices`.
     async fn assigned(&self, suffices: impl Fn(&Status) -> bool) -> Result<(), ConsumerError> {
-        let (mut status, after) =
-            (self.status.clone(), self.prefetch.consumer.cluster().config().request_timeout);
+        let mut status = self.status.clone();
+        let after = self.prefetch.consumer.cluster().config().request_timeout;
         let waited = timeout(after, status.wait_for(|status| !status.is_acquiring || suffices(status))).await;
         let late = |_| ClientError::Timeout { what: "the group's rebalance".to_owned(), after };
         waited.map_err(late)?.map(drop).map_err(|_| ConsumerError::Closed)

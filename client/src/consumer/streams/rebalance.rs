@@ -267,7 +267,8 @@ impl Rebalance {
             return actions.push(Action::Revoke(excess));
         }
         let owned = if self.is_confirmed { &self.held } else { &self.reading };
-        let (missing, unstarted) = (difference(&self.target, owned), difference(owned, &self.reading));
+        let missing = difference(&self.target, owned);
+        let unstarted = difference(owned, &self.reading);
         if !missing.is_empty() && self.retry_at.is_none_or(|at| at <= now) {
             // If the response is lost, the claim may still have succeeded.
             self.held.extend(missing.clone());

@@ -465,7 +465,8 @@ fn over_many_rebalances_with_kills_each_partition_has_one_owner_and_no_offset_go
 #[test]
 fn each_partition_has_one_owner_and_no_offset_goes_back_with_many_seeds() {
     let seeds = seeds();
-    let (mut rebalances, mut warned) = (0, false);
+    let mut rebalances = 0;
+    let mut warned = false;
     for (more, crowded) in seeds.run(seeds.after_slice(SLICE), |seed| World::new(seed).run()) {
         rebalances += more;
         warned |= crowded;
@@ -478,14 +479,17 @@ fn each_partition_has_one_owner_and_no_offset_goes_back_with_many_seeds() {
 
 #[test]
 fn a_claim_without_a_response_is_released_if_the_assignment_changes_before_its_retry() {
-    let (now, me, topic) = (Instant::now(), MemberId::new("c0"), TopicName::from("a"));
+    let now = Instant::now();
+    let me = MemberId::new("c0");
+    let topic = TopicName::from("a");
     let read = |partitions| {
         Event::Read(Registries {
             consumers: [(me.clone(), Subscription::from([(topic.clone(), 1)]))].into(),
             topics: [(topic.clone(), (0..partitions).map(PartitionId::new).collect())].into(),
         })
     };
-    let (mut machine, mut actions) = (Rebalance::new(me.clone(), TIMING), Vec::new());
+    let mut machine = Rebalance::new(me.clone(), TIMING);
+    let mut actions = Vec::new();
     let claim = [Event::Session(me.clone()), Event::Registered, read(2), Event::Failed];
     for event in claim.into_iter().chain([Event::Changed, Event::Changed, read(2), read(1)]) {
         machine.step(now, event, &mut actions);

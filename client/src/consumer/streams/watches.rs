@@ -64,7 +64,9 @@ impl Watches {
         }
         let mut watch = session.watch_tree(path).await?;
         self.watched.insert(path.to_owned());
-        let (notifier, path, session) = (self.notifier.clone(), path.to_owned(), session.clone());
+        let notifier = self.notifier.clone();
+        let path = path.to_owned();
+        let session = session.clone();
         self.watches.spawn(async move {
             loop {
                 while let Some(changed) = watch.changed().await {

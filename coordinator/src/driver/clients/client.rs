@@ -121,7 +121,9 @@ impl Client {
         timeout: Duration,
         connect: &ConnectRequest,
     ) -> Self {
-        let (session, password, at) = (connect.session, connect.password.clone(), Instant::now());
+        let session = connect.session;
+        let password = connect.password.clone();
+        let at = Instant::now();
         Self {
             outbox,
             peer: transport.peer,
@@ -150,7 +152,8 @@ impl Client {
 
     /// Queues a successful connect response, and enters `stage`.
     pub fn accept_session(&mut self, session: SessionId, password: [u8; 16], stage: Stage) {
-        (self.session, self.stage) = (session, stage);
+        self.session = session;
+        self.stage = stage;
         let timeout_ms = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
         let read_only = self.has_read_only_flag.then_some(self.is_read_only());
         let response = ConnectResponse { protocol_version: 0, timeout_ms, session, password, read_only };

@@ -104,7 +104,8 @@ impl Clients {
     pub(super) fn propose_handshake(&mut self, replica: &Replica, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(handshake) = &client.stage else { return };
-        let (session, fence) = (handshake.session, Fence(rand::random_range(1..=u64::MAX)));
+        let session = handshake.session;
+        let fence = Fence(rand::random_range(1..=u64::MAX));
         client.stamp = Stamp { fence, number: 1 };
         let command = if session.raw() == 0 {
             let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
@@ -150,7 +151,9 @@ impl Clients {
     fn open(&mut self, replica: &Replica, connection: ConnectionId, session: SessionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(handshake) = &mut client.stage else { return };
-        let (early, at, tree) = (std::mem::take(&mut handshake.early), handshake.at, &replica.tree);
+        let early = std::mem::take(&mut handshake.early);
+        let at = handshake.at;
+        let tree = &replica.tree;
         self.dirty.insert(connection);
         let details = tree.session_password(session).zip(tree.session_timeout_ms(session));
         let Some((password, timeout_ms)) = details else { return client.reject_session() };

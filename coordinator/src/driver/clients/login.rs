@@ -63,7 +63,8 @@ impl Login {
     pub fn new(replica: &Replica, transport: &Transport, has_resumed: bool) -> Self {
         // For ACLs, an IPv4 client on an IPv6 socket is an IPv4 client.
         let mut ids = vec![id("ip", &transport.peer.ip().to_canonical().to_string())];
-        let (mut user, mut failure) = (None, None);
+        let mut user = None;
+        let mut failure = None;
         match &transport.subject {
             Some(Subject::Server) => ids.push(id("super", "")),
             Some(subject) => {
@@ -73,7 +74,8 @@ impl Login {
             }
             None => {}
         }
-        let (is_tls, since) = (transport.is_tls, Instant::now());
+        let is_tls = transport.is_tls;
+        let since = Instant::now();
         Self { ids, is_tls, user, nonce: None, since, always_checked: true, has_resumed, failure }
     }
 
@@ -206,7 +208,8 @@ fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
 }
 
 fn find_user(replica: &Replica, name: &str) -> Option<User> {
-    let (credentials, path) = (replica.trust.credentials()?, policy_path::registry_user(name)?);
+    let credentials = replica.trust.credentials()?;
+    let path = policy_path::registry_user(name)?;
     let record = RegistryUser::open(&replica.tree.data(&path)?, credentials.secret(), &path)?;
     Some(User { name: name.to_owned(), modified: replica.tree.stat(&path)?.mzxid, path, record })
 }

@@ -159,7 +159,8 @@ impl Clients {
     /// for a reply.
     pub fn flush(&mut self) {
         self.turn_ends = None;
-        let (dirty, heard) = (std::mem::take(&mut self.dirty), std::mem::take(&mut self.heard));
+        let dirty = std::mem::take(&mut self.dirty);
+        let heard = std::mem::take(&mut self.heard);
         let outbox = |id| self.connections.get(id).map(|client| &client.outbox);
         let mut outboxes = dirty.iter().filter_map(outbox);
         outboxes.by_ref().take(DIRECT_WRITES_MAX).for_each(|outbox| outbox.flush_directly());

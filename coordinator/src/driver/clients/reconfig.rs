@@ -94,7 +94,8 @@ impl Clients {
             && let Some(leader) = replica.leader()
         {
             reconfig.state = ReconfigStage::Submitted;
-            let (leader, request) = (leader.peer.clone(), Box::new(reconfig.request.clone()));
+            let leader = leader.peer.clone();
+            let request = Box::new(reconfig.request.clone());
             self.outputs.push_back(Output::Reconfig { connection, leader, request });
         }
     }

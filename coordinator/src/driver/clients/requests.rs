@@ -51,7 +51,8 @@ impl Clients {
         client.received += 1;
         let Arrival { header, mut request, at, permit } = arrival;
         let call = Call { xid: header.xid, op: header.op, at };
-        let (session, read_only) = (client.session, client.is_read_only());
+        let session = client.session;
+        let read_only = client.is_read_only();
         let request = match client.login.authorize(replica, &mut request) {
             Ok(()) => request::classify(
                 call.op,
@@ -178,7 +179,8 @@ impl Clients {
 
     /// Responds to a ping that the leader has registered.
     pub fn respond_to_ping(&mut self, replica: &Replica, connection: ConnectionId, at: Instant) {
-        let (call, state) = (Call { xid: XID_PING, op: op::PING, at }, Progress::Decided(Ok(Reply::Empty)));
+        let call = Call { xid: XID_PING, op: op::PING, at };
+        let state = Progress::Decided(Ok(Reply::Empty));
         self.respond(replica, connection, Pending { call, state, last: false, _permit: None });
     }
 
@@ -252,7 +254,8 @@ impl Clients {
     pub(super) fn respond(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Pending { call, state, last, _permit } = pending;
-        let (is_write, is_read) = (matches!(state, Progress::Applied(_)), matches!(state, Progress::Read(_)));
+        let is_write = matches!(state, Progress::Applied(_));
+        let is_read = matches!(state, Progress::Read(_));
         let zxid = match state {
             Progress::Decided(_) if call.xid == XID_AUTH => Zxid::new(0),
             Progress::Decided(Err(ErrorCode::UNIMPLEMENTED)) => Zxid::new(-1),

@@ -59,13 +59,15 @@ impl Clients {
             Word::Crst => {
                 for client in self.connections.values_mut() {
                     self.statistics.keep_packets(client);
-                    (client.received, client.sent) = (0, 0);
+                    client.received = 0;
+                    client.sent = 0;
                     client.last = Last::default();
                 }
             }
             _ => {}
         }
-        let (statistics, (received, sent)) = (&self.statistics, self.packets());
+        let statistics = &self.statistics;
+        let (received, sent) = self.packets();
         let mut report = Report {
             latency: (statistics.latency_least, statistics.mean(), statistics.latency_most),
             received,

@@ -109,7 +109,8 @@ impl Membership {
         let PendingRequest { request, response } = pending;
         match request {
             PeerRequest::Info => {
-                let (config, leader) = (Config::clone(replica.config()), replica.view.leader);
+                let config = Config::clone(replica.config());
+                let leader = replica.view.leader;
                 respond(
                     response,
                     PeerResponse::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
@@ -164,7 +165,8 @@ impl Membership {
         leader: String,
         request: ReconfigRequest,
     ) -> Option<Event> {
-        let (identity, replies) = (replica.identity, self.replies.clone());
+        let identity = replica.identity;
+        let replies = self.replies.clone();
         // Sending fails only after the driver has ended.
         let reply = async move |response| drop(replies.send(PeerReply::Reconfig(connection, response)).await);
         if replica.view.leading {
@@ -327,7 +329,8 @@ fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
     let Ok(next) = apply_change(replica.config(), change) else { return false };
     let voters = next.voters();
 
-    let (config, live) = (replica.config(), replica.engine.live_members(clocks().at));
+    let config = replica.config();
+    let live = replica.engine.live_members(clocks().at);
     let is_unready = |id: &ServerId| config.role(*id).is_some_and(|role| !role.votes()) && !live.contains(id);
     config.voters().difference(&voters).any(|id| live.contains(id)) && voters.iter().any(is_unready)
 }

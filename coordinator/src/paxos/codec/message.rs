@@ -171,7 +171,9 @@ fn take_message(reader: &mut Bytes) -> Result<Message, CodecError> {
         },
         5 => Message::Promise(take_promise(reader)?),
         6 => {
-            let (ballot, slot, chosen_upto) = (reader.ballot()?, reader.slot()?, reader.slot()?);
+            let ballot = reader.ballot()?;
+            let slot = reader.slot()?;
+            let chosen_upto = reader.slot()?;
             Message::Accept { ballot, slot, value: take_value(reader)?, chosen_upto }
         }
         7 => Message::Accepted {
@@ -207,7 +209,8 @@ fn take_message(reader: &mut Bytes) -> Result<Message, CodecError> {
         }),
         11 => Message::FetchChosen { from: reader.slot()? },
         12 => {
-            let (first, chosen_upto) = (reader.slot()?, reader.slot()?);
+            let first = reader.slot()?;
+            let chosen_upto = reader.slot()?;
             Message::Chosen { first, values: reader.list(usize::MAX, take_value)?, chosen_upto }
         }
         13 => Message::SnapOffer { slot: reader.slot()?, bytes: reader.try_get_u64()? },

@@ -264,7 +264,8 @@ pub fn encode_record(record: &Record) -> Bytes {
 
 pub fn decode_record(mut reader: Bytes) -> Result<Record, CodecError> {
     reader.version()?;
-    let (kind, slot) = (reader.try_get_u8()?, reader.slot()?);
+    let kind = reader.try_get_u8()?;
+    let slot = reader.slot()?;
     let record = match kind {
         1 => Record::Accepted { slot, ballot: reader.ballot()?, value: take_value(&mut reader)? },
         2 => Record::Learned { slot, value: take_value(&mut reader)? },

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn messages_from_and_to_earlier_incarnations_are_dropped() {
-        let (mut one, mut two) = (addressing(1, 4), addressing(2, 9));
+        let mut one = addressing(1, 4);
+        let mut two = addressing(2, 9);
         let request = || Message::FetchChosen { from: Slot::FIRST };
         let response = || Message::CanvassOk { ballot: Ballot::NONE };
         let unaddressed = one.envelope(ServerId::new(2), request());

@@ -35,7 +35,8 @@ impl Engine {
         }
         if let Some(fetch) = &mut self.fetch {
             if upto > fetch.upto {
-                (fetch.upto, fetch.next_source) = (upto, Some(source));
+                fetch.upto = upto;
+                fetch.next_source = Some(source);
             }
             return;
         }
@@ -159,7 +160,8 @@ impl Engine {
 
     /// Continues or ends the fetch after a response.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
-        let (now_at, leads) = (self.learner.chosen_upto(), self.is_leader());
+        let now_at = self.learner.chosen_upto();
+        let leads = self.is_leader();
         let Some(fetch) = &mut self.fetch else {
             if theirs > now_at {
                 self.fetch_chosen(step, from, theirs);
@@ -170,7 +172,9 @@ impl Engine {
         if fetch.upto <= now_at || leads {
             self.fetch = None;
         } else if now_at > before && theirs > now_at {
-            (fetch.source, fetch.sent, fetch.tries) = (from, step.at(), 0);
+            fetch.source = from;
+            fetch.sent = step.at();
+            fetch.tries = 0;
             self.send_fetch(step, from);
         } else if from == fetch.source && theirs <= now_at {
             // The source lags, or an announcement has overtaken its response on the bulk channel.
@@ -178,7 +182,9 @@ impl Engine {
                 self.fetch = None;
                 return;
             };
-            (fetch.source, fetch.sent, fetch.tries) = (next, step.at(), 0);
+            fetch.source = next;
+            fetch.sent = step.at();
+            fetch.tries = 0;
             self.send_fetch(step, next);
         }
     }

@@ -119,8 +119,10 @@ impl Engine {
         let chosen_upto = self.learner.chosen_upto();
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.announcements.sent_to(member, chosen_upto);
-        let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
-        let (round, released) = (leading.leader_lease.round(), leading.leader_lease.is_given_up());
+        let ballot = leading.proposer.ballot();
+        let last_proposed = leading.proposer.last_proposed();
+        let round = leading.leader_lease.round();
+        let released = leading.leader_lease.is_given_up();
         let heartbeat = Heartbeat {
             ballot,
             chosen_upto: self.chosen_for(member),

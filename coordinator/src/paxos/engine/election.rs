@@ -231,7 +231,8 @@ impl Engine {
 
     /// Resends the prepare, or gives up the candidacy at its deadline.
     pub(super) fn tick_candidate(&mut self, step: &mut Step<'_>) {
-        let (others, awaits_promises) = (self.other_voters(), self.awaits_promises(step.at()));
+        let others = self.other_voters();
+        let awaits_promises = self.awaits_promises(step.at());
         let Phase::Candidate(candidacy) = &mut self.state else { return };
         if candidacy.until <= step.at() {
             if !awaits_promises {
@@ -248,7 +249,8 @@ impl Engine {
         let missing =
             others.into_iter().filter(|other| promises.has(self.identity.server) && !promises.has(*other));
         for voter in missing {
-            let (ballot, from_slot) = (promises.ballot(), promises.from());
+            let ballot = promises.ballot();
+            let from_slot = promises.from();
             let message = Message::Prepare { ballot, from_slot, released: candidacy.released };
             self.addressing.send(step.actions, voter, message);
         }

@@ -106,7 +106,8 @@ impl Engine {
     }
 
     fn reject(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
-        let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
+        let promised = self.acceptor.promised();
+        let chosen_upto = self.learner.chosen_upto();
         let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
         self.addressing.send(step.actions, to, reject);
     }

@@ -158,7 +158,8 @@ impl Engine {
         }
         let batch = self.registered_touches(step, self.identity.server);
         if let Phase::Leader(leading) = &self.state {
-            let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
+            let ballot = leading.proposer.ballot();
+            let last_proposed = leading.proposer.last_proposed();
             self.touches_registered(step, (ballot, batch, last_proposed));
         }
     }

@@ -349,7 +349,8 @@ impl Engine {
         if leading.prepare_at > step.at() || !proposer.lacks_promises(&self.configs) {
             return;
         }
-        let (ballot, from_slot) = (proposer.ballot(), self.learner.chosen_upto().next());
+        let ballot = proposer.ballot();
+        let from_slot = self.learner.chosen_upto().next();
         let helps = |voter: &ServerId| !proposer.promises().has(*voter) || proposer.was_uncertain(*voter);
         for voter in others.into_iter().filter(helps) {
             let message = Message::Prepare { ballot, from_slot, released: Ballot::NONE };

@@ -235,7 +235,8 @@ impl Engine {
         if self.stopped || (!self.started && event != Event::Start) {
             return;
         }
-        let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
+        let promised = self.acceptor.promised();
+        let chosen_upto = self.learner.chosen_upto();
         let mut step = Step { now, actions };
         let outcome = self.handle(&mut step, event).and_then(|()| self.finish_step(&mut step));
         if let Err(violation) = outcome {
@@ -253,7 +254,8 @@ impl Engine {
 
     /// What holds between two steps.
     fn check_invariants(&self) {
-        let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
+        let promised = self.acceptor.promised();
+        let chosen_upto = self.learner.chosen_upto();
         self.acceptor.check_invariants(chosen_upto);
         self.learner.check_invariants();
         self.outbox.check_invariants(chosen_upto);

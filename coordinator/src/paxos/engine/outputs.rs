@@ -20,7 +20,8 @@ impl Engine {
         loop {
             self.fill_window(step)?;
             self.advance_repair(step);
-            let (chosen_upto, uncertain) = (self.learner.chosen_upto(), self.acceptor.is_uncertain());
+            let chosen_upto = self.learner.chosen_upto();
+            let uncertain = self.acceptor.is_uncertain();
             if let Some(write) = self.outbox.flush(chosen_upto, uncertain, step.at()) {
                 let current = write.promise.is_none_or(|ballot| ballot == self.acceptor.promised());
                 let planted = self.mutations.has(Mutation::PromiseInRecordOnly);

@@ -137,7 +137,8 @@ impl Engine {
         }
         assert!(reads.waiting.len() <= READS_LIMIT, "waiting reads are bounded");
         reads.last += 1;
-        let (id, waiting) = (reads.last, std::mem::take(&mut reads.waiting));
+        let id = reads.last;
+        let waiting = std::mem::take(&mut reads.waiting);
         reads.in_flight =
             Some(ReadIndexRequest { id, reads: waiting, first_sent: step.at(), sent: step.at(), tries: 0 });
         self.addressing.send(step.actions, self.view.leader, Message::ReadIndex { id });

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn one_seed_gives_one_sequence_within_bounds() {
-        let (least, most) = (Duration::from_millis(300), Duration::from_millis(500));
+        let least = Duration::from_millis(300);
+        let most = Duration::from_millis(500);
         let draw = |seed| {
             let mut rng = Rng::new(seed);
             (0..50).map(|_| rng.span(least, most)).collect::<Vec<_>>()

@@ -149,8 +149,10 @@ impl Engine {
 
     pub(super) fn chunk_stored(&mut self, step: &mut Step<'_>, slot: Slot, offset: u64) {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
-            (download.offset, download.storing) = (offset, false);
-            (download.sent, download.tries) = (step.at(), 0);
+            download.offset = offset;
+            download.storing = false;
+            download.sent = step.at();
+            download.tries = 0;
             self.request_chunk(step);
         }
     }
@@ -159,7 +161,8 @@ impl Engine {
     /// come.
     pub(super) fn snapshot_broken(&mut self, step: &Step<'_>, slot: Slot) {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
-            (download.offset, download.storing) = (0, false);
+            download.offset = 0;
+            download.storing = false;
             download.sent = step.at();
         }
     }

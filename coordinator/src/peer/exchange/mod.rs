@@ -84,7 +84,8 @@ impl SecretExchange {
     /// The policy node has changed.
     pub fn set_record(&self, record: Bytes) {
         let mut state = self.state.lock();
-        (state.record, state.is_record_new) = (record, true);
+        state.record = record;
+        state.is_record_new = true;
         self.wake.notify_one();
     }
 
@@ -122,7 +123,8 @@ impl SecretExchange {
 
     /// Runs rounds for as long as it is polled.
     pub async fn run(&self) -> Infallible {
-        let (mut pause, mut warned) = (PAUSE_MIN, None::<Instant>);
+        let mut pause = PAUSE_MIN;
+        let mut warned = None::<Instant>;
         loop {
             let before = self.announcement();
             let outcome = self.round().await;
@@ -265,7 +267,9 @@ fn mismatch(own: &Announcement, other: &Announcement) -> Option<&'static str> {
 
 async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>> {
     let start = |(position, address): (usize, &String)| {
-        let (address, own, is_own) = (address.clone(), own.clone(), list.own == Some(position));
+        let address = address.clone();
+        let own = own.clone();
+        let is_own = list.own == Some(position);
         tokio::spawn(async move {
             if is_own { Some(own) } else { announcement_of(&address, !own.has_secret()).await.ok() }
         })

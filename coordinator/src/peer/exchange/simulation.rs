@@ -33,7 +33,8 @@ struct Ensemble {
 impl Ensemble {
     fn new(seed: u64, is_required: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (count, witness) = (3 + 2 * rng.random_range(0..2), rng.random_range(0..6));
+        let count = 3 + 2 * rng.random_range(0..2);
+        let witness = rng.random_range(0..6);
         let mut ensemble = Self { seed, rng, servers: Vec::new(), generated: 0 };
         for at in 0..count {
             let own = Announcement {
@@ -91,11 +92,13 @@ impl Ensemble {
                 Action::Generate => {
                     assert!(!own.is_witness, "seed {}: a witness has the whole secret", self.seed);
                     self.generated += 1;
-                    (own.secret_ids, *origin) = (vec![self.generated.to_string()], SecretOrigin::Generated);
+                    own.secret_ids = vec![self.generated.to_string()];
+                    *origin = SecretOrigin::Generated;
                 }
                 Action::Accept { from, grant } => {
                     assert!(grant.recipient == own.key && !from.is_witness, "seed {}", self.seed);
-                    (own.secret_ids, *origin) = (from.secret_ids.clone(), SecretOrigin::Received);
+                    own.secret_ids = from.secret_ids.clone();
+                    *origin = SecretOrigin::Received;
                 }
                 Action::Grant { to } => {
                     own.grants.push(Grant { recipient: to.key.clone(), sealed: Vec::new(), is_hpke: true })

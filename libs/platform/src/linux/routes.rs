@@ -42,7 +42,8 @@ pub fn routed(routes: &str, trie: &str) -> Option<Ipv4Addr> {
 
 /// The addresses of this machine in `/proc/net/fib_trie`, in its order, each once.
 pub fn own(trie: &str) -> Vec<Ipv4Addr> {
-    let (mut found, mut last) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut last = None;
     for line in trie.lines().map(str::trim) {
         if let Some(address) = line.strip_prefix("|-- ") {
             last = address.parse::<Ipv4Addr>().ok();

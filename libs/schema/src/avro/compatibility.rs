@@ -59,7 +59,8 @@ impl<'a> Check<'a> {
         writer: &'a Type,
         depth: usize,
     ) -> Result<Vec<Reason<'a>>, TooComplex> {
-        let (reader, writer) = (self.readers.resolve(reader), self.writers.resolve(writer));
+        let reader = self.readers.resolve(reader);
+        let writer = self.writers.resolve(writer);
         let key = (ptr::from_ref(reader), ptr::from_ref(writer));
         let reasons = match self.known.get(&key) {
             Some(known) => known.clone(),
@@ -150,8 +151,8 @@ impl<'a> Check<'a> {
     fn has_name_of(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooComplex> {
         let (Some(reader), Some(writer)) = (&reader.name, &writer.name) else { return Ok(true) };
         self.steps.spend(reader.notes.aliases.len() + reader.full.len() / 256)?;
-        let ((space, name), (written_space, written_name)) =
-            (split_name(&reader.full), split_name(&writer.full));
+        let (space, name) = split_name(&reader.full);
+        let (written_space, written_name) = split_name(&writer.full);
         let can_match = space.is_empty() || !written_space.is_empty();
         Ok(name == written_name || (can_match && reader.notes.aliases.contains(&writer.full)))
     }
@@ -162,7 +163,8 @@ fn path(at: Option<(&Type, &Field)>) -> String {
 }
 
 fn describe(reason: Reason<'_>) -> Incompatibility {
-    let (reader, writer) = (reason.reader.full_name(), reason.writer.full_name());
+    let reader = reason.reader.full_name();
+    let writer = reason.writer.full_name();
     let (kind, message) = match reason.problem {
         Problem::Type => {
             ("TYPE_MISMATCH", format!("the reader's {reader} cannot read the writer's {writer}"))

@@ -87,7 +87,8 @@ impl<'a> Encoder<'a> {
                     || all.any(|other| !ptr::eq(other, own) && self.takes_keys(other, entries))
             }
             Value::Int(_) | Value::Number(_) | Value::Text(_) => {
-                let (mut is_later, bytes) = (false, value.as_str().map_or(0, str::len));
+                let mut is_later = false;
+                let bytes = value.as_str().map_or(0, str::len);
                 self.out.clear();
                 all.any(|other| {
                     is_later |= ptr::eq(other, own);
@@ -226,7 +227,8 @@ impl<'a> Encoder<'a> {
         if spelling == Spelling::Plain {
             candidates.sort_by_key(|(_, of)| rank(of, json));
         }
-        let (mut chosen, mut deepest) = (None, None::<(String, String)>);
+        let mut chosen = None;
+        let mut deepest = None::<(String, String)>;
         for (index, of) in candidates {
             if let (Some(_), Value::Object(entries)) = (chosen, json)
                 && !self.takes_keys(of, entries)

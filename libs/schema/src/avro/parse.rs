@@ -154,7 +154,8 @@ impl Parser {
     }
 
     fn union(&mut self, json: &[Json], space: &str, depth: usize) -> Result<Type, ParseError> {
-        let (mut branches, mut seen) = (Vec::with_capacity(json.len()), BTreeSet::new());
+        let mut branches = Vec::with_capacity(json.len());
+        let mut seen = BTreeSet::new();
         for json in json {
             let branch = self.any(json, space, depth + 1)?;
             let index = match branch.kind {
@@ -237,7 +238,8 @@ impl Parser {
     fn symbols(&self, json: &Json, owner: &str) -> Result<Kind, ParseError> {
         let symbols = strings(json, "symbols", owner)?;
         symbols.iter().try_for_each(|symbol| self.check_name(symbol))?;
-        let (positions, default) = (positions(symbols.iter(), owner)?, text(json, "default"));
+        let positions = positions(symbols.iter(), owner)?;
+        let default = text(json, "default");
         if default.is_some_and(|default| !positions.contains_key(default)) {
             return invalid(format!("the default of {owner} is none of its symbols"));
         }
@@ -362,7 +364,8 @@ fn as_jackson(json: Value<'_>) -> Json {
         Value::Text(text) => Value::Text(text.into_owned().into()),
         Value::List(items) => Value::List(items.into_iter().map(as_jackson).collect()),
         Value::Object(given) => {
-            let (mut entries, mut positions) = (Properties::new(), BTreeMap::new());
+            let mut entries = Properties::new();
+            let mut positions = BTreeMap::new();
             for (key, value) in given {
                 let position = *positions.entry(key).or_insert_with_key(|key: &Cow<'_, str>| {
                     entries.push((key.to_string().into(), Value::Null));
@@ -395,7 +398,8 @@ fn check_defaults(types: &Types, first_own: usize) -> Result<(), ParseError> {
             if let Some(default) = &field.default
                 && !is_valid_default(types, &field.of, default, 0, &mut steps)
             {
-                let (record, expected) = (record.full_name(), types.resolve(&field.of).full_name());
+                let record = record.full_name();
+                let expected = types.resolve(&field.of).full_name();
                 return invalid(format!(
                     "the default of {record}.{}, {default}, is no valid {expected}",
                     field.name

@@ -96,7 +96,8 @@ impl<'a> Check<'a> {
 
     /// Whether two schemas differ only in annotations.
     fn are_equal(&mut self, one: At<'a>, other: At<'a>) -> Result<bool> {
-        let (mut pending, mut seen) = (vec![(one, other)], BTreeSet::new());
+        let mut pending = vec![(one, other)];
+        let mut seen = BTreeSet::new();
         while let Some(pair @ (one, other)) = pending.pop() {
             if self.equal.contains(&pair) || !seen.insert(pair) {
                 continue;

@@ -84,7 +84,8 @@ fn measure(
         let keywords = nodes[at].keywords.iter().filter(|(name, _)| IN_PLACE.contains(name));
         for child in keywords.flat_map(|(_, keyword)| keyword.children()) {
             let own = measure(nodes, child, depth + 1, known)?;
-            (height, count) = (height.max(own.0 + 1), count + own.1);
+            height = height.max(own.0 + 1);
+            count += own.1;
         }
     }
     if depth + height > SCHEMA_DEPTH + 1 {

@@ -88,8 +88,8 @@ fn refs_resolve_by_name_id_pointer_and_anchor() {
 
 #[test]
 fn a_property_added_to_an_open_object_is_explained() {
-    let (old, new) =
-        (parse("{'properties':{'a':{}}}"), parse("{'properties':{'a':{},'b':{'type':'string'}}}"));
+    let old = parse("{'properties':{'a':{}}}");
+    let new = parse("{'properties':{'a':{},'b':{'type':'string'}}}");
     let found = new.incompatibilities(&old, Policy::Strict).unwrap();
     assert_eq!((found[0].kind, &*found[0].path), ("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", "#/properties/b"));
     assert!(found[0].message.contains("\"additionalProperties\": false"));
@@ -225,7 +225,8 @@ fn generated_records_keep_every_digit_and_character() {
         let key: String =
             (0..4).filter_map(|_| char::from_u32(rng.random::<u32>() >> rng.random_range(11..30))).collect();
         let escaped = Vec::from_iter(key.encode_utf16().map(|unit| format!("\\u{unit:04x}"))).concat();
-        let (whole, fraction) = (rng.random::<i128>() >> rng.random_range(0..128), rng.random::<u64>());
+        let whole = rng.random::<i128>() >> rng.random_range(0..128);
+        let fraction = rng.random::<u64>();
         let numbers = format!(":[{whole},{whole}.{fraction}0,{whole}e{}]}}", rng.random::<i16>());
         let text = format!("{{ \"{escaped}\" {numbers}");
         let again = schema.encode(&schema.decode(text.as_bytes()).expect(&text).to_string()).expect(&text);
@@ -255,7 +256,8 @@ fn random_keyword(rng: &mut StdRng, draft: usize, depth: usize) -> (&'static str
         items prefixItems additionalItems contains propertyNames allOf anyOf anyOf oneOf oneOf not if then else \
         dependencies dependentRequired unevaluatedProperties unevaluatedItems";
     let names: Vec<_> = names.split(' ').take(if depth < 2 { 99 } else { 22 }).collect();
-    let (name, key) = (*names.choose(rng).unwrap(), *["a", "ab", "b"].choose(rng).unwrap());
+    let name = *names.choose(rng).unwrap();
+    let key = *["a", "ab", "b"].choose(rng).unwrap();
     let schemas = |rng: &mut StdRng| {
         (0..rng.random_range(1..3)).map(|_| random_schema(rng, draft, depth + 1)).collect()
     };
@@ -364,7 +366,9 @@ fn contains_evaluates_items_only_from_2020_on() {
 #[test]
 fn no_compatible_pair_has_a_counterexample() {
     let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(300);
-    let (mut compatible, mut tried, mut equal) = (0, 0, 0);
+    let mut compatible = 0;
+    let mut tried = 0;
+    let mut equal = 0;
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
         let Some(pair) = random_pair(rng) else { continue };
@@ -428,7 +432,8 @@ fn a_property_that_a_pattern_covers_can_come_and_go() {
             r"{{'properties':{{{properties}}},'patternProperties':{{'_\\d+$':{{'type':'string'}}}},'additionalProperties':false}}"
         ))
     };
-    let (without, covered) = (with(""), with("'a_1':{'type':'string'}"));
+    let without = with("");
+    let covered = with("'a_1':{'type':'string'}");
     assert_eq!(kinds(&without, &covered, Policy::Strict) + &kinds(&covered, &without, Policy::Strict), "");
     assert_eq!(kinds(&without, &with("'a_1':{'maxLength':1}"), Policy::Strict), "MAX_LENGTH_DECREASED");
     assert_eq!(

@@ -19,8 +19,8 @@ pub fn join(base: &str, relative: &str) -> String {
         }
     }
     segments.retain(|segment| !segment.is_empty());
-    let (before, after) =
-        (if origin.is_empty() { "" } else { "/" }, if relative.ends_with('/') { "/" } else { "" });
+    let before = if origin.is_empty() { "" } else { "/" };
+    let after = if relative.ends_with('/') { "/" } else { "" };
     format!("{origin}{before}{}{after}", segments.join("/"))
 }
 

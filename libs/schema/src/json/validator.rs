@@ -125,7 +125,8 @@ fn document(node: &Node) -> Json {
         return false.into();
     }
     let link = |at: &usize| json!({ "if": { "step": true }, "then": { "$ref": format!("#/$defs/{at}") } });
-    let (mut keywords, mut all) = (Map::new(), Vec::new());
+    let mut keywords = Map::new();
+    let mut all = Vec::new();
     for (name, keyword) in &node.keywords {
         let content = match keyword {
             Keyword::Plain(value) => value.clone(),

@@ -18,10 +18,12 @@ pub fn incompatibilities(reader: &Types, writer: &Types) -> Result<Vec<Incompati
         check.report("PACKAGE_CHANGED", "", message);
     }
     check.messages(&reader.roots, &writer.roots);
-    let (mut seen, mut steps) = (BTreeSet::new(), Steps::default());
+    let mut seen = BTreeSet::new();
+    let mut steps = Steps::default();
     while let Some(pair) = check.pending.pop() {
         if seen.insert(pair) {
-            let (new, old) = (&reader.messages[pair.0], &writer.messages[pair.1]);
+            let new = &reader.messages[pair.0];
+            let old = &writer.messages[pair.1];
             steps.spend([new, old].iter().map(|own| 1 + own.fields.len() + own.nested.len()).sum())?;
             check.message(new, old);
         }
@@ -146,7 +148,8 @@ impl Check<'_> {
             }
             _ => return,
         };
-        let (read, written) = (declaration(self.reader, new), declaration(self.writer, old));
+        let read = declaration(self.reader, new);
+        let written = declaration(self.writer, old);
         self.report(kind, path, format!("the reader has '{read}', and the writer '{written}'"));
     }
 }

@@ -148,7 +148,8 @@ impl<'a> Decoder<'a> {
         parts: &mut dyn Iterator<Item = &'a [u8]>,
         depth: usize,
     ) -> Result<Value<'a>> {
-        let (message, found) = (&self.types.messages[at], self.occurrences(at, parts, depth)?);
+        let message = &self.types.messages[at];
+        let found = self.occurrences(at, parts, depth)?;
         let mut entries = Vec::with_capacity(message.implicit.len());
         for occurrences in found.chunk_by(|one, next| one.0 == next.0) {
             let field = &message.fields[occurrences[0].0];
@@ -283,7 +284,8 @@ impl<'a> Decoder<'a> {
                 if nanos.abs() < NANOS && seconds.signum() * nanos >= 0 =>
             {
                 let all = i128::from(seconds) * i128::from(NANOS) + i128::from(nanos);
-                let (sign, all) = (if all < 0 { "-" } else { "" }, all.abs());
+                let sign = if all < 0 { "-" } else { "" };
+                let all = all.abs();
                 let text = format!("{sign}{}.{:09}", all / i128::from(NANOS), all % i128::from(NANOS));
                 Value::Text(format!("{}s", text.trim_end_matches('0').trim_end_matches('.')).into())
             }

@@ -33,7 +33,8 @@ fn within(step: impl FnOnce() -> String) -> impl FnOnce(EncodeError) -> EncodeEr
 }
 
 fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
-    let (message, mut out) = (&types.messages[at], Vec::new());
+    let message = &types.messages[at];
+    let mut out = Vec::new();
     let parts = |(seconds, nanos): (i64, i32)| {
         vec![("seconds".into(), Value::Int(seconds)), ("nanos".into(), Value::Int(nanos.into()))]
     };
@@ -74,8 +75,10 @@ fn members<'a>(
     at: usize,
     entries: &mut dyn Iterator<Item = &'a (Cow<'a, str>, Value<'a>)>,
 ) -> Result<Vec<u8>> {
-    let (message, mut out) = (&types.messages[at], Vec::new());
-    let (mut given, mut oneofs) = (BTreeMap::new(), BTreeSet::new());
+    let message = &types.messages[at];
+    let mut out = Vec::new();
+    let mut given = BTreeMap::new();
+    let mut oneofs = BTreeSet::new();
     for (name, value) in entries {
         let error = |problem: String| within(|| format!(".{name}"))(mismatch(problem));
         let position = message.by_name.get(&**name);

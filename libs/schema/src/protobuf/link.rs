@@ -32,7 +32,8 @@ pub fn text(text: &str, references: &[Referenced<'_>], strictness: Strictness) -
     let attempt = |drops_options: bool| {
         let mut linker = Linker::new(references, drops_options);
         let mut file = parse(&linker.root, text)?;
-        let (mut implied, mut lacks_options) = (BTreeMap::new(), false);
+        let mut implied = BTreeMap::new();
+        let mut lacks_options = false;
         let package = file.package().to_owned();
         Declarations::default().file(&file)?;
         if move_entries_last(&package, &mut file.message_type, &mut implied) {
@@ -65,7 +66,8 @@ pub fn descriptor(mut bytes: Vec<u8>, references: &[Referenced<'_>]) -> Result<L
     let imports = file.dependency.len();
     linker.import(&mut file, 0)?;
     // Appended fields override or extend the others. Encoding `file` would lose the custom options.
-    let (name, dependency) = (Some(linker.root.clone()), file.dependency.split_off(imports));
+    let name = Some(linker.root.clone());
+    let dependency = file.dependency.split_off(imports);
     bytes.extend(FileDescriptorProto { name, dependency, ..Default::default() }.encode_to_vec());
     linker.pool.decode_file_descriptor_proto(&bytes[..]).map_err(invalid)?;
     // Text can only declare a group's message in its one field.
@@ -194,7 +196,9 @@ impl<'a> Linker<'a> {
         file: &mut FileDescriptorProto,
         depth: usize,
     ) -> Result<BTreeSet<String>, ParseError> {
-        let (mut direct, mut indirect, mut public) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut direct = BTreeSet::new();
+        let mut indirect = BTreeSet::new();
+        let mut public = BTreeSet::new();
         for (name, index) in file.dependency.iter().zip(0..) {
             if !direct.insert(name.clone()) {
                 return Err(invalid(format!("'{name}' is imported twice")));

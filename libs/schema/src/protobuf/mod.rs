@@ -79,7 +79,8 @@ impl Schema {
         let mut descriptor = DynamicMessage::decode(of_file, &linked.file.encode_to_vec()[..])
             .map_err(|error| ParseError::Invalid(error.to_string()))?;
         descriptor.clear_field_by_name("source_code_info");
-        let (normalized, types) = (print(&linked, Style::Normal)?, Types::new(&linked));
+        let normalized = print(&linked, Style::Normal)?;
+        let types = Types::new(&linked);
         let descriptor = descriptor.encode_to_vec();
         let memory = text.capacity() + normalized.capacity() + descriptor.len() + types.memory();
         Ok(Self { text, normalized, descriptor, types, lacks_options: linked.lacks_options, memory })

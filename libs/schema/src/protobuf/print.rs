@@ -26,7 +26,8 @@ pub enum Style {
 
 /// Qualified names can make the text much longer than its source, so it has a limit.
 pub fn print(linked: &Linked, style: Style) -> Result<String, ParseError> {
-    let (file, proto) = (&linked.file, linked.file.file_descriptor_proto());
+    let file = &linked.file;
+    let proto = linked.file.file_descriptor_proto();
     let is_proto3 = file.syntax() == Syntax::Proto3;
     let mut out = Printer { text: String::new(), depth: 0, style, is_proto3 };
     out.line(format!("syntax = \"proto{}\";", if is_proto3 { 3 } else { 2 }));
@@ -174,7 +175,8 @@ impl Printer {
             _ if field.proto3_optional() || (!self.is_proto3 && field.oneof_index.is_none()) => "optional ",
             Label::Optional => "",
         };
-        let (name, number) = (field.name(), field.number());
+        let name = field.name();
+        let number = field.number();
         match kind {
             Kind::Message(group) if field.r#type() == Type::Group => {
                 self.block(format!("{label}group {} = {number}{options}", group.name()), |out| {

@@ -26,8 +26,11 @@ fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), ParseErr
 
 /// Checks the nesting of a text. Whatever the parser might split into other tokens is an error here.
 pub fn text(text: &str) -> Result<(), ParseError> {
-    let (bytes, mut at) = (text.as_bytes(), 0);
-    let (mut open, mut weight, mut option_parts) = (Vec::new(), 0, 0);
+    let bytes = text.as_bytes();
+    let mut at = 0;
+    let mut open = Vec::new();
+    let mut weight = 0;
+    let mut option_parts = 0;
     while let Some(&byte) = bytes.get(at) {
         let error = |problem: &str| {
             let line = bytes[..at].iter().filter(|&&byte| byte == b'\n').count() + 1;
@@ -57,7 +60,8 @@ pub fn text(text: &str) -> Result<(), ParseError> {
             _ => {}
         }
         if b";,={".contains(&byte) {
-            (weight, option_parts) = (weight + 8 + open.len(), 0);
+            weight = weight + 8 + open.len();
+            option_parts = 0;
         }
         if open.len() > SCHEMA_DEPTH || option_parts > OPTION_PARTS {
             return Err(ParseError::TooDeep);
@@ -112,7 +116,8 @@ impl Declarations {
     }
 
     fn message(&mut self, scope: usize, message: &DescriptorProto, depth: usize) -> Result<(), ParseError> {
-        let (name, scope) = (message.name(), self.name(scope, message.name())?);
+        let name = message.name();
+        let scope = self.name(scope, message.name())?;
         if message.options.as_ref().is_some_and(|options| {
             let mut names = options.uninterpreted_option.iter().flat_map(|option| &option.name);
             options.map_entry() || names.any(|name| name.name_part == "map_entry")

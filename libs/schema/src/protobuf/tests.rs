@@ -112,7 +112,8 @@ fn a_schema_registered_as_a_file_is_found_as_a_descriptor() {
 #[test]
 fn indexes_count_the_messages_of_the_stored_text() {
     let text = proto3("message A { map<string, int32> m = 1; message B { int32 n = 1; } } message C {}");
-    let (file, descriptor) = (parse(&text), parse(&as_descriptor(&text)));
+    let file = parse(&text);
+    let descriptor = parse(&as_descriptor(&text));
     assert_eq!(file.message_indexes("A.B"), Some(vec![0, 0]));
     assert_eq!(parse(&file.descriptor()).message_indexes("A.B"), Some(vec![0, 0]));
     assert_eq!(parse(descriptor.text()).message_indexes(".A.B"), Some(vec![0, 1]));
@@ -200,8 +201,8 @@ fn records_decode_to_plain_json_and_back() {
     let mapped = r#"{"ID":"a","serial":"3","state":2,"card":null}"#;
     assert_eq!(schema.encode(&[0], mapped).unwrap(), [8, 3, 18, 1, b'a', 56, 2]);
 
-    let (legacy, json) =
-        (parse(LEGACY), r#"{"id":0,"part":[{"size":7},{}],"times":[-1],"left":{"on":true}}"#);
+    let legacy = parse(LEGACY);
+    let json = r#"{"id":0,"part":[{"size":7},{}],"times":[-1],"left":{"on":true}}"#;
     assert_eq!(decoded(&legacy, &legacy.encode(&[0], json).unwrap()).unwrap(), json);
     assert!(decoded(&legacy, &[]).unwrap_err().to_string().contains("Old.id is missing"));
 }
@@ -295,7 +296,8 @@ fn compatibility_has_confluents_verdicts() {
     for (old, new, expected) in cases {
         assert_eq!(kinds(&parse(&proto3(old)), &parse(&proto3(new))), expected, "{old} to {new}");
     }
-    let (without, with) = (parse("message A {}"), parse("message A { required int32 a = 1; }"));
+    let without = parse("message A {}");
+    let with = parse("message A { required int32 a = 1; }");
     assert_eq!(
         [kinds(&without, &with), kinds(&with, &without)],
         ["REQUIRED_FIELD_ADDED", "REQUIRED_FIELD_REMOVED"]
@@ -314,7 +316,9 @@ fn random_message(rng: &mut StdRng, name: &str, depth: usize) -> String {
     let mut numbers: Vec<_> = (1..=12).collect();
     numbers.shuffle(rng);
     let members = (0..rng.random_range(1..7)).map(|index| {
-        let (kind, number, other) = (*kinds.choose(rng).unwrap(), numbers[index], numbers[index + 6]);
+        let kind = *kinds.choose(rng).unwrap();
+        let number = numbers[index];
+        let other = numbers[index + 6];
         match rng.random_range(0..7) {
             0 => format!("repeated {kind} f_{number} = {number};"),
             1 => format!("optional {kind} f_{number} = {number};"),
@@ -353,7 +357,8 @@ fn generated_schemas_and_records_agree_with_prost_reflect() {
     for seed in 0..100 {
         let rng = &mut StdRng::seed_from_u64(seed);
         let text = proto3(&(random_message(rng, "Root", 0) + "enum E { A = 0; B = 1; }"));
-        let (schema, from_descriptor) = (parse(&text), parse(&as_descriptor(&text)));
+        let schema = parse(&text);
+        let from_descriptor = parse(&as_descriptor(&text));
         assert_eq!(parse(&schema.normalized()).normalized(), from_descriptor.normalized(), "{text}");
         assert_eq!(schema.identity().compiled, from_descriptor.identity().normal, "{text}");
         assert_eq!(outline(&text), outline(from_descriptor.text()), "{text}");
@@ -382,7 +387,8 @@ fn generated_schemas_and_records_agree_with_prost_reflect() {
 
 #[test]
 fn mutated_texts_descriptors_and_records_never_panic() {
-    let (schemas, mut accepted) = ([parse(ORDER), parse(LEGACY)], 0);
+    let schemas = [parse(ORDER), parse(LEGACY)];
+    let mut accepted = 0;
     let record =
         schemas[0].encode(&[0], r#"{"lines":{"a":{}},"price":1.5,"extra":{"a":[1]},"wait":"1s"}"#).unwrap();
     let seeds = loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(300);

@@ -26,13 +26,20 @@ pub fn tokens(mut rest: &str) -> impl Iterator<Item = &str> {
 /// A hash of the package, the fields and the symbols that a Protobuf text names. The spellings of one schema
 /// share it, so a search for them parses only the texts that have it.
 pub fn outline(text: &str) -> [u8; 32] {
-    let (mut names, mut previous, mut is_option, mut is_package) = (BTreeSet::new(), "", false, false);
+    let mut names = BTreeSet::new();
+    let mut previous = "";
+    let mut is_option = false;
+    let mut is_package = false;
     for token in tokens(text) {
         match token {
-            ";" => (is_option, is_package) = (false, false),
+            ";" => {
+                is_option = false;
+                is_package = false;
+            }
             "[" => is_option = true,
             "option" | "package" if ["", ";", "{", "}"].contains(&previous) => {
-                (is_option, is_package) = (token == "option", token == "package")
+                is_option = token == "option";
+                is_package = token == "package";
             }
             // A map can be spelled as a message with these fields.
             "=" if !is_option && !["syntax", "key", "value"].contains(&previous) => {

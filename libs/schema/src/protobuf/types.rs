@@ -119,7 +119,8 @@ impl Types {
     pub fn new(linked: &Linked) -> Self {
         let mut found = Found::default();
         let roots = linked.file.messages().map(|message| found.message(message)).collect();
-        let (mut messages, mut packable) = (Vec::new(), BTreeMap::new());
+        let mut messages = Vec::new();
+        let mut packable = BTreeMap::new();
         while let Some(message) = found.messages.get(messages.len()).cloned() {
             let mut fields: Vec<_> = message.fields().map(|field| found.field(&field)).collect();
             fields.extend(message.extensions().map(|field| found.extension(&field)));
@@ -137,9 +138,11 @@ impl Types {
                 packable = all.map(|one| (one.full_name().to_owned(), found.message(one))).collect();
             }
             let is_implicit = |field: &Field| !field.has_presence || field.label == Some(Label::Required);
-            let (mut nested, mut compiled) = (Vec::new(), Vec::new());
+            let mut nested = Vec::new();
+            let mut compiled = Vec::new();
             for inner in message.child_messages() {
-                let (index, at) = (linked.implied.get(inner.full_name()), found.message(inner));
+                let index = linked.implied.get(inner.full_name());
+                let at = found.message(inner);
                 nested.extend(index.is_none().then_some(at));
                 compiled.insert(index.map_or(compiled.len(), |&index| index.min(compiled.len())), at);
             }
@@ -173,7 +176,8 @@ impl Types {
         let within = |path: &[u32], list: &[usize]| -> Vec<_> {
             list.iter().enumerate().rev().map(|(index, &at)| ([path, &[index as u32]].concat(), at)).collect()
         };
-        let (mut all, mut left) = (Vec::new(), within(&[], &self.roots));
+        let mut all = Vec::new();
+        let mut left = within(&[], &self.roots);
         while let Some((path, at)) = left.pop() {
             left.extend(within(&path, self.messages[at].children(counting)));
             all.extend((self.messages[at].role != Role::MapEntry).then_some((path, &self.messages[at])));

@@ -228,7 +228,8 @@ impl DiskFile for FsFile {
 
     fn write_all_at(&self, parts: &[IoSlice<'_>], mut position: u64) -> io::Result<()> {
         // Where the next write begins: which part, and how far into it.
-        let (mut part, mut within) = (0, 0);
+        let mut part = 0;
+        let mut within = 0;
         while part < parts.len() {
             let written = if within == 0 {
                 let end = parts.len().min(part + PARTS_LIMIT);
@@ -246,7 +247,8 @@ impl DiskFile for FsFile {
             position += written as u64;
             while part < parts.len() && written >= parts[part].len() - within {
                 written -= parts[part].len() - within;
-                (part, within) = (part + 1, 0);
+                part += 1;
+                within = 0;
             }
             within += written;
         }
@@ -332,7 +334,8 @@ mod tests {
     #[test]
     fn a_file_with_a_second_name_is_not_opened_as_unshared() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (original, link) = (dir.path().join("original"), dir.path().join("link"));
+        let original = dir.path().join("original");
+        let link = dir.path().join("link");
         fs::write(&original, "kept").expect("written");
         FsDisk.hard_link(&original, &link).expect("linked");
         let mode = OpenMode { create: true, truncate: true, unshared: true, ..OpenMode::default() };

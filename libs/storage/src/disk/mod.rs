@@ -62,7 +62,8 @@ pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::
         Err(error) if is_unreadable(&error) => {}
         read => return read.map(|()| Vec::new()),
     }
-    let (mut lost, mut at): (Vec<Range<usize>>, usize) = (Vec::new(), 0);
+    let mut lost: Vec<Range<usize>> = Vec::new();
+    let mut at: usize = 0;
     while at < buffer.len() {
         let within = (position + at as u64) as usize % DIRECT_ALIGNMENT;
         let end = buffer.len().min(at + DIRECT_ALIGNMENT - within);

@@ -169,7 +169,8 @@ impl DiskFile for SimFile {
         self.assert_writable();
         let mut state = self.disk.state.lock();
         state.unless_crashed(())?;
-        let (used, capacity) = (state.used(), state.faults.capacity);
+        let used = state.used();
+        let capacity = state.faults.capacity;
         let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
         let growth = (position + len).saturating_sub(inode.used() as u64);
         if growth > 0 && capacity.is_some_and(|capacity| used + growth > capacity) {

@@ -186,7 +186,8 @@ impl SimDisk {
     pub fn copy(&self) -> Self {
         let mut state = self.state.lock().clone();
         state.locks.clear();
-        (state.faults, state.crashed) = (Faults::default(), false);
+        state.faults = Faults::default();
+        state.crashed = false;
         let named = state.names.values().chain(state.durable_names.values());
         let named: std::collections::BTreeSet<u64> = named.map(|number| state.inode_of(*number)).collect();
         state.inodes.retain(|number, _| named.contains(number));
@@ -399,7 +400,8 @@ impl Disk for SimDisk {
         if state.names.contains_key(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let (inode, number) = (state.inode_at(from).ok_or(io::ErrorKind::NotFound)?, state.next_inode);
+        let inode = state.inode_at(from).ok_or(io::ErrorKind::NotFound)?;
+        let number = state.next_inode;
         state.next_inode += 1;
         state.links.insert(number, inode);
         state.names.insert(to.to_owned(), number);

@@ -153,7 +153,9 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     let head: Vec<u8> = text(bytes, 0, TEXT_HEAD);
     let word = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let long = |at: usize| u64::from(word(at)) << 32 | u64::from(word(at + 4));
-    let (text_len, expected_crc, count) = (word(4) as usize, word(8), word(12));
+    let text_len = word(4) as usize;
+    let expected_crc = word(8);
+    let count = word(12);
     if word(0) != MAGIC || text_len < TEXT_HEAD {
         return Found::Corrupt { number };
     }
@@ -195,7 +197,8 @@ pub(super) fn decode_by_checksum(
     let previous = previous_of(bytes).filter(|previous| *previous >= last.group)?;
     let capacity = bytes.len() / SECTOR * SECTOR_TEXT;
     let word = |at: usize| text(bytes, at, 4).iter().fold(0usize, |sum, byte| sum << 8 | usize::from(*byte));
-    let (count, mut text_len) = (word(12), TEXT_HEAD);
+    let count = word(12);
+    let mut text_len = TEXT_HEAD;
     for _ in 0..count {
         (text_len + ENTRY_HEAD <= capacity).then_some(())?;
         text_len += ENTRY_HEAD + word(text_len) + word(text_len + 4);
@@ -262,7 +265,8 @@ fn text(bytes: &[u8], from: usize, len: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(len);
     let mut at = from;
     while out.len() < len {
-        let (sector, within) = (at / SECTOR_TEXT, at % SECTOR_TEXT);
+        let sector = at / SECTOR_TEXT;
+        let within = at % SECTOR_TEXT;
         let capacity = (SECTOR_TEXT - within).min(len - out.len());
         let start = sector * SECTOR + SECTOR_HEAD + within;
         out.extend_from_slice(&bytes[start..start + capacity]);
@@ -272,12 +276,14 @@ fn text(bytes: &[u8], from: usize, len: usize) -> Vec<u8> {
 }
 
 fn split_entries(text: &Bytes, count: u32) -> Option<Vec<Bytes>> {
-    let (mut at, mut entries) = (0usize, Vec::new());
+    let mut at = 0usize;
+    let mut entries = Vec::new();
     for _ in 0..count {
         let lengths: &[u8; ENTRY_HEAD] = text.get(at..)?.first_chunk()?;
         let head = u32::from_be_bytes([lengths[0], lengths[1], lengths[2], lengths[3]]) as usize;
         let body = u32::from_be_bytes([lengths[4], lengths[5], lengths[6], lengths[7]]) as usize;
-        let (start, end) = (at + ENTRY_HEAD, at + ENTRY_HEAD + head + body);
+        let start = at + ENTRY_HEAD;
+        let end = at + ENTRY_HEAD + head + body;
         if end > text.len() {
             return None;
         }

@@ -262,7 +262,9 @@ impl Files {
         if !matches!(self.preparation, Preparation::Ready) {
             return;
         }
-        let (disk, dir, path) = (Arc::clone(&self.disk), self.dir.clone(), self.path(number));
+        let disk = Arc::clone(&self.disk);
+        let dir = self.dir.clone();
+        let path = self.path(number);
         let is_chain = self.is_chain();
         let naming = self.in_background("journal-name", move || {
             disk.rename(&dir.join(PREPARED), &path)?;
@@ -396,7 +398,8 @@ impl Files {
             return;
         }
         let paths: Vec<_> = self.live.drain(..count).map(|number| path(&self.dir, number)).collect();
-        let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
+        let disk = Arc::clone(&self.disk);
+        let dir = self.dir.clone();
         self.in_background("journal-erase", move || {
             let removed = paths.iter().try_for_each(|path| disk.remove_file(path)).and_then(|()| disk.sync_dir(&dir));
             removed.inspect_err(|error| tracing::warn!(%error, "can't remove a released journal file; it stays until a restart"))
@@ -404,7 +407,8 @@ impl Files {
     }
 
     fn make_plain(&mut self, number: u64) -> Result<JournalFile, JournalError> {
-        let (dir, path) = (self.dir.clone(), self.path(number));
+        let dir = self.dir.clone();
+        let path = self.path(number);
         let failed = |source| JournalError::io("make", &dir, source);
         if self.newest()? >= Some(number) {
             // An earlier attempt has recorded the file that is emptied now.
@@ -429,7 +433,8 @@ impl Files {
         assert!(free < released, "only a released file is overwritten");
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("recycle a file of", &dir, source);
-        let (from, path) = (self.path(free), self.path(number));
+        let from = self.path(free);
+        let path = self.path(number);
         prepare(self.disk.as_ref(), &dir, Some(&from), self.preparing(false)).map_err(failed)?;
         self.disk.rename(&dir.join(PREPARED), &path).map_err(failed)?;
         self.disk.sync_dir(&dir).map_err(failed)?;
@@ -448,8 +453,9 @@ impl Files {
         if free.is_none() && (self.is_full() || has_failed) {
             return;
         }
-        let (disk, dir, how) =
-            (Arc::clone(&self.disk), self.dir.clone(), self.preparing(!self.options.inline));
+        let disk = Arc::clone(&self.disk);
+        let dir = self.dir.clone();
+        let how = self.preparing(!self.options.inline);
         let work = move || prepare(disk.as_ref(), &dir, free.as_deref(), how);
         if let Some(receiver) = self.in_background("journal-prepare", work) {
             self.preparation = Preparation::Running(receiver);

@@ -49,7 +49,8 @@ impl Pacing {
             self.unqueued = median;
         }
         if median > self.unqueued * 5 / 4 {
-            (self.depth, self.backoff) = (self.depth / 2, BACKOFF);
+            self.depth /= 2;
+            self.backoff = BACKOFF;
         } else if self.backoff > 0 {
             self.backoff -= 1;
         } else {

@@ -51,12 +51,14 @@ pub(super) fn replay(
     let known = from.is_some() || files.is_chain();
     let mut scan = Scan::new(files.id(), last, known, visit);
     // In a ring, the file with the last released group stays until all of it is released.
-    let (mut anchor, within) = (Some(last.position / file_bytes), (last.position % file_bytes) as usize);
+    let mut anchor = Some(last.position / file_bytes);
+    let within = (last.position % file_bytes) as usize;
     anchor.take_if(|_| within == 0 || files.is_chain());
     if let Some(number) = anchor.filter(|number| !files.numbers().contains(number)) {
         (scan.visit)(Replayed::Corruption { path: files.path(number), position: 0 });
     }
-    let (newest, mut expected) = (files.newest()?, last.position / file_bytes);
+    let newest = files.newest()?;
+    let mut expected = last.position / file_bytes;
     let lost = |number| Replayed::Corruption { path: files.path(number), position: 0 };
     for &number in files.numbers() {
         let start = number * file_bytes;
@@ -128,7 +130,8 @@ pub(super) struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Starts after `last`; `known` is whether its group is really the previous one.
     pub(super) fn new(journal_id: u32, last: Lsn, known: bool, visit: &'a mut dyn FnMut(Replayed)) -> Self {
-        let (highest, overtaking) = (last.group, Vec::new());
+        let highest = last.group;
+        let overtaking = Vec::new();
         Self { journal_id, last, highest, known, is_strict: false, suspect: None, overtaking, visit }
     }
 
@@ -142,7 +145,8 @@ impl<'a> Scan<'a> {
         let bytes = &content.bytes[..];
         let mut at = self.last.position.saturating_sub(start) as usize;
         while at + SECTOR <= bytes.len() {
-            let (rest, position) = (&bytes[at..], start + at as u64);
+            let rest = &bytes[at..];
+            let position = start + at as u64;
             match self.group_at(rest, position) {
                 Some((previous, Found::Group { number, disk_len, entries })) => {
                     let end = Lsn { group: number, position: position + disk_len as u64 };
@@ -184,7 +188,8 @@ impl<'a> Scan<'a> {
             (self.visit)(Replayed::Corruption { path: suspect.path, position: suspect.position });
         }
         // Only its own predecessors count: other groups may have been dropped by an earlier replay.
-        let (mut previous, mut groups) = (group.previous, vec![group]);
+        let mut previous = group.previous;
+        let mut groups = vec![group];
         for earlier in self.overtaking.drain(..).rev() {
             if earlier.end.group == previous {
                 previous = earlier.previous;
@@ -192,7 +197,8 @@ impl<'a> Scan<'a> {
             }
         }
         for Intact { end, entries, .. } in groups.into_iter().rev() {
-            (self.last, self.known) = (end, true);
+            self.last = end;
+            self.known = true;
             (self.visit)(Replayed::Group { end, entries });
         }
     }

@@ -85,7 +85,8 @@ impl Journal {
         let Some(number) = listed.map_err(|source| JournalError::io("list", &reader.dir, source))? else {
             return Ok(finished(0, Some((reader.dir.clone(), 0))));
         };
-        let (start, path) = (number * reader.options.file_bytes, content::path(&reader.dir, number));
+        let start = number * reader.options.file_bytes;
+        let path = content::path(&reader.dir, number);
         let mut content = match content::read(reader.disk.as_ref(), &path, reader.options.file_bytes) {
             Ok(content) => content,
             // It was released meanwhile.
@@ -107,7 +108,8 @@ impl Journal {
         let mut scan = Scan::new(reader.journal_id, last, true, &mut visit);
         scan.is_strict = is_strict;
         scan.file(&content, start, &path);
-        let (reached, read) = (scan.end(), content.bytes.len() as u64);
+        let reached = scan.end();
+        let read = content.bytes.len() as u64;
         if end.position <= start + reader.options.file_bytes {
             if reached.group != end.group {
                 corruption.get_or_insert((path, reached.position.saturating_sub(start)));
@@ -150,7 +152,9 @@ mod tests {
 
     /// A whole pass: the bytes read, and the corruption.
     fn pass(journal: &Journal) -> (u64, Vec<(PathBuf, u64)>) {
-        let (mut from, mut read, mut corruption) = (None, 0, Vec::new());
+        let mut from = None;
+        let mut read = 0;
+        let mut corruption = Vec::new();
         for _ in 0..100 {
             let Scrubbed { next, bytes, corruption: found } =
                 journal.scrub(from).expect("a disk that can be read");

@@ -42,7 +42,9 @@ impl Threads<'_> {
     fn work<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         let mut queue = self.shared.queue.lock();
         while let Some(group) = self.next_group(&mut queue) {
-            let (began, released, depth) = (Instant::now(), queue.released, queue.pacing.depth());
+            let began = Instant::now();
+            let released = queue.released;
+            let depth = queue.pacing.depth();
             queue.last_begun = Some(began);
             let result = unlocked(&mut queue, || {
                 self.grow_to(depth, scope);

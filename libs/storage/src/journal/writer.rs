@@ -169,9 +169,13 @@ impl Writer {
 
     /// Leaves the current file for one without old contents; false if there is no space for that.
     fn move_to_new_file(&mut self) -> Result<bool, JournalError> {
-        let (file_bytes, number) = (self.files.file_bytes() as u64, self.next_number());
+        let file_bytes = self.files.file_bytes() as u64;
+        let number = self.next_number();
         match self.files.erase_before(number) {
-            Ok(file) => (self.last.position, self.current) = (number * file_bytes, Some(Arc::new(file))),
+            Ok(file) => {
+                self.last.position = number * file_bytes;
+                self.current = Some(Arc::new(file));
+            }
             Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
             Err(error) => return Err(error),
         }

@@ -57,7 +57,8 @@ impl Properties {
                 continue;
             }
             let (written_key, first) = split(line);
-            let (key, is_variable) = (normalize(written_key), written_key.contains('_'));
+            let key = normalize(written_key);
+            let is_variable = written_key.contains('_');
             let has_escapes =
                 !is_variable && (!is_librdkafka || key == "sasl.jaas.config" || key.ends_with(".pem"));
             let mut value = Zeroizing::new(first.to_owned());
@@ -112,7 +113,8 @@ pub struct Entry {
 /// It is not such a file.
 pub fn java_entries(bytes: &[u8]) -> Result<Vec<Entry>, PropertiesError> {
     let text = Zeroizing::new(text::decode(bytes)?);
-    let (mut lines, mut entries) = ((1..).zip(text.lines().map(str::trim_start)), Vec::new());
+    let mut lines = (1..).zip(text.lines().map(str::trim_start));
+    let mut entries = Vec::new();
     while let Some((line, mut last)) = lines.next() {
         if last.is_empty() || last.starts_with(['#', '!']) {
             continue;
@@ -164,10 +166,12 @@ fn join_continuation<'a>(
     has_escapes: bool,
     lines: &mut (impl Iterator<Item = (usize, &'a str)> + Clone),
 ) {
-    let (mut in_pem, mut start) = (false, 0);
+    let mut in_pem = false;
+    let mut start = 0;
     loop {
         let last = &value[start..];
-        let (begin, end) = (last.rfind("-----BEGIN "), last.rfind("-----END "));
+        let begin = last.rfind("-----BEGIN ");
+        let end = last.rfind("-----END ");
         in_pem = if begin == end { in_pem } else { begin > end };
         if has_escapes && is_continued(last) {
             value.pop();
@@ -181,7 +185,8 @@ fn join_continuation<'a>(
 }
 
 fn unescape(value: &str) -> Option<String> {
-    let (mut rest, mut units) = (value.encode_utf16(), Zeroizing::new(Vec::new()));
+    let mut rest = value.encode_utf16();
+    let mut units = Zeroizing::new(Vec::new());
     while let Some(unit) = rest.next() {
         let escaped = if unit == u16::from(b'\\') { rest.next() } else { None };
         units.push(match escaped.map(u8::try_from) {

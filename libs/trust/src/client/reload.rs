@@ -54,7 +54,8 @@ impl Reloader {
 
     fn reload(&self) -> Result<Self, SettingsError> {
         let reloaded = Self::load(self.origin.clone())?;
-        let (old, new) = (&self.settings, &reloaded.settings);
+        let old = &self.settings;
+        let new = &reloaded.settings;
         // A file that is being written looks like one for plain connections.
         if new.tls.is_none() && (old.tls.is_some() || old.sasl.is_some() && new.sasl.is_none()) {
             return Err(SettingsError::Downgrade);

@@ -210,7 +210,8 @@ mod tests {
             scope: None,
             roots: Vec::new(),
         };
-        let (endpoint, now) = (Arc::new(TokenEndpoint::new(grant)), Instant::now());
+        let endpoint = Arc::new(TokenEndpoint::new(grant));
+        let now = Instant::now();
         *endpoint.cache.lock() =
             Cache { token: Ok("old".into()), refresh_at: now, expires_at: now + Duration::from_secs(3600) };
         assert_eq!(endpoint.token().await.ok(), Some("old".into()));

@@ -177,7 +177,8 @@ impl Authority {
     /// must have proved that the client has its key.
     pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         let (leaf, intermediates) = chain.split_first()?;
-        let (now, fingerprint) = (UnixTime::now(), Fingerprint::of(leaf));
+        let now = UnixTime::now();
+        let fingerprint = Fingerprint::of(leaf);
         if self.trusted.verify_client_cert(leaf, intermediates, now).is_err() {
             self.verifier.verify_client_cert(leaf, intermediates, now).ok()?;
             if !self.pinned.contains(&fingerprint) {
@@ -282,7 +283,8 @@ fn named(common_name: &str) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(SerialNumber::from_slice(&sealing::random::<16>()));
     params.use_authority_key_identifier_extension = true;
-    (params.not_before, params.not_after) = (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 1, 1));
+    params.not_before = date_time_ymd(1970, 1, 1);
+    params.not_after = date_time_ymd(9999, 1, 1);
     params
 }
 

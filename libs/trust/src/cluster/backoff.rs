@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_per_address_and_expires() {
-        let (mut backoff, now) = (Backoff::default(), Instant::now());
+        let mut backoff = Backoff::default();
+        let now = Instant::now();
         let mut fail =
             |host, at| backoff.failed([10, 0, 0, host].into(), Duration::from_millis(300), at).as_millis();
         assert_eq!([1, 1, 2, 1, 1].map(|host| fail(host, now)), [300, 600, 300, 1000, 1000]);

@@ -240,7 +240,8 @@ impl Trust {
     pub fn generate_secret(&self) -> Result<(), TrustError> {
         self.change(&|stored, secret| {
             if secret.is_none() {
-                (stored.origin, *secret) = (SecretOrigin::Generated, Some(ClusterSecret::generate()));
+                stored.origin = SecretOrigin::Generated;
+                *secret = Some(ClusterSecret::generate());
             }
         })
     }
@@ -249,7 +250,8 @@ impl Trust {
     pub fn apply(&self, policy: &Policy) -> Result<(), TrustError> {
         self.change(&|stored, secret| {
             if policy.epoch >= stored.epoch {
-                (stored.epoch, stored.mode) = (policy.epoch, policy.mode);
+                stored.epoch = policy.epoch;
+                stored.mode = policy.mode;
                 if secret.replace(policy.secret.clone()).is_none() {
                     stored.origin = SecretOrigin::Received;
                 }
@@ -266,7 +268,8 @@ impl Trust {
         let _changing = self.0.changing.lock();
         let before = self.0.state.read().clone();
         let old_secret = before.credentials.as_deref().map(Credentials::secret);
-        let (mut stored, mut secret) = (before.stored, old_secret.cloned());
+        let mut stored = before.stored;
+        let mut secret = old_secret.cloned();
         edit(&mut stored, &mut secret);
         if stored.mode == Mode::Local && secret.is_some() {
             stored.mode = Mode::Open;
@@ -335,7 +338,8 @@ impl Trust {
 }
 
 fn read_directory(dir: &Path) -> Result<(Stored, Option<ClusterSecret>), TrustError> {
-    let (state, secret) = (dir.join(STATE_FILE), dir.join(SECRET_FILE));
+    let state = dir.join(STATE_FILE);
+    let secret = dir.join(SECRET_FILE);
     let stored = match std::fs::read(&state) {
         Ok(bytes) => {
             serde_json::from_slice(&bytes).map_err(|error| TrustError::State { path: state, error })?

@@ -100,7 +100,8 @@ impl Policy {
     /// The same. During a replacement, these recipients are the only holders of the previous secret that can
     /// open it.
     pub fn seal_for(&self, recipients: &[Recipient]) -> Vec<u8> {
-        let (keys, mut addressed) = (self.secret.derived(PURPOSE), Vec::new());
+        let keys = self.secret.derived(PURPOSE);
+        let mut addressed = Vec::new();
         let sealed = if self.secret.is_replacing() {
             // Witnesses get this record too, since servers don't know who requests it.
             let witness = self.for_witness();
@@ -129,7 +130,8 @@ impl Policy {
 
     /// The same, or a replacement of `secret` that is addressed to `own`.
     pub fn open_as(record: &[u8], secret: &ClusterSecret, own: &ExchangeKey) -> Option<Self> {
-        let (record, key): (Record, _) = (serde_json::from_slice(record).ok()?, &secret.derived(PURPOSE)[0]);
+        let record: Record = serde_json::from_slice(record).ok()?;
+        let key = &secret.derived(PURPOSE)[0];
         let open_addressed = |text: &String| {
             let new_key = own.open(&sealing::open(key, ADDRESSED, &BASE64.decode(text).ok()?)?)?;
             Self::open_with(&record, &Key::new(new_key.as_slice().try_into().ok()?))

@@ -28,7 +28,8 @@ fn cipher(key: &Key) -> LessSafeKey {
 
 /// A random nonce, the ciphertext and its tag.
 pub(super) fn seal(key: &Key, context: &str, plain: &[u8]) -> Vec<u8> {
-    let (nonce, mut text) = (random::<NONCE_LEN>(), plain.to_vec());
+    let nonce = random::<NONCE_LEN>();
+    let mut text = plain.to_vec();
     cipher(key)
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut text)
         .expect("the text is far below AES-GCM's limit");
@@ -37,7 +38,8 @@ pub(super) fn seal(key: &Key, context: &str, plain: &[u8]) -> Vec<u8> {
 
 pub(super) fn open(key: &Key, context: &str, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>()?;
-    let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(text.to_vec()));
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    let mut text = Zeroizing::new(text.to_vec());
     let length = cipher(key).open_in_place(nonce, Aad::from(context), &mut text).ok()?.len();
     text.truncate(length);
     Some(text)

@@ -87,7 +87,8 @@ impl ClusterSecret {
     /// Reads the text format, in UTF-8 or UTF-16. Empty lines and `#` comments are skipped.
     pub fn parse(bytes: &[u8]) -> Result<Self, SecretError> {
         let text = Zeroizing::new(encoding_rs::UTF_8.decode(bytes).0.into_owned());
-        let (mut active, mut rest) = (Vec::new(), Self::of(Key::default()));
+        let mut active = Vec::new();
+        let mut rest = Self::of(Key::default());
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             let key = |text| decode(text).ok_or(SecretError::Corrupt(number));
             match line.split_once(':') {

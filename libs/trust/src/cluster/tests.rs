@@ -81,7 +81,8 @@ fn identify(secret: &ClusterSecret, certificate: &IssuedCertificate) -> Option<S
 #[test]
 fn a_certificate_says_which_kind_of_user_it_is_for() {
     let own = credentials(&ClusterSecret::generate());
-    let (authority, seen) = (own.authority(), own.authority().seen());
+    let authority = own.authority();
+    let seen = own.authority().seen();
     let issued =
         [Authority::issue_client, Authority::issue_registry_client, Authority::issue_unmarked_client].map(
             |issue| authority.identify(&issue(authority, "ops").unwrap().certified.cert).unwrap().to_string(),

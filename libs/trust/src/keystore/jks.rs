@@ -44,7 +44,9 @@ impl<'a> Reader<'a> {
         self.number().filter(|version| *version == VERSION)?;
         let mut entries = Entries::default();
         for _ in 0..self.number()? {
-            let (kind, _alias, _created) = (self.number()?, self.text()?, self.0.try_get_u64().ok()?);
+            let kind = self.number()?;
+            let _alias = self.text()?;
+            let _created = self.0.try_get_u64().ok()?;
             let certificates = match kind {
                 PRIVATE_KEY => {
                     entries.encrypted_keys.push(self.bytes()?);
@@ -82,7 +84,8 @@ fn decrypt(encrypted_key_info: &[u8], password: &str) -> Option<PrivateKeyDer<'s
     let (salt, rest) = data.value().split_first_chunk::<SHA1_OUTPUT_LEN>()?;
     let (encrypted, check) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>()?;
     let password = utf16(password);
-    let (mut pad, mut key) = (*salt, encrypted.to_vec());
+    let mut pad = *salt;
+    let mut key = encrypted.to_vec();
     for block in key.chunks_mut(SHA1_OUTPUT_LEN) {
         pad = sha1(&[&password, &pad]).as_ref().try_into().ok()?;
         block.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);

@@ -83,7 +83,8 @@ impl KeyPair {
 impl Certificate<'_> {
     /// Whether it is signed by its own key. The peer must have such a certificate anyway.
     fn is_root(&self) -> bool {
-        let (mut own_key, mut issuers_key) = (None, None);
+        let mut own_key = None;
+        let mut issuers_key = None;
         for extension in self.x509.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => own_key = Some(id),

@@ -70,8 +70,8 @@ impl KeyStore {
         if let (None, Some(chain)) = (&key, &chain) {
             return Err(chain.error(Problem::MissingKeySetting));
         }
-        let (store_password, key_password) =
-            (password(get, "ssl.keystore.password"), password(get, "ssl.key.password"));
+        let store_password = password(get, "ssl.keystore.password");
+        let key_password = password(get, "ssl.key.password");
         Ok(key.map(|key| Self { key, chain, store_password, key_password }))
     }
 

@@ -33,7 +33,9 @@ impl Response {
     /// Reads `name=value,name="value",…`; `None` if it is malformed or repeats a name.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= RESPONSE_BYTES_MAX)?;
-        let (mut fields, mut field, mut is_quoted) = (BTreeMap::new(), String::new(), false);
+        let mut fields = BTreeMap::new();
+        let mut field = String::new();
+        let mut is_quoted = false;
         let mut characters = text.chars().chain([',']);
         while let Some(character) = characters.next() {
             match character {
@@ -61,7 +63,8 @@ impl Response {
 
     /// The server's last message, if the response proves the password for this nonce.
     pub fn verify(&self, nonce: &str, password_hash: &[u8; 16]) -> Option<String> {
-        let (client_nonce, uri) = (self.field("cnonce"), self.field("digest-uri"));
+        let client_nonce = self.field("cnonce");
+        let uri = self.field("digest-uri");
         let session = match self.field("authzid") {
             "" => format!(":{nonce}:{client_nonce}"),
             user if user == self.user() => format!(":{nonce}:{client_nonce}:{user}"),

@@ -232,7 +232,8 @@ impl Server {
     pub fn verify(&self, client_final: &[u8]) -> Result<Vec<u8>, SaslError> {
         let (signed, proof) = text(client_final)?.rsplit_once(',').ok_or(SaslError::Malformed("p="))?;
         check_order(signed, &["c=", "r="])?;
-        let (proof, nonce) = (binary(proof, "p=")?, attribute(signed, "r=")?);
+        let proof = binary(proof, "p=")?;
+        let nonce = attribute(signed, "r=")?;
         // Before 2.6.1, librdkafka repeats its own nonce in front. The server's part still makes the proof
         // fresh.
         if nonce != self.nonce && nonce.strip_prefix(&self.client.nonce) != Some(&self.nonce) {
@@ -283,9 +284,12 @@ impl Client {
     /// # Errors
     /// When the server's message is malformed, belongs to another exchange, or has an unsafe iteration count.
     pub fn prove(&mut self, server_first: &[u8]) -> Result<Vec<u8>, SaslError> {
-        let (hash, first) = (self.hash, text(server_first)?);
+        let hash = self.hash;
+        let first = text(server_first)?;
         check_order(first, &["r=", "s=", "i="])?;
-        let (nonce, salt, count) = (attribute(first, "r=")?, binary(first, "s=")?, iterations(first, "i=")?);
+        let nonce = attribute(first, "r=")?;
+        let salt = binary(first, "s=")?;
+        let count = iterations(first, "i=")?;
         if nonce.strip_prefix(&self.nonce).is_none_or(str::is_empty) {
             return Err(SaslError::Malformed("nonce"));
         }

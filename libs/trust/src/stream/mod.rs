@@ -352,12 +352,14 @@ mod tests {
 
     #[tokio::test]
     async fn more_than_the_socket_buffers_hold_is_echoed_in_order() {
-        let ((near, far), (client, server)) = (sockets().await, handshake(true).await);
+        let (near, far) = sockets().await;
+        let (client, server) = handshake(true).await;
         let sent = (0..=250).collect::<Vec<u8>>().repeat(40_000);
         for (client, server) in [(near.into(), far.into()), (client.unwrap(), server.unwrap())] {
             let (mut read, mut write) = server.into_split();
             tokio::spawn(async move { tokio::io::copy(&mut read, &mut write).await });
-            let (mut received, mut reader) = (Vec::new(), &client);
+            let mut received = Vec::new();
+            let mut reader = &client;
             let sending = async { client.send(&sent).await.and_then(|()| client.shut_down()) };
             tokio::try_join!(sending, reader.read_to_end(&mut received)).unwrap();
             assert!(received == sent);

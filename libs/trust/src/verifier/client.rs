@@ -48,8 +48,10 @@ impl ClientVerifier {
         // As in Java: a client whose own certificate is trusted must not be able to issue others with its
         // key.
         let authorities: Vec<_> = trusted.iter().filter(|one| may_issue(one)).cloned().collect();
-        let (own, mut anchors) = (root_store(own), root_store(&authorities).roots);
-        let (foreign, hints) = (anchors.len(), [own.subjects(), root_store(trusted).subjects()].concat());
+        let own = root_store(own);
+        let mut anchors = root_store(&authorities).roots;
+        let foreign = anchors.len();
+        let hints = [own.subjects(), root_store(trusted).subjects()].concat();
         anchors.extend(own.roots);
         Self {
             anchors,

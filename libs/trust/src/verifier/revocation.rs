@@ -40,7 +40,8 @@ impl RevocationLists {
         for block in CertificateRevocationListDer::pem_slice_iter(bytes) {
             decoded.extend_from_slice(&block.ok()?);
         }
-        let (mut lists, mut rest) = (Self::default(), if decoded.is_empty() { bytes } else { &decoded[..] });
+        let mut lists = Self::default();
+        let mut rest = if decoded.is_empty() { bytes } else { &decoded[..] };
         while !rest.is_empty() {
             let (after, list) = parse_x509_crl(rest).ok()?;
             let revoked = lists.0.entry(list.issuer().as_raw().to_vec()).or_default();

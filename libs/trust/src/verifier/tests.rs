@@ -42,7 +42,8 @@ fn expired_authority(params: &mut CertificateParams) {
 }
 
 fn issue(name: &str, by: Option<&Holder>, form: impl Fn(&mut CertificateParams)) -> Holder {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.use_authority_key_identifier_extension = true;
     form(&mut params);
@@ -83,7 +84,8 @@ fn handshake(
     (client, client_trusts): (&[&Holder], &[&Holder]),
     (server, verifier): (&[&Holder], ClientVerifier),
 ) -> Result<(), Error> {
-    let (provider, verifier) = (Arc::new(default_provider()), Arc::new(verifier));
+    let provider = Arc::new(default_provider());
+    let verifier = Arc::new(verifier);
     let [old, new] = [&rustls::version::TLS12, &rustls::version::TLS13].map(|version| {
         let trusted = ServerVerifier::new(
             certificates(client_trusts),
@@ -201,7 +203,8 @@ fn every_form_needs_its_own_key_and_its_own_bytes() {
         assert_rejected(log_in(&[&holder], &[&root]), "unknown authority");
         assert!(connect(&[&holder], &[&root]).is_err());
 
-        (holder.der, holder.key) = (genuine, KeyPair::generate().unwrap());
+        holder.der = genuine;
+        holder.key = KeyPair::generate().unwrap();
         for trusted in [&root, &holder] {
             assert_rejected(log_in(&[&holder], &[trusted]), "BadSignature");
             assert!(connect(&[&holder], &[trusted]).is_err());
@@ -247,13 +250,14 @@ fn the_clusters_authority_gets_no_exceptions_and_is_not_the_truststore() {
 
 #[test]
 fn a_keystore_sends_every_link_that_a_peer_may_need() {
-    let (old_root, other) = (issue("root", None, authority), issue("other", None, expired_authority));
+    let old_root = issue("root", None, authority);
+    let other = issue("other", None, expired_authority);
     let new_root = issue("root", Some(&old_root), authority);
-    let (former, middle) =
-        (issue("middle", Some(&old_root), authority), issue("middle", Some(&new_root), authority));
+    let former = issue("middle", Some(&old_root), authority);
+    let middle = issue("middle", Some(&new_root), authority);
     let cross = issue("root", Some(&other), expired_authority);
-    let (server, stranger) =
-        (issue("localhost", Some(&middle), leaf), issue("stranger", Some(&middle), leaf));
+    let server = issue("localhost", Some(&middle), leaf);
+    let stranger = issue("stranger", Some(&middle), leaf);
     let select = |holder: &Holder, store: &[&Holder]| {
         let contents = Contents { keys: vec![private_key(holder)], certificates: certificates(store) };
         keystore::KeyPair::select(&contents, SystemTime::now())

@@ -18,21 +18,23 @@ fn steps(moves: &Moves) -> Vec<String> {
 }
 
 pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
-    let (admin, brokers) = (request.admin()?, request.numbers("brokers")?);
+    let admin = request.admin()?;
+    let brokers = request.numbers("brokers")?;
     let plan =
         ReassignPlan::new(&admin, &topic, &brokers, request.number("replication_factor")?, None).await?;
     if plan.moves.is_empty() {
         return Err(Error::conflict(format_args!("the replicas of {topic} are assigned like that already")));
     }
-    let (title, steps) =
-        (format!("Start moving {} of {topic}", count(plan.moves.len(), "partition")), steps(&plan.moves));
+    let title = format!("Start moving {} of {topic}", count(plan.moves.len(), "partition"));
+    let steps = steps(&plan.moves);
     Ok(Plan::new(title, Link::topic(&topic), async move { Ok(plan.start(&admin).await?) })
         .steps(steps)
         .warning(COPYING))
 }
 
 pub async fn drain(request: &Request, id: BrokerId) -> Result<Plan> {
-    let (admin, with_replicas) = (request.admin()?, request.flag("replicas")?);
+    let admin = request.admin()?;
+    let with_replicas = request.flag("replicas")?;
     let plan = DrainPlan::new(&admin, id, with_replicas).await?;
     if plan.moves.is_empty() && plan.led.is_empty() {
         return Err(Error::conflict(format_args!(
@@ -80,8 +82,8 @@ pub async fn elect_unclean(request: &Request, topic: TopicName) -> Result<Plan> 
 }
 
 fn elect(request: &Request, ids: Vec<TopicPartition>, election: Election) -> Result<Plan> {
-    let (admin, kind) =
-        (request.admin()?, if election == Election::Unclean { "an unclean" } else { "a preferred" });
+    let admin = request.admin()?;
+    let kind = if election == Election::Unclean { "an unclean" } else { "a preferred" };
     if ids.is_empty() {
         return Err(Error::conflict(format_args!("no partition needs {kind} leader election")));
     }

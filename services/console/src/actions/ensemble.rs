@@ -39,7 +39,8 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
     let operator = request.console.ensemble.operator.clone();
     let operator = operator.ok_or_else(|| Error::not_found("no coordination server runs in this process"))?;
     let servers: Vec<u16> = request.numbers("servers")?;
-    let (named, back) = (joined(&servers), Link::to("cell"));
+    let named = joined(&servers);
+    let back = Link::to("cell");
     match (change, &servers[..]) {
         ("transfer", &[to]) => {
             let run = async move { operator.transfer(Some(to)).await.map_err(Error::conflict) };
@@ -59,9 +60,11 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
 }
 
 pub async fn set_data(request: &Request) -> Result<Plan> {
-    let (path, version) = (request.required("path")?.to_owned(), request.required_number("version")?);
+    let path = request.required("path")?.to_owned();
+    let version = request.required_number("version")?;
     require(is_editable_node(&path), "the console doesn't edit the cluster's own nodes")?;
-    let (data, session) = (payload(request, "data", "text")?.unwrap_or_default(), request.tree().await?);
+    let data = payload(request, "data", "text")?.unwrap_or_default();
+    let session = request.tree().await?;
     let title = format!("Replace version {version} of {path} with {}", count(data.len(), "byte"));
     let back = Link::to("cell/tree").with("path", &path);
     let run = async move {

@@ -31,7 +31,8 @@ fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> 
         format!("{id}: {} → {after}", before.get(id).map_or("none".to_owned(), Offset::to_string))
     };
     let steps: Vec<String> = offsets.iter().map(step).collect();
-    let (admin, id) = (request.admin()?, group.summary.group.clone());
+    let admin = request.admin()?;
+    let id = group.summary.group.clone();
     let is_share = group.is_share();
     let run = async move {
         match is_share {
@@ -133,15 +134,19 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
 }
 
 pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
-    let (inspector, member_id) = (request.inspect().await?, request.required("member")?);
+    let inspector = request.inspect().await?;
+    let member_id = request.required("member")?;
     let group = inspector.group(&id).await?;
     let member = group.members.iter().find(|member| member.member == member_id);
     let member =
         member.ok_or_else(|| Error::not_found(format_args!("group {id} has no member {member_id}")))?;
-    let (coordinator, group_id, removed) = (group.summary.broker, id.clone(), member.clone());
+    let coordinator = group.summary.broker;
+    let group_id = id.clone();
+    let removed = member.clone();
     let run = async move {
-        let (member, instance, reason) =
-            (&removed.member, removed.instance.as_deref(), "removed in the console");
+        let member = &removed.member;
+        let instance = removed.instance.as_deref();
+        let reason = "removed in the console";
         let result =
             inspector.try_call(coordinator, |admin| admin.remove_member(&group_id, member, instance, reason));
         Ok(result.await.ok_or_else(|| Error::unavailable(inspector.missing().join("; ")))??)
@@ -152,7 +157,8 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
 }
 
 pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
-    let (admin, inspector) = (request.admin()?, request.inspect().await?);
+    let admin = request.admin()?;
+    let inspector = request.inspect().await?;
     let group = inspector.group(&id).await?;
     let steps: Vec<String> = committed(&group).iter().map(|(id, offset)| format!("{id}: {offset}")).collect();
     let ranges = group.partitions.iter().filter(|row| row.committed.is_some()).map(|row| {
@@ -180,7 +186,8 @@ pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
 }
 
 pub async fn abort_transaction(request: &Request) -> Result<Plan> {
-    let (admin, id) = (request.admin()?, TransactionalId::new(request.required("id")?));
+    let admin = request.admin()?;
+    let id = TransactionalId::new(request.required("id")?);
     let transaction = admin.describe_transaction(&id).await?;
     let started = transaction.started.filter(|_| transaction.listing.state == "Ongoing");
     let started = started.ok_or_else(|| Error::conflict(format_args!("{id} has no open transaction")))?;

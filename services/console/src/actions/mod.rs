@@ -46,7 +46,9 @@ async fn plan_and_respond(request: &Request, path: &[&str]) -> Result<Response> 
     }
     // The page shows a new preview, which must not keep the offsets of the old one.
     let link = request.link.with("plan", plan::OUTDATED);
-    let (console, user, rights) = (request.console.clone(), request.user.clone(), request.rights.clone());
+    let console = request.console.clone();
+    let user = request.user.clone();
+    let rights = request.rights.clone();
     let request = Request { console, user, rights, is_api: false, link };
     let (_, planning) = find(&request, path)?;
     planning.await?.respond(&request).await

@@ -110,7 +110,8 @@ pub async fn send(request: &Request, topic: TopicName) -> Result<Plan> {
 }
 
 pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
-    let (target, inspector) = (request.topic("to")?, request.inspect().await?);
+    let target = request.topic("to")?;
+    let inspector = request.inspect().await?;
     let target_partitions = inspector.partitions(&target).ok().map(|ids| ids.len());
     // If the topics have equally many partitions, records keep theirs, whichever partitioner assigned the
     // keys.
@@ -118,7 +119,8 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     let Matches { found, left_out, pinned } = matches(request, &topic).await?;
     let mut steps = Vec::from_iter(target_partitions.is_none().then(|| format!("Create topic {target}")));
     for run in found.chunk_by(|a, b| a.partition == b.partition) {
-        let (first, last) = (&run[0], &run[run.len() - 1]);
+        let first = &run[0];
+        let last = &run[run.len() - 1];
         steps.push(format!(
             "{topic}-{}: {} in offsets {}–{}",
             first.partition,
@@ -151,8 +153,9 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
         (keeps_partitions.then_some(partition), message)
     };
     let messages = found.into_iter().map(message).collect();
-    let (admin, producer, back) =
-        (request.admin()?, producer(request)?, Link::topic(&target).join("records"));
+    let admin = request.admin()?;
+    let producer = producer(request)?;
+    let back = Link::topic(&target).join("records");
     let run = async move {
         if target_partitions.is_none() {
             let name = target.clone();
@@ -194,7 +197,8 @@ struct Matches {
 
 /// The records that the request's search finds.
 async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
-    let (consumer, _slot) = (request.consumer()?, request.slot(&request.console.searches)?);
+    let consumer = request.consumer()?;
+    let _slot = request.slot(&request.console.searches)?;
     let Resolved { mut query, missing } = record_query::resolve(request, topic).await?;
     missing.map_or(Ok(()), |missing| Err(Error::unavailable(missing)))?;
     let limit = request.number("limit")?.unwrap_or(usize::MAX);
@@ -213,8 +217,11 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
             .values_mut()
             .for_each(|range| *range = offset..if range.contains(&offset) { offset.next() } else { offset });
     }
-    let (mut search, mut found, mut bytes) = (Search::new(consumer, query), Vec::new(), 0);
-    let (mut left_out, wants_all) = (Vec::new(), record_query::asks_for_uncommitted(request));
+    let mut search = Search::new(consumer, query);
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut left_out = Vec::new();
+    let wants_all = record_query::asks_for_uncommitted(request);
     while found.len() < limit {
         let one = match search.step().await {
             Some(Step::Found(Found { uncommitted: Some(mark), .. })) if !wants_all => {
@@ -266,7 +273,9 @@ async fn deliver(
     topic: TopicName,
     messages: Vec<(Option<PartitionId>, Message)>,
 ) -> Result<()> {
-    let (total, mut deliveries, mut failure) = (messages.len(), Vec::new(), None::<ClientError>);
+    let total = messages.len();
+    let mut deliveries = Vec::new();
+    let mut failure = None::<ClientError>;
     for (partition, message) in messages {
         match producer.queue(&topic, partition, message).await {
             Ok(delivery) => deliveries.push(delivery),

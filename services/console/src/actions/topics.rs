@@ -22,15 +22,16 @@ fn config_value(name: &str, typed: &str) -> Result<String> {
 }
 
 pub async fn create(request: &Request) -> Result<Plan> {
-    let (admin, name) = (request.admin()?, request.topic("name")?);
+    let admin = request.admin()?;
+    let name = request.topic("name")?;
     let mut configs = BTreeMap::new();
     for line in request.text("configs").lines().filter(|line| !line.trim().is_empty()) {
         let (key, value) =
             pair(line).map_err(|why| Error::invalid("configs", format_args!("'{line}': {why}")))?;
         configs.insert(key.trim().to_owned(), config_value(key.trim(), &value)?);
     }
-    let (partitions, replication_factor) =
-        (request.number("partitions")?, request.number::<i16>("replication_factor")?);
+    let partitions = request.number("partitions")?;
+    let replication_factor = request.number::<i16>("replication_factor")?;
     if request.inspect().await?.metadata.topics.contains_key(&name) {
         return Err(Error::conflict(format_args!("topic {name} exists already")));
     }
@@ -49,7 +50,8 @@ pub async fn create(request: &Request) -> Result<Plan> {
 }
 
 pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> {
-    let (admin, requested) = (request.admin()?, request.required_number::<i32>("count")?);
+    let admin = request.admin()?;
+    let requested = request.required_number::<i32>("count")?;
     let current = request.inspect().await?.partitions(&name)?.len();
     if requested as usize <= current {
         return Err(Error::invalid(
@@ -57,8 +59,8 @@ pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> 
             format_args!("{name} has {}, and can only grow", count(current, "partition")),
         ));
     }
-    let (title, back) =
-        (format!("Grow topic {name} from {current} to {requested} partitions"), Link::topic(&name));
+    let title = format!("Grow topic {name} from {current} to {requested} partitions");
+    let back = Link::topic(&name);
     let run = async move { Ok(admin.create_partitions(&name, requested).await?) };
     Ok(Plan::new(title, back, run)
         .warning("Keys will move to other partitions, and partitions can't be removed again."))
@@ -66,7 +68,9 @@ pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> 
 
 /// Sets or resets one config of a topic or a broker.
 pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
-    let (admin, name, inspector) = (request.admin()?, request.required("name")?, request.inspect().await?);
+    let admin = request.admin()?;
+    let name = request.required("name")?;
+    let inspector = request.inspect().await?;
     let value = if request.flag("reset")? { None } else { Some(config_value(name, request.text("value"))?) };
     let current = inspector.all_configs(owner.clone()).await.into_iter().find(|one| one.name == name);
     let current = current
@@ -93,7 +97,8 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
 }
 
 pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
-    let (admin, inspector) = (request.admin()?, request.inspect().await?);
+    let admin = request.admin()?;
+    let inspector = request.inspect().await?;
     let topic = inspector.topic(&name).await?;
     let ranges = inspector.ranges(&inspector.partitions(&name)?).await;
     let readers: Vec<_> = topic.groups.iter().map(|group| &group.group).collect();
@@ -120,7 +125,8 @@ pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
 }
 
 pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> {
-    let (admin, inspector) = (request.admin()?, request.inspect().await?);
+    let admin = request.admin()?;
+    let inspector = request.inspect().await?;
     let ids = record_query::partitions(request, &inspector, &name)?;
     let (mut ranges, which) = ranges_before(request, &inspector, &ids).await?;
     if let Some(pins) = plan::carried(request, ranges.len()) {
@@ -130,7 +136,8 @@ pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> 
     ranges.retain(|(_, range)| !range.is_empty());
     let steps =
         ranges.iter().map(|(id, range)| format!("{id}: offsets {}–{}", range.start, range.end.plus(-1)));
-    let (steps, warning) = (steps.collect(), inspector.preview_deletion(&ranges).await);
+    let steps = steps.collect();
+    let warning = inspector.preview_deletion(&ranges).await;
     let run = async move {
         for (id, range) in ranges {
             admin.delete_records(&id, range.end).await?;

@@ -107,8 +107,9 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
     }
     broker.replicas.sort_by_key(|replica| replica.in_sync);
     let paging = Paging::new(request, "page", broker.replicas.len())?;
-    let (summary, process, drain) =
-        (&broker.summary, broker.summary.process.as_ref(), Link::broker(id).join("drain"));
+    let summary = &broker.summary;
+    let process = broker.summary.process.as_ref();
+    let drain = Link::broker(id).join("drain");
     let charts = html! {
         (chart::traffic(&bytes_in, &bytes_out)) (chart::chart("Disk used", &disk_used, humanize::bytes))
     };

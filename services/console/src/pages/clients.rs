@@ -33,7 +33,8 @@ pub async fn list(request: &Request) -> Result<Response> {
         request.selects(&format!("{} {} {} {}", one.name, one.user, one.software, one.version))
     });
     clients.sort_by_key(|client| (is_the_clusters(client), Reverse(key(client))));
-    let (total, paging) = (is_known.then_some(clients.len()), Paging::new(request, "page", clients.len())?);
+    let total = is_known.then_some(clients.len());
+    let paging = Paging::new(request, "page", clients.len())?;
     let clients = &clients[paging.rows];
     if request.is_api {
         return Ok(layout::api(request, json!({ "clients": clients, "total": total }), &missing));

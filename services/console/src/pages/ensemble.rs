@@ -45,7 +45,8 @@ struct Server {
 impl Server {
     async fn query(mut self, word: &[u8; 4]) -> Self {
         let srvr = async {
-            let (mut socket, mut text) = (TcpStream::connect(&self.address).await.ok()?, String::new());
+            let mut socket = TcpStream::connect(&self.address).await.ok()?;
+            let mut text = String::new();
             socket.write_all(word).await.ok()?;
             socket.take(RESPONSE_MAX).read_to_string(&mut text).await.ok()?;
             let lines = text.lines().filter_map(|line| line.split_once(": "));
@@ -189,7 +190,8 @@ fn row(request: &Request, server: &Server, leader: Option<u16>) -> Markup {
 }
 
 pub async fn tree(request: &Request) -> Result<Response> {
-    let (session, path) = (request.tree().await?, format!("/{}", request.text("path").trim_matches('/')));
+    let session = request.tree().await?;
+    let path = format!("/{}", request.text("path").trim_matches('/'));
     let failed = |error| Error::conflict(format_args!("{path}: {error}"));
     let node = session.get(&path).await.map_err(failed)?;
     let node = node.ok_or_else(|| Error::not_found(format_args!("there is no node {path}")))?;

@@ -46,7 +46,8 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         true => read_marked(request, &id, offset).await?.and_then(|(_, uncommitted)| uncommitted),
         false => None,
     };
-    let (mut passed, mut pending) = (Vec::new(), Vec::new());
+    let mut passed = Vec::new();
+    let mut pending = Vec::new();
     for group in inspector.groups(Scope::Topic(&id.topic)).await {
         let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
         if has_passed { &mut passed } else { &mut pending }.push(group.summary.group);

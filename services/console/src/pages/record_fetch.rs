@@ -30,7 +30,8 @@ pub async fn read(
     let topic = FetchTopic::default()
         .with_topic(wire_text(id.topic.as_str()))
         .with_partitions(vec![fetch_partition.with_partition_max_bytes(1)]);
-    let (fetch, began) = (FetchRequest::default().with_topics(vec![topic]), Instant::now());
+    let fetch = FetchRequest::default().with_topics(vec![topic]);
+    let began = Instant::now();
     let data = loop {
         let response = connection.call(&fetch, FETCH_TIMEOUT).await?;
         let data =

@@ -73,7 +73,8 @@ impl List {
     }
 
     pub fn row(&self, found: &Found, decoded: &Decoded) -> Markup {
-        let (record, id) = (&found.record, TopicPartition::new(self.topic.clone(), found.partition));
+        let record = &found.record;
+        let id = TopicPartition::new(self.topic.clone(), found.partition);
         html! {
             tr.record {
                 td { a href=(Link::record(&id, record.offset)) { (widgets::time(record.timestamp)) } }

@@ -94,7 +94,8 @@ impl Output {
                 None => Some(Err(io::Error::other("the search was broken off"))),
             })
         });
-        let (console, user) = (Arc::clone(&request.console), request.user.clone());
+        let console = Arc::clone(&request.console);
+        let user = request.user.clone();
         (
             Self {
                 format,
@@ -117,7 +118,8 @@ impl Output {
     }
 
     async fn push_record(&mut self, found: &Found) {
-        let (list, Found { partition, record, uncommitted }) = (&self.list, found);
+        let list = &self.list;
+        let Found { partition, record, uncommitted } = found;
         if uncommitted.is_some() && !self.has_uncommitted {
             return;
         }
@@ -248,7 +250,8 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
 }
 
 fn ending(output: &Output, search: &Search, page: &Page) -> String {
-    let (progress, after) = (search.progress(), (!search.is_done()).then(|| page.after.to_param()));
+    let progress = search.progress();
+    let after = (!search.is_done()).then(|| page.after.to_param());
     match output.format {
         Format::Page => {
             let below = html! {

@@ -20,7 +20,8 @@ const PAGE_RECORDS: usize = 50;
 
 pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     request.accept_only(&[record_query::PARAMS, &["format", "columns"]].concat())?;
-    let (consumer, list) = (request.consumer()?, List::new(request, topic.clone())?);
+    let consumer = request.consumer()?;
+    let list = List::new(request, topic.clone())?;
     let (format, media_type) = match (request.text("format"), request.is_api) {
         ("", false) => (Format::Page, "text/html; charset=utf-8"),
         ("" | "json", _) => (Format::Json, "application/json"),

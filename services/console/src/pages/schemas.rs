@@ -56,7 +56,8 @@ pub async fn list(request: &Request) -> Result<Response> {
 
 /// The versions of the subject that the request names, or of one that has the schema `id`.
 async fn versions(request: &Request, id: Option<i32>) -> Result<Vec<Version>> {
-    let (store, rights) = (&request.console.schemas, &*request.rights);
+    let store = &request.console.schemas;
+    let rights = &*request.rights;
     let Some(id) = id else { return Ok(store.versions(request.required("name")?, rights).await?) };
     let schema = store.schema(SchemaId::Id(id), request.text("name"), rights).await?;
     for one in store.versions_of(&schema) {

@@ -33,7 +33,8 @@ pub async fn list(request: &Request) -> Result<Response> {
     topics.retain(|topic| request.selects(topic.topic.as_str()));
     inspector.add_lag(&mut topics).await;
     topics.sort_by_key(|topic| Reverse(key(topic)));
-    let (total, paging) = (topics.len(), Paging::new(request, "page", topics.len())?);
+    let total = topics.len();
+    let paging = Paging::new(request, "page", topics.len())?;
     let topics = &mut topics[paging.rows];
     inspector.add_retention(topics).await;
     inspector.add_records(topics).await;

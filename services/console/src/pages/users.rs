@@ -61,18 +61,21 @@ fn users(passwords: Option<&BTreeMap<String, Vec<&'static str>>>, acls: Option<&
 
 pub async fn list(request: &Request) -> Result<Response> {
     require(request.user.may_describe_cluster, "users and ACLs need the permission Describe on the cluster")?;
-    let (admin, mut missing) = (request.admin()?, Vec::new());
+    let admin = request.admin()?;
+    let mut missing = Vec::new();
     let passwords = fetch("users", &mut missing, admin.list_users()).await;
     let acls = fetch("ACLs", &mut missing, admin.describe_acls(&AclFilter::default())).await;
     let mut users = users(passwords.as_ref(), acls.as_deref());
     users.retain(|user| request.selects(&user.principal));
-    let (knows_acls, mut acls) = (acls.is_some(), acls.unwrap_or_default());
+    let knows_acls = acls.is_some();
+    let mut acls = acls.unwrap_or_default();
     acls.retain(|acl| request.selects(&acl.to_string()));
     acls.sort_by(|a, b| a.entry.principal.cmp(&b.entry.principal));
     let total = missing.is_empty().then_some(users.len());
-    let (paging, acl_paging) =
-        (Paging::new(request, "page", users.len())?, Paging::new(request, "acls_page", acls.len())?);
-    let (users, shown_acls) = (&users[paging.rows], &acls[acl_paging.rows]);
+    let paging = Paging::new(request, "page", users.len())?;
+    let acl_paging = Paging::new(request, "acls_page", acls.len())?;
+    let users = &users[paging.rows];
+    let shown_acls = &acls[acl_paging.rows];
     if request.is_api {
         let acl = |Acl { pattern, entry }: &Acl| {
             json!({

@@ -60,9 +60,11 @@ impl Sampler {
 
     /// Samples at each multiple of the interval, as all brokers do.
     async fn sample(&self, connect: impl Fn() -> Cluster) {
-        let (mut cluster, mut drained) = (None, Vec::<Group>::new());
+        let mut cluster = None;
+        let mut drained = Vec::<Group>::new();
         for round in (0..DRAINED_STRIDE).cycle() {
-            let (now, interval) = (clock::now().raw(), self.facts.interval().as_millis() as i64);
+            let now = clock::now().raw();
+            let interval = self.facts.interval().as_millis() as i64;
             // A rate over a very short time would be noise.
             let at = ((now + interval / 4) / interval + 1) * interval;
             sleep(Duration::from_millis((at - now).unsigned_abs())).await;
@@ -71,7 +73,8 @@ impl Sampler {
             drained.retain(|Group { summary, .. }| {
                 !is_due(summary.group.as_str()) && ids.remove(&summary.group)
             });
-            let (mut groups, ids) = (drained, Vec::from_iter(ids));
+            let mut groups = drained;
+            let ids = Vec::from_iter(ids);
             if !ids.is_empty() {
                 let client = cluster.take().unwrap_or_else(&connect);
                 if let Ok(inspector) = Inspector::begin(&client, BROKER_TIMEOUT, Arc::clone(&self.seen)).await
@@ -82,7 +85,8 @@ impl Sampler {
                     cluster = inspector.missing().is_empty().then_some(client);
                 }
             }
-            let (lags, facts) = (self.publish(&mut groups), Arc::clone(&self.facts));
+            let lags = self.publish(&mut groups);
+            let facts = Arc::clone(&self.facts);
             groups.retain(|group| group.is_share() && group.summary.lag == Some(0));
             let partitions: usize = groups.iter().map(|group| group.partitions.len()).sum();
             drained = if partitions > DRAINED_PARTITIONS_MAX { groups } else { Vec::new() };

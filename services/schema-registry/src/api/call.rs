@@ -65,8 +65,8 @@ impl Call {
 
     /// The part of a list that `offset` and `limit` select.
     pub fn page<T>(&self, items: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-        let (offset, limit) =
-            (self.query.text("offset").parse().unwrap_or(0), self.query.text("limit").parse());
+        let offset = self.query.text("offset").parse().unwrap_or(0);
+        let limit = self.query.text("limit").parse();
         items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX))
     }
 }
@@ -81,7 +81,9 @@ pub fn selector(text: &str) -> Result<Selector, Error> {
 
 /// At least the number of values in the arrays and objects of a JSON text, without parsing it.
 pub fn count_values(json: &[u8]) -> usize {
-    let (mut bytes, mut is_quoted, mut count) = (json.iter(), false, 0);
+    let mut bytes = json.iter();
+    let mut is_quoted = false;
+    let mut count = 0;
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),

@@ -22,7 +22,8 @@ const SCHEMAS_MAX: usize = 1000;
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub async fn respond(store: &Store, call: &Call, rights: &Arc<dyn Rights>) -> Result<Body, Error> {
-    let (call, rights) = (call.clone(), Arc::clone(rights));
+    let call = call.clone();
+    let rights = Arc::clone(rights);
     store.compute(store.current().await?, move |view| Ok(list(view.state, &call, &*rights))).await
 }
 
@@ -57,7 +58,8 @@ fn schemas<'a>(page: impl Iterator<Item = &'a Version>) -> Body {
     let mut page = page.take(SCHEMAS_MAX).cloned().enumerate().peekable();
     let mut chunks = Vec::new();
     while page.peek().is_some() {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while let Some((index, one)) = page.next_if(|_| bytes < CHUNK_BYTES) {
             bytes += one.schema.size();
             chunk.push((index, one));

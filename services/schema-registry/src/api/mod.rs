@@ -51,8 +51,9 @@ pub fn routes(
         values: Semaphore::new(IN_FLIGHT_VALUES_MAX),
     });
     let handler = any(move |request: Request| {
-        let (store, in_flight, access) =
-            (store.clone(), Arc::clone(&in_flight), access(request.extensions()));
+        let store = store.clone();
+        let in_flight = Arc::clone(&in_flight);
+        let access = access(request.extensions());
         async move { handle(&store, &in_flight, access, request).await }
     });
     let paths = PATHS
@@ -175,8 +176,10 @@ mod tests {
 
     #[test]
     fn no_header_path_or_stored_record_panics() {
-        let (mut rng, mut resolved) = (SmallRng::seed_from_u64(1), 0u64);
-        let (began, seconds) = (Instant::now(), loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0));
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut resolved = 0u64;
+        let began = Instant::now();
+        let seconds = loggos_seeds::number("LOGGOS_FUZZ_SECONDS").unwrap_or(0);
         for _ in (0u64..).take_while(|inputs| *inputs < 1_000 || began.elapsed().as_secs() < seconds) {
             let mut texts = VALID.map(|text| text.as_bytes().to_vec());
             for _ in 0..4 {

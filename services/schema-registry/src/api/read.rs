@@ -16,7 +16,8 @@ use crate::subject;
 
 /// Whether a list has a version, by the request's flags and the caller's rights.
 pub fn is_listed<'a>(call: &Call, rights: &'a dyn Rights) -> impl Fn(&&Version) -> bool + use<'a> {
-    let (with_deleted, only_deleted) = (call.flag("deleted"), call.flag("deletedOnly"));
+    let with_deleted = call.flag("deleted");
+    let only_deleted = call.flag("deletedOnly");
     move |one| {
         (if only_deleted { one.is_deleted } else { with_deleted || !one.is_deleted })
             && Permission::describe(&one.subject).is_in(rights)
@@ -24,8 +25,8 @@ pub fn is_listed<'a>(call: &Call, rights: &'a dyn Rights) -> impl Fn(&&Version) 
 }
 
 pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<Value, Error> {
-    let (with_deleted, is_listed) =
-        (call.flag("deleted") || call.flag("deletedOnly"), is_listed(call, rights));
+    let with_deleted = call.flag("deleted") || call.flag("deletedOnly");
+    let is_listed = is_listed(call, rights);
     let path = call.path();
     Ok(match path[..] {
         ["schemas", "types"] => json!([Format::Json, Format::Protobuf, Format::Avro]),
@@ -41,7 +42,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             by_id(store, call, SchemaId::Guid(guid), rest, rights).await?
         }
         ["subjects", name, "versions"] => {
-            let (subject, state) = (call.subject(name), store.current().await?);
+            let subject = call.subject(name);
+            let state = store.current().await?;
             Permission::describe(&subject).require(rights)?;
             state.select(&subject, Selector::Latest, with_deleted)?;
             state.versions(&subject).filter(is_listed).map(|one| one.version).collect()
@@ -60,7 +62,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             }
         }
         ["subjects", name, "metadata"] => {
-            let (subject, state) = (call.subject(name), store.current().await?);
+            let subject = call.subject(name);
+            let state = store.current().await?;
             Permission::describe(&subject).require(rights)?;
             let has_all = |one: &&Version| {
                 let properties = &one.schema.metadata.as_ref().unwrap_or(&Value::Null)["properties"];
@@ -74,7 +77,8 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             json!(render(store, call, rights, found).await?)
         }
         [kind @ ("config" | "mode"), ref name @ ..] if name.len() <= 1 => {
-            let (scope, state) = (call.subject(name.first().unwrap_or(&"")), store.current().await?);
+            let scope = call.subject(name.first().unwrap_or(&""));
+            let state = store.current().await?;
             let is_subject = !subject::split(&scope).1.is_empty();
             if is_subject {
                 Permission::describe(&scope).require(rights)?;

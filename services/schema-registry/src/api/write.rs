@@ -21,10 +21,12 @@ pub async fn respond(
     call: &Call,
     shared: &Arc<dyn Rights>,
 ) -> Result<Value, Error> {
-    let (path, rights) = (call.path(), &**shared);
+    let path = call.path();
+    let rights = &**shared;
     Ok(match (method, &path[..]) {
         ("POST", ["subjects", name]) => {
-            let (request, with_deleted) = (request(store, call, name, shared).await?, call.flag("deleted"));
+            let request = request(store, call, name, shared).await?;
+            let with_deleted = call.flag("deleted");
             let found = store.compute(store.state(), move |view| request.look_up(view, with_deleted)).await?;
             json!(render(store, call, rights, &found).await?)
         }
@@ -54,7 +56,8 @@ pub async fn respond(
                 ["versions", version] => Some(selector(version)?),
                 _ => return Err(Error::NoRoute),
             };
-            let (subject, is_permanent) = (call.subject(name), call.flag("permanent"));
+            let subject = call.subject(name);
+            let is_permanent = call.flag("permanent");
             Permission::on(Operation::Delete, &subject).require(rights)?;
             store.catch_up().await?;
             let numbers = store
@@ -91,7 +94,8 @@ async fn set_mode(
 ) -> Result<Mode, Error> {
     let reserved = body.as_ref().and_then(|body| body.get("maxIds")).cloned();
     let mode = body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
-    let (mode, force) = (mode.transpose()?, call.flag("force"));
+    let mode = mode.transpose()?;
+    let force = call.flag("force");
     if let Some(ids) = reserved {
         let ids =
             serde_json::from_value(ids).map_err(|error| Error::BadRequest(format!("maxIds: {error}")))?;
@@ -103,7 +107,8 @@ async fn set_mode(
 
 /// The schema in the body, after catching up.
 async fn request(store: &Store, call: &Call, name: &str, rights: &Arc<dyn Rights>) -> Result<Request, Error> {
-    let (json, state) = (call.json()?, store.current().await?);
+    let json = call.json()?;
+    let state = store.current().await?;
     Request::new(&state, &call.subject(name), json, call.flag("normalize"), Arc::clone(rights))
 }
 

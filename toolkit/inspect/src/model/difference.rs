@@ -33,11 +33,14 @@ fn aligned<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
     let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
     let ends = old[start..].iter().rev().zip(new[start..].iter().rev());
     let end = ends.take_while(|(one, other)| one == other).count();
-    let (before, after) = (&old[..start], &old[old.len() - end..]);
-    let (old, new) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    let before = &old[..start];
+    let after = &old[old.len() - end..];
+    let old = &old[start..old.len() - end];
+    let new = &new[start..new.len() - end];
 
     let mut lines: Vec<_> = before.iter().copied().map(Line::Same).collect();
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     if old.len().saturating_mul(new.len()) <= PAIRS_MAX {
         let width = new.len() + 1;
         let mut common = vec![0_u16; (old.len() + 1) * width];

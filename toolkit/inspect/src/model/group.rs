@@ -193,7 +193,8 @@ impl Group {
             trend: Points::new(),
             findings: Vec::new(),
         };
-        let (assignor, partitions) = (described.assignor, rows.into_values().collect());
+        let assignor = described.assignor;
+        let partitions = rows.into_values().collect();
         Self {
             summary,
             assignor,
@@ -243,8 +244,8 @@ impl Group {
     /// Sets the summary's lag from the partitions'.
     pub fn sum_up(&mut self) {
         let lag = Lag::of(&self.partitions);
-        (self.summary.lag, self.summary.lag_seconds) =
-            (lag.map(|lag| lag.records), lag.and_then(|lag| lag.seconds));
+        self.summary.lag = lag.map(|lag| lag.records);
+        self.summary.lag_seconds = lag.and_then(|lag| lag.seconds);
     }
 
     /// Its partitions, one topic at a time.
@@ -288,7 +289,8 @@ impl PartitionLag {
 
     /// Sets the partition's offsets, and with them the lag in records.
     pub fn set_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
-        (self.first, self.end) = (first, end);
+        self.first = first;
+        self.end = end;
         self.lag =
             self.committed.or(first).zip(end).map(|(from, end)| end.raw().saturating_sub(from.raw()).max(0));
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
@@ -310,7 +312,8 @@ impl PartitionLag {
 
     /// Sets the leader's result, and with it the lag in seconds.
     pub fn set_probed(&mut self, result: &ProbeResult, now: Timestamp) {
-        (self.next, self.fetchers) = (result.next, result.fetchers.clone());
+        self.next = result.next;
+        self.fetchers = result.fetchers.clone();
         self.position = if let [only] = self.fetchers[..] { Some(only.position) } else { None };
         self.lag_seconds = match self.next {
             NextRecord::Found { timestamp, .. } if timestamp.raw() >= 0 => {

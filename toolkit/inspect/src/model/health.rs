@@ -159,7 +159,9 @@ pub fn replication_findings(
     min_isr: &BTreeMap<TopicName, usize>,
     moving: &BTreeMap<TopicPartition, Reassignment>,
 ) -> Vec<Finding> {
-    let (mut below_min_isr, mut degraded, mut out_of_sync) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut below_min_isr = Vec::new();
+    let mut degraded = Vec::new();
+    let mut out_of_sync = BTreeSet::new();
     for (id, partition) in partitions(metadata).filter(|(_, partition)| is_under_replicated(partition)) {
         let adding = moving.get(&id).map_or(&[][..], |reassignment| &reassignment.adding);
         let is_lagging = |broker: &&BrokerId| !partition.isr.contains(broker) && !adding.contains(broker);

@@ -37,7 +37,8 @@ pub(super) fn findings(group: &Group, row: &PartitionLag, now: Timestamp) -> imp
 
 fn target_failing(row: &PartitionLag) -> Option<Finding> {
     let facts = row.share.as_ref()?;
-    let (error, records) = (facts.dead_letter_error.as_ref()?, count(facts.archiving, "record"));
+    let error = facts.dead_letter_error.as_ref()?;
+    let records = count(facts.archiving, "record");
     let message = format!("The dead-letter topic doesn't take {records} of {}: {error}.", row.id);
     let remedy =
         "Create or repair that topic. The letters are retried, but retention may delete their records first.";
@@ -45,7 +46,8 @@ fn target_failing(row: &PartitionLag) -> Option<Finding> {
 }
 
 fn retention_near(row: &PartitionLag) -> Option<Finding> {
-    let (age_ms, retention_ms) = (row.lag_seconds?.saturating_mul(1000), row.retention_ms?);
+    let age_ms = row.lag_seconds?.saturating_mul(1000);
+    let retention_ms = row.retention_ms?;
     (row.lag > Some(0) && age_ms / RETENTION_PERCENT >= retention_ms / 100).then_some(())?;
     let message = format!(
         "The oldest unfinished record of {} is {} old, and the topic keeps records for {}.",
@@ -118,16 +120,26 @@ mod tests {
         let partitions =
             Vec::from_iter((0..2).map(|index| TopicPartition::new("jobs", PartitionId::new(index))));
         let offsets = partitions.iter().map(|id| (id.clone(), Offset::new(7))).collect();
-        let (id, client_id, host) = ("m1".to_owned(), "worker".to_owned(), "/10.0.0.1".to_owned());
+        let id = "m1".to_owned();
+        let client_id = "worker".to_owned();
+        let host = "/10.0.0.1".to_owned();
         let members = vec![GroupMember { id, instance: None, client_id, host, partitions }];
-        let (kind, state, assignor) = ("share".to_owned(), "Stable".to_owned(), String::new());
-        let (id, broker) = (GroupId::new("workers"), BrokerId::new(1));
+        let kind = "share".to_owned();
+        let state = "Stable".to_owned();
+        let assignor = String::new();
+        let id = GroupId::new("workers");
+        let broker = BrokerId::new(1);
         let mut group = Group::new(GroupDescription { id, kind, state, assignor, broker, members }, offsets);
         for row in &mut group.partitions {
-            let (mut facts, mut oldest) = (ShareFacts::default(), OpenRecord::default());
-            (oldest.offset, oldest.holder) = (Offset::new(7), Some("m1".to_owned()));
-            (facts.acquired, facts.oldest) = (2000, Some(oldest));
-            (row.lag, row.lag_seconds, row.retention_ms) = (Some(5000), Some(700), Some(1_000_000));
+            let mut facts = ShareFacts::default();
+            let mut oldest = OpenRecord::default();
+            oldest.offset = Offset::new(7);
+            oldest.holder = Some("m1".to_owned());
+            facts.acquired = 2000;
+            facts.oldest = Some(oldest);
+            row.lag = Some(5000);
+            row.lag_seconds = Some(700);
+            row.retention_ms = Some(1_000_000);
             change(row, &mut facts);
             row.share = Some(facts);
         }
@@ -152,7 +164,8 @@ mod tests {
     fn each_cause_of_a_stuck_queue_is_found_and_a_slow_record_is_none() {
         assert!(diagnosed(|_, _| {}).summary.findings.is_empty());
         let group = diagnosed(|row, facts| {
-            (facts.is_waiting_full, facts.dead_letter_error) = (true, Some("no such topic".to_owned()));
+            facts.is_waiting_full = true;
+            facts.dead_letter_error = Some("no such topic".to_owned());
             row.lag_seconds = Some(800);
         });
         let expected = ["dead_letters_failing", "retention_near", "too_many_waiting"];

@@ -138,7 +138,8 @@ fn explain(
 fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
     let (committed, first) =
         row.committed.zip(row.first).filter(|(committed, first)| committed < first || row.expired > 0)?;
-    let (id, last) = (&row.id, first.plus(-1));
+    let id = &row.id;
+    let last = first.plus(-1);
     let (severity, message) = if group.is_share() {
         let records = if row.expired > 0 { count(row.expired, "record") } else { "records".to_owned() };
         (Warning, format!("The group has lost {records} of {id}, deleted while still unfinished."))
@@ -246,7 +247,8 @@ fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag])
 
 /// What a partition's member is seen to do.
 fn activity(row: &PartitionLag) -> Option<String> {
-    let (client, id) = (row.client.as_ref()?, &row.id);
+    let client = row.client.as_ref()?;
+    let id = &row.id;
     Some(match row.position {
         Some(at) => format!("{client} has fetched {id} up to offset {at}"),
         None => format!("{client} holds {id}"),
@@ -343,7 +345,8 @@ fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Op
 fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let recent = churn(group, now)?;
     let timed_out = |one: &&Departure| one.reason.contains("timeout");
-    let (first, example) = (recent.first()?, recent.iter().rfind(timed_out).or(recent.last())?);
+    let first = recent.first()?;
+    let example = recent.iter().rfind(timed_out).or(recent.last())?;
     // Members also leave one by one in a rolling restart, and all at once in a shutdown.
     let is_stalled = !group.members.is_empty() && !stalled.halted.is_empty();
     let is_harmful = is_stalled || recent.iter().filter(timed_out).count() >= CHURN_DEPARTURES;
@@ -368,7 +371,8 @@ fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Findi
     if idle == 0 || assigned == 0 || group.summary.state != "Stable" {
         return None;
     }
-    let (members, have) = (group.members.len(), if idle == 1 { "has" } else { "have" });
+    let members = group.members.len();
+    let have = if idle == 1 { "has" } else { "have" };
     let message = format!(
         "{idle} of {members} members {have} nothing to do: the group reads {}.",
         count(assigned, "partition")
@@ -382,7 +386,8 @@ fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Findi
 }
 
 fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Finding> {
-    let (lag, behind_ms) = (group.summary.lag?, group.summary.lag_seconds?.saturating_mul(1000));
+    let lag = group.summary.lag?;
+    let behind_ms = group.summary.lag_seconds?.saturating_mul(1000);
     if behind_ms < stall_ms(group) || !stalled.halted.is_empty() {
         return None;
     }

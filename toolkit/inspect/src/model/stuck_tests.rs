@@ -17,7 +17,8 @@ fn ago(seconds: i64) -> Timestamp {
 
 fn pace(step: i64, pause_seconds: i64) -> Option<Pace> {
     let mut pace = Pace::default();
-    (pace.step, pace.pause_ms) = (step, pause_seconds * 1000);
+    pace.step = step;
+    pace.pause_ms = pause_seconds * 1000;
     Some(pace)
 }
 
@@ -29,7 +30,8 @@ fn sibling(row: &PartitionLag, number: i32) -> PartitionLag {
 /// A member that has fetched all 310 records of `orders-0`, and committed 10 six minutes ago; then `change`.
 fn group(change: impl FnOnce(&mut Group, &mut PartitionLag, &mut GroupFacts)) -> Group {
     let id = TopicPartition::new("orders", PartitionId::new(0));
-    let (client_id, host) = ("billing".to_owned(), "/10.0.0.7".to_owned());
+    let client_id = "billing".to_owned();
+    let host = "/10.0.0.7".to_owned();
     let described = GroupDescription {
         id: "g".into(),
         kind: "classic".to_owned(),
@@ -45,7 +47,8 @@ fn group(change: impl FnOnce(&mut Group, &mut PartitionLag, &mut GroupFacts)) ->
         }],
     };
     let mut group = Group::new(described, [(id, TEN)].into());
-    let (mut row, end) = (group.partitions.remove(0), Offset::new(310));
+    let mut row = group.partitions.remove(0);
+    let end = Offset::new(310);
     row.commit = Some(Commit::new(TEN, ago(360)));
     row.set_range(Some(Offset::ZERO), Some(end));
     row.pace = pace(1, 0);
@@ -120,7 +123,8 @@ fn a_partition_is_explained_by_its_first_cause() {
 fn a_transaction_is_blamed_only_if_the_group_waits_for_it() {
     let open = |first_offset, read_committed| {
         group(|_, row, _| {
-            let (id, timeout_ms) = (Some("pay-7".to_owned()), Some(900_000));
+            let id = Some("pay-7".to_owned());
+            let timeout_ms = Some(900_000);
             row.transaction =
                 Some(OpenTransaction { producer: 1, first_offset, since: ago(400), id, timeout_ms });
             row.fetchers[0].read_committed = read_committed;
@@ -171,8 +175,8 @@ fn a_slow_group_gets_a_rate_and_is_not_stuck() {
 fn healthy_groups_have_no_findings() {
     let written = |age| NextRecord::Found { offset: TEN, timestamp: ago(age) };
     let slow_commits = group(|group, row, _| {
-        (row.commit, row.next) =
-            (Some(Commit { offset: TEN, since: ago(55), interval_ms: 60_000 }), written(55));
+        row.commit = Some(Commit { offset: TEN, since: ago(55), interval_ms: 60_000 });
+        row.next = written(55);
         group.summary.trend = vec![(ago(30), 100.0), (ago(0), 300.0)];
     });
     for (case, group) in [
@@ -195,8 +199,8 @@ fn a_partition_that_waits_for_its_busy_member_is_not_stuck() {
     let beside = |last_written, committed_ago| {
         group(|group, row, _| {
             let mut other = sibling(row, 1);
-            (other.commit, other.last_written) =
-                (Some(Commit::new(TEN, ago(committed_ago))), Some(ago(last_written)));
+            other.commit = Some(Commit::new(TEN, ago(committed_ago)));
+            other.last_written = Some(ago(last_written));
             other.set_range(Some(Offset::ZERO), Some(TEN));
             other.next = NextRecord::Unknown;
             group.partitions.push(other);
@@ -269,7 +273,8 @@ fn more_members_are_advised_only_up_to_the_partitions() {
 #[test]
 fn a_first_commit_and_one_of_several_partitions_show_a_habit_too() {
     let late_first_commit = group(|_, row, facts| {
-        (row.commit, row.pace) = (Some(Commit::new(TEN, ago(80))), pace(0, 0));
+        row.commit = Some(Commit::new(TEN, ago(80)));
+        row.pace = pace(0, 0);
         facts.rebalanced_at = Some(ago(170));
     });
     check(late_first_commit, &[], "too early to tell");
@@ -277,7 +282,8 @@ fn a_first_commit_and_one_of_several_partitions_show_a_habit_too() {
         row.commit = Some(Commit::new(TEN, ago(60)));
         let mut other = sibling(row, 1);
         other.set_range(Some(Offset::ZERO), Some(TEN));
-        (other.pace, other.next) = (pace(999, 0), NextRecord::None);
+        other.pace = pace(999, 0);
+        other.next = NextRecord::None;
         other.commit = Some(Commit::new(TEN, Timestamp::new(ago(60).raw() - 1)));
         group.partitions.push(other);
     });

@@ -150,7 +150,8 @@ mod tests {
 
     fn found(change: impl FnOnce(&mut StoreFacts)) -> Vec<(&'static str, String)> {
         let mut store = StoreFacts::default();
-        (store.exact_until, store.interval_ms) = (Some(NOW), 60_000);
+        store.exact_until = Some(NOW);
+        store.interval_ms = 60_000;
         change(&mut store);
         let tiering = Tiering { brokers: [(BrokerId::new(2), store)].into(), ..Tiering::default() };
         tiering.findings(NOW).into_iter().map(|finding| (finding.reason, finding.message)).collect()
@@ -175,7 +176,8 @@ mod tests {
         assert_eq!(found(|store| store.backlog_bytes = BACKLOG_BYTES_MAX), []);
         let all = found(|store| {
             store.backlog_bytes = 2_000_000_000;
-            (store.refusal, store.lost_objects) = (Some("why".to_owned()), vec!["parts/x".to_owned()]);
+            store.refusal = Some("why".to_owned());
+            store.lost_objects = vec!["parts/x".to_owned()];
         });
         let reasons = Vec::from_iter(all.iter().map(|(reason, _)| *reason));
         assert_eq!(reasons, ["tier_lost_object", "tier_refused", "tier_backlog"]);

@@ -248,7 +248,8 @@ impl Port {
     ) -> Result<Self, HttpError> {
         let address = listener.local_addr().map_err(HttpError::Start)?;
         let shared = Shared { guard, trust, ..Shared::new(Some(data_dir))? };
-        let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (end, ended) = oneshot::channel();
         let theirs = shared.clone();
         let start = || {
             let listener = listener.into_std()?;

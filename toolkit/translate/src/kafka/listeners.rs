@@ -69,7 +69,8 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
     let own = |key: &str| input.given.configs.get(key);
     let map = translator.take(MAP);
     let protocols = protocols(translator, map.as_ref(), own(MAP));
-    let (mut listed, mut advertised) = (translator.take(LISTENERS), translator.take(ADVERTISED));
+    let mut listed = translator.take(LISTENERS);
+    let mut advertised = translator.take(ADVERTISED);
     old_keys(translator, &mut listed, &mut advertised);
     let mut announced = advertised.as_ref().map(|all| parse(translator, all, &protocols)).unwrap_or_default();
     let clients = match &listed {
@@ -225,7 +226,8 @@ fn old_keys(translator: &mut Translator<'_>, listed: &mut Option<Setting>, adver
 
 fn listener(item: &str, protocols: &BTreeMap<String, String>) -> Option<Listener> {
     let (name, address) = item.split_once("://")?;
-    let (name, (host, port)) = (name.trim().to_ascii_uppercase(), host_and_port(address)?);
+    let name = name.trim().to_ascii_uppercase();
+    let (host, port) = host_and_port(address)?;
     let protocol = protocols.get(&name).cloned().unwrap_or_default();
     Some(Listener { name, host: host.to_owned(), port, protocol })
 }

@@ -165,7 +165,9 @@ fn jaas_file(translator: &mut Translator<'_>, listeners: &Listeners, named: Opti
 
 /// The login modules of each section of a JAAS file, without comments.
 fn sections(text: &str) -> BTreeMap<String, Vec<String>> {
-    let (mut sections, mut name, mut piece) = (BTreeMap::<_, Vec<_>>::new(), None, String::new());
+    let mut sections = BTreeMap::<_, Vec<_>>::new();
+    let mut name = None;
+    let mut piece = String::new();
     let mut rest = text;
     while let Some(sign) = rest.chars().next() {
         let mut length = sign.len_utf8();
@@ -198,7 +200,8 @@ fn sections(text: &str) -> BTreeMap<String, Vec<String>> {
 }
 
 fn bitnami_users(translator: &mut Translator<'_>, listeners: &Listeners) {
-    let (users, passwords) = (translator.take("client.users"), translator.take("client.passwords"));
+    let users = translator.take("client.users");
+    let passwords = translator.take("client.passwords");
     let Some(origin) = users.as_ref().or(passwords.as_ref()).map(|setting| setting.origin.clone()) else {
         return;
     };
@@ -206,7 +209,8 @@ fn bitnami_users(translator: &mut Translator<'_>, listeners: &Listeners) {
         let words = setting.iter().flat_map(|setting| setting.value.split([',', ';', ' ']));
         words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
     };
-    let (names, secrets) = (words(&users), words(&passwords));
+    let names = words(&users);
+    let secrets = words(&passwords);
     if names.len() != secrets.len() {
         return translator
             .reject(&origin, "give one password in KAFKA_CLIENT_PASSWORDS for each of KAFKA_CLIENT_USERS");

@@ -141,7 +141,8 @@ fn config(
     listeners: &Listeners,
     has_broker: bool,
 ) {
-    let (origin, value) = (&setting.origin, setting.value.as_str());
+    let origin = &setting.origin;
+    let value = setting.value.as_str();
     let scoped = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     if scoped.is_some_and(|(name, _)| listeners.is_controller(name)) {
         return translator.no_effect(origin, "the ensemble takes the place of the controller listener");

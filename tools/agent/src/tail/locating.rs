@@ -83,7 +83,8 @@ impl<D: Disk> Tail<D> {
             }
         };
         let Some(before) = self.logs.get_mut(path) else { return };
-        (before.is_stale, before.has_failed) = (true, false);
+        before.is_stale = true;
+        before.has_failed = false;
         let mut log = before.clone();
         let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
         touched.extend(live.as_ref().map(|(at, _)| at.id));
@@ -142,7 +143,8 @@ impl<D: Disk> Tail<D> {
                 (is_new && sibling.is_selected) || self.owner(&sibling.at, &log.path).is_some();
             touched.extend((!sibling.is_foreign).then_some(sibling.at.id));
         }
-        let (disk, findings) = (&mut self.disk, Findings::default());
+        let disk = &mut self.disk;
+        let findings = Findings::default();
         let findings =
             Search { log, disk, now: self.now, locations: &locations, live, findings }.run(&siblings).ok()?;
         if target.is_some() || seen.is_some() {

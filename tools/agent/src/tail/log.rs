@@ -156,7 +156,8 @@ impl Cursor {
         now: Duration,
     ) -> &mut Generation {
         self.serial = self.serial.wrapping_add(1);
-        let (serial, framer) = (self.serial, Framer::default());
+        let serial = self.serial;
+        let framer = Framer::default();
         let index = self.files.len() - usize::from(self.live().is_some());
         self.files.reserve_exact(1);
         self.files.insert(
@@ -171,8 +172,9 @@ impl Generation {
     /// Records that the file at the path no longer holds this generation, and so isn't identified with it any
     /// more.
     pub const fn truncate(&mut self, now: Duration) {
-        (self.at.id, self.state, self.moved) =
-            (FileId { ino: NO_INODE, ..self.at.id }, FileState::Missing, now);
+        self.at.id = FileId { ino: NO_INODE, ..self.at.id };
+        self.state = FileState::Missing;
+        self.moved = now;
     }
 
     /// Whether it is missing because of a truncation.

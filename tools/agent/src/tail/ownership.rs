@@ -47,7 +47,8 @@ impl<D: Disk> Tail<D> {
                 self.polled.insert(path);
                 return Claim::Taken;
             }
-            let (base, name) = (split(&path).1, split(&at.path).1);
+            let base = split(&path).1;
+            let name = split(&at.path).1;
             let is_draining = log.cursor.files.iter().any(|file| file.at.id == id);
             let is_rotated = (base != name && RotatedName::parse(base, name).is_some())
                 || (is_draining && (there.is_some() || !Arc::ptr_eq(owner_input, input)));

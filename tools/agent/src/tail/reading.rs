@@ -91,7 +91,8 @@ impl Turn<'_> {
             file.at_end = file.at.len == 0 || self.disk.next_data(&file.at, 0)?.is_none();
             return Ok(file.at_end);
         }
-        let (position, is_compressed) = (file.print.position(), file.at.is_compressed());
+        let position = file.print.position();
+        let is_compressed = file.at.is_compressed();
         // The mark is read in the same call as the chunk, so no truncation can come between them.
         let overlap = if is_compressed { 0 } else { file.print.mark.len() };
         let start = position - overlap as u64;

@@ -233,7 +233,8 @@ impl Search<'_> {
 
     /// Whether this is the file's copy, made before the last lines that were read from the file itself.
     fn is_short_copy(&mut self, file: &Generation, copy: &Candidate) -> bool {
-        let (print, length) = (file.print, copy.whole.position());
+        let print = file.print;
+        let length = copy.whole.position();
         let start = if length < print.head.end() { print.first } else { print.head };
         (file.is_truncated() || copy.copy_of == Some(file.serial))
             && length < print.position().max(print.head.end())
@@ -267,7 +268,10 @@ impl Search<'_> {
             returned.map_or(Fingerprint { mark: Span::default(), ..*whole }, |at| vanished.remove(at).print);
         match self.log.cursor.files.last_mut() {
             Some(file) if replaced.is_some() => file.move_to(live, FileState::Live, self.now),
-            Some(file) if file.state == FileState::Live => (file.print, file.at_end) = (print, false),
+            Some(file) if file.state == FileState::Live => {
+                file.print = print;
+                file.at_end = false;
+            }
             _ => _ = self.log.cursor.add(live.clone(), print, FileState::Live, self.now),
         }
     }
@@ -292,7 +296,8 @@ impl Search<'_> {
 
     /// Whether a name is evidence enough that the file was once at the log's path.
     fn has_rotated_name(&self, sibling: &Sibling) -> bool {
-        let (scheme, known) = (sibling.name.scheme, self.log.cursor.scheme);
+        let scheme = sibling.name.scheme;
+        let known = self.log.cursor.scheme;
         match scheme.stamp {
             Stamp::Other => false,
             _ if known == Some(scheme) => true,

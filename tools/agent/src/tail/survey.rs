@@ -40,12 +40,14 @@ pub fn siblings(
     inputs: &[Arc<Input>],
     disk: &mut dyn Disk,
 ) -> Vec<Sibling> {
-    let (mut found, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut ids = BTreeSet::new();
     for (directory, base) in locations {
         let names: BTreeSet<String> =
             disk.names(directory, &prefixes(base).collect::<Vec<_>>()).into_iter().collect();
         for text in &names {
-            let (path, plain) = (join(directory, text), uncompressed_name(text));
+            let path = join(directory, text);
+            let plain = uncompressed_name(text);
             // While the plain file exists, its compressed form may be incomplete.
             if path == log || plain.is_some_and(|plain| plain != base && names.contains(plain)) {
                 continue;

@@ -201,7 +201,8 @@ impl Buffer {
                 record.flag = record.flag.or(line.flag);
                 return;
             }
-            (record.flag, line.flag) = (Some(Flag::Piece), Some(Flag::Piece));
+            record.flag = Some(Flag::Piece);
+            line.flag = Some(Flag::Piece);
         }
         self.flush_record(out);
         self.record = Some(line);

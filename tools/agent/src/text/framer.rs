@@ -121,7 +121,8 @@ impl Framer {
 
     /// Takes the bytes at `position`.
     pub fn push(&mut self, position: u64, bytes: &[u8], mut emit: impl FnMut(Fragment)) {
-        let (encoding, width) = (self.encoding, self.encoding.width());
+        let encoding = self.encoding;
+        let width = self.encoding.width();
         let end = position + bytes.len() as u64;
         let offset_of = |rest: &Bytes| end.saturating_sub(rest.len() as u64);
         let mut rest = Bytes::from([&self.pending, bytes].concat());

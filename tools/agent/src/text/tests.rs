@@ -7,7 +7,8 @@ use super::*;
 const TIME: &str = "2025-06-01T10:00:00.000000001Z";
 
 fn rules(multiline: Option<&str>, limit: usize, long_lines: LongLines) -> Rules {
-    let (multiline, wait) = (multiline.map(|text| Regex::new(text).unwrap()), Duration::from_secs(1));
+    let multiline = multiline.map(|text| Regex::new(text).unwrap());
+    let wait = Duration::from_secs(1);
     Rules {
         format: Format::Auto,
         multiline,
@@ -19,7 +20,9 @@ fn rules(multiline: Option<&str>, limit: usize, long_lines: LongLines) -> Rules 
 }
 
 fn decode(rules: &Rules, bytes: &[u8], chunk: usize) -> Records {
-    let (mut framer, mut assembler, mut out) = (Framer::default(), Assembler::default(), Records::default());
+    let mut framer = Framer::default();
+    let mut assembler = Assembler::default();
+    let mut out = Records::default();
     framer.prepare(Encoding::Auto, bytes);
     for (number, part) in bytes.chunks(chunk).enumerate() {
         framer.push((number * chunk) as u64, part, |line| {

@@ -31,11 +31,14 @@ pub async fn convert(
     is_read_only: bool,
     reads_all: bool,
 ) -> Result<Heads, RestoreError> {
-    let (history, decisions) = (Arc::clone(history), Arc::clone(&plan.decisions));
+    let history = Arc::clone(history);
+    let decisions = Arc::clone(&plan.decisions);
     let converter = Converter { history, decisions, is_read_only };
-    let (mut conversions, mut keys) = (Vec::new(), Vec::new());
+    let mut conversions = Vec::new();
+    let mut keys = Vec::new();
     for (name, topic) in plan.topics.iter().filter(|(_, topic)| topic.old.is_tiered) {
-        let (topic_id, writer) = (topic.new.id, (generation, plan.epoch(topic, generation)));
+        let topic_id = topic.new.id;
+        let writer = (generation, plan.epoch(topic, generation));
         let key = keys::topic::cleanup_policy.name;
         let is_compacted = topic
             .new

@@ -190,7 +190,8 @@ impl Restore {
     /// Returns what is missing.
     async fn run(&self) -> Result<Vec<String>, RestoreError> {
         let Self { options, target, .. } = self;
-        let (newest, is_read_only) = (self.newest().await?, options.scope.read_only);
+        let newest = self.newest().await?;
+        let is_read_only = options.scope.read_only;
         let brokers = target.brokers(&options.url).await?;
         let begun = self.progress().await?;
         let (catalog, _) = catalog::read(&target.registry).await?;
@@ -277,7 +278,9 @@ impl Restore {
         let mut catalog = Catalog { is_read_only: true, ..Catalog::default() };
         target.check_empty(&prepared.plan, begun.is_some()).await?;
         if self.writes() {
-            let (id, token, now) = (target.cluster_id.clone(), rand::random(), clock::now());
+            let id = target.cluster_id.clone();
+            let token = rand::random();
+            let now = clock::now();
             let claim =
                 self.on_store(move |store| ownership::claim_for_restore(store, &id, token, now)).await?;
             // An old cluster that still ran may have taken and dropped snapshots meanwhile.
@@ -296,7 +299,8 @@ impl Restore {
             say("The history was not read; `loggos tier verify` finds corrupt parts");
         }
         if options.dry_run && !options.scope.read_only && !has_claimed {
-            let (owner, age) = (&newest.cluster_id, humanize::elapsed(newest.time, clock::now()));
+            let owner = &newest.cluster_id;
+            let age = humanize::elapsed(newest.time, clock::now());
             say(&format!("Cluster {owner} wrote its last snapshot {age} ago, and would lose the store"));
         }
         missing.extend(heads.missing.iter().map(ToString::to_string));
@@ -334,7 +338,8 @@ impl Restore {
     }
 
     async fn probe_owner(&self, newest: &Header) -> Result<Probe, RestoreError> {
-        let (owner, timeout) = (&newest.cluster_id, liveness::timeout(newest, clock::now()));
+        let owner = &newest.cluster_id;
+        let timeout = liveness::timeout(newest, clock::now());
         say(&format!("Waiting {} s to see whether cluster {owner} still runs", timeout.as_secs()));
         let probe = self.on_store(Probe::send).await?;
         self.check_is_silent(newest, probe.clone(), timeout).await?;
@@ -407,7 +412,9 @@ impl Restore {
     async fn choose(&self, kept: &[Summary], begun: Option<u64>) -> Result<Choice, RestoreError> {
         let Self { options, target, .. } = self;
         let wanted = options.at.map(Wanted::UpTo).or(begun.map(Wanted::Number)).unwrap_or(Wanted::Consistent);
-        let (all, scope, secret) = (kept.to_vec(), options.scope.clone(), target.secret.clone());
+        let all = kept.to_vec();
+        let scope = options.scope.clone();
+        let secret = target.secret.clone();
         let chosen = self.on_store(move |store| {
             choice::choose(store, &all, wanted, &|topic| scope.selects(topic), secret.as_ref())
         });

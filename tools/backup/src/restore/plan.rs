@@ -131,7 +131,8 @@ impl Plan {
         brokers: usize,
         secret: Option<&ClusterSecret>,
     ) -> Result<(), RestoreError> {
-        let (mut locked, mut broker_configs) = (Vec::new(), Vec::new());
+        let mut locked = Vec::new();
+        let mut broker_configs = Vec::new();
         for (path, data) in nodes {
             let (parent, name) = path.rsplit_once('/').unwrap_or_default();
             if parent == policy_path::REGISTRY_USERS
@@ -147,7 +148,8 @@ impl Plan {
         }
         self.note("Registry users are left out, since they need the old secret", locked);
         self.note("The configs of single brokers are left out", broker_configs);
-        let (path, key) = (path::broker_config(None), keys::broker::default_replication_factor.name);
+        let path = path::broker_config(None);
+        let key = keys::broker::default_replication_factor.name;
         if let Some(mut record) = decode::<ConfigRecord>(nodes, &path)? {
             if exceeds(&record.config, key, brokers) {
                 self.note("A default that needs more brokers is left out", [key]);
@@ -205,7 +207,8 @@ impl Plan {
 
     /// Gives each topic its old retention, where a broker would default to another. `time` is the snapshot's.
     pub fn keep_retention(&mut self, brokers: &[BrokerConfig], time: Timestamp) {
-        let (mut changes, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let mut changes = BTreeMap::<_, Vec<_>>::new();
+        let mut unknown = BTreeSet::new();
         let key = keys::topic::retention_ms.name;
         for Topic { new, old, .. } in self.topics.values_mut() {
             for broker in brokers {
@@ -238,7 +241,8 @@ impl Plan {
     /// the brokers' rule for that topic.
     fn protect_old_audit_topic(&mut self) -> TopicName {
         let name = format!("{}_{}", audit::TOPIC, self.generation);
-        let (principal, host) = (ANY_USER.to_owned(), WILDCARD.to_owned());
+        let principal = ANY_USER.to_owned();
+        let host = WILDCARD.to_owned();
         let deny = AclEntry { principal, permission: Permission::Deny, operation: Operation::All, host };
         let path = access::acl_path(&ResourcePattern::parse(ResourceType::Topic, &name));
         self.settings.insert(path, AclRecord::new(vec![deny]).to_bytes());
@@ -285,7 +289,8 @@ impl Plan {
         let (mut nodes, mut lowered) = self.shares.nodes(ends);
         nodes.extend(self.topologies.clone());
         for (path, (partition, record)) in &self.offsets {
-            let (mut record, end) = (record.clone(), ends.get(partition).copied().unwrap_or_default());
+            let mut record = record.clone();
+            let end = ends.get(partition).copied().unwrap_or_default();
             if record.offset > end {
                 let group = path.split('/').nth(2).and_then(path::group_of);
                 lowered.extend(
@@ -313,7 +318,8 @@ impl Plan {
             let mut record = TransactionRecord::new(Producer::new(producer, 0), old.timeout_ms, now);
             if old.state != TransactionState::Empty {
                 record.state = TransactionState::Complete(old.state.outcome().unwrap_or(Outcome::Abort));
-                (record.number, record.started) = (old.number, old.started);
+                record.number = old.number;
+                record.started = old.started;
             }
             (path::transaction(id), record.to_bytes())
         });
@@ -396,7 +402,8 @@ mod tests {
 
     /// The plan for a tiered topic `t` with five replicas and four in sync, which group `g` has read up to 9.
     fn plan(brokers: i32) -> Plan {
-        let (name, partition) = (TopicName::new("t"), PartitionId::new(0));
+        let name = TopicName::new("t");
+        let partition = PartitionId::new(0);
         let partitions = [(partition, PartitionSnapshot::default())].into();
         let topics = [(
             name.clone(),
@@ -448,7 +455,8 @@ mod tests {
     #[test]
     fn a_denial_survives_the_acls_of_the_new_cluster() {
         let entry = |permission| {
-            let (principal, host) = (ANY_USER.to_owned(), WILDCARD.to_owned());
+            let principal = ANY_USER.to_owned();
+            let host = WILDCARD.to_owned();
             AclEntry { principal, permission, operation: Operation::Read, host }
         };
         let [old, new] =

@@ -23,7 +23,8 @@ impl Shares {
         nodes: &Nodes,
         topics: &BTreeMap<TopicId, &TopicName>,
     ) -> Result<(Self, Vec<String>), RestoreError> {
-        let (mut shares, mut unreadable) = (Self::default(), Vec::new());
+        let mut shares = Self::default();
+        let mut unreadable = Vec::new();
         for (path, data) in nodes {
             let segments: Vec<&str> = path.split('/').collect();
             let ["", "consumers", group, "shares", topic, ref rest @ ..] = segments[..] else { continue };
@@ -53,11 +54,13 @@ impl Shares {
 
     /// The nodes, none beyond its partition's end, and a note on each that was.
     pub fn nodes(&self, ends: &BTreeMap<TopicPartition, Offset>) -> (Nodes, Vec<String>) {
-        let (mut nodes, mut lowered) = (self.unchanged.clone(), Vec::new());
+        let mut nodes = self.unchanged.clone();
+        let mut lowered = Vec::new();
         for (path, (group, partition, stored)) in &self.states {
             let end = ends.get(partition).copied().unwrap_or_default();
             // The old cluster's epochs must neither fence a new leader nor look like a truncation.
-            let (leader_epoch, end_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
+            let leader_epoch = LeaderEpoch::NONE;
+            let end_epoch = LeaderEpoch::NONE;
             let mut stored = Stored { leader_epoch, end_epoch, pending: None, ..stored.clone() };
             if stored.end > end {
                 lowered.push(format!("{group} in {partition} from {} to {end}", stored.end));
@@ -78,7 +81,9 @@ mod tests {
 
     #[test]
     fn a_state_ends_with_its_log_and_an_unreadable_one_loses_no_record() {
-        let (group, name, id) = (GroupId::new("g"), TopicName::new("t"), TopicId::from_bytes([7; 16]));
+        let group = GroupId::new("g");
+        let name = TopicName::new("t");
+        let id = TopicId::from_bytes([7; 16]);
         let [topic, deleted] = [id, TopicId::from_bytes([8; 16])].map(|id| path::share_topic_name(id, 1));
         let node = |topic: &str, partition| path::share_partition(&group, topic, PartitionId::new(partition));
         let run = |offsets| OpenRun { offsets, count: 2, next: Next::Deliver { due: AT_ONCE } };

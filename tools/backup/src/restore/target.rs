@@ -60,7 +60,8 @@ pub struct Target {
 impl Target {
     pub async fn connect(options: &TargetOptions) -> Result<Self, Failure> {
         let (cluster, access) = options.bootstrap.connect().await?;
-        let (admin, file) = (Admin::new(cluster), options.coordinator_config.as_deref());
+        let admin = Admin::new(cluster);
+        let file = options.coordinator_config.as_deref();
         let secret = access.server.as_ref().map(|server| server.secret().clone());
         let is_user = secret.is_none() && access.file.security.settings().tls.is_some();
         let described = admin.cluster().refresh_all().await?;
@@ -180,7 +181,8 @@ impl Target {
 
     /// Waits until every partition has a leader that serves, up to its restored end.
     pub async fn await_leaders(&self, restored: &Ends, timeout: Duration) -> Result<(), RestoreError> {
-        let (began, mut waiting) = (Instant::now(), BTreeSet::new());
+        let began = Instant::now();
+        let mut waiting = BTreeSet::new();
         for name in self.registry.topic_names().await? {
             let partitions =
                 self.registry.topic_partitions(&name).await?.into_iter().flat_map(|(_, ids)| ids);

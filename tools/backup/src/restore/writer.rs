@@ -23,7 +23,8 @@ pub async fn write(
     offsets: Nodes,
     generation: u32,
 ) -> Result<(), RegistryError> {
-    let (keep, held) = (|_: &str, _: &[u8], found: &[u8]| found.to_vec(), plan::held_group());
+    let keep = |_: &str, _: &[u8], found: &[u8]| found.to_vec();
+    let held = plan::held_group();
     let groups = plan.groups.keys().map(|path| (path.clone(), held.clone()));
     write_nodes(registry, groups.chain(offsets).chain(heads).collect(), keep).await?;
     write_nodes(registry, plan.settings.clone(), plan::merge).await?;
@@ -70,7 +71,9 @@ pub async fn write_nodes(
     nodes = parents.into_iter().chain(nodes).collect();
     let mut nodes = nodes.into_iter().peekable();
     while nodes.peek().is_some() {
-        let (mut paths, mut values, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut paths = Vec::new();
+        let mut values = Vec::new();
+        let mut bytes = 0;
         while let Some((path, data)) = nodes.next_if(|(path, data)| {
             bytes += path.len() + data.len();
             paths.is_empty() || (paths.len() < BATCH.0 && bytes <= BATCH.1)

@@ -137,8 +137,8 @@ async fn store_facts(cluster: &Cluster, query: &TierQuery) -> Result<StoreFacts,
     let timeout = SNAPSHOT_TIMEOUT + cluster.config().request_timeout;
     let response = cluster.any().await?.call(&request, timeout).await?;
     if response.error_code != 0 {
-        let (code, message) =
-            (ErrorCode::new(response.error_code), response.error_message.map(|text| text.to_string()));
+        let code = ErrorCode::new(response.error_code);
+        let message = response.error_message.map(|text| text.to_string());
         return Err(ClientError::Refused { what: "taking a snapshot".to_owned(), code, message }.into());
     }
     let facts = response.unknown_tagged_fields.get(&tiering::TAG).and_then(TierFacts::from_bytes);

@@ -44,7 +44,8 @@ impl Status {
         let owners: Vec<_> = topics.clone().map(|(name, _)| ConfigOwner::Topic(name.clone())).collect();
         let configs = inspector.configs(&owners, &[ENABLE]).await;
         let tiering = inspector.tiering(&TierQuery::partitions_of(None)).await;
-        let (mut tiered, mut untiered) = (BTreeMap::new(), Vec::new());
+        let mut tiered = BTreeMap::new();
+        let mut untiered = Vec::new();
         for (name, topic) in topics {
             // A tiered topic whose leaders are down reports nothing.
             let enable = configs.get(name.as_str()).and_then(|configs| configs.first()?.value.as_deref());
@@ -91,7 +92,8 @@ impl Status {
             None => writeln!(out, "no exact snapshot yet")?,
         }
         if let Some(oldest) = store.snapshots.first() {
-            let (kept, age) = (count(store.snapshots.len(), "snapshot"), elapsed(oldest.time, self.now));
+            let kept = count(store.snapshots.len(), "snapshot");
+            let age = elapsed(oldest.time, self.now);
             writeln!(out, "{kept} kept, the oldest taken {age} ago")?;
         }
         store.snapshot_problems.iter().try_for_each(|problem| writeln!(out, "last round: {problem}"))?;

@@ -80,10 +80,14 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
 
 /// The snapshots that were checked, and the result.
 fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summary>, Survey), TierError> {
-    let (store, mut intact, mut passes) = (history.store().as_ref(), BTreeSet::new(), 0);
+    let store = history.store().as_ref();
+    let mut intact = BTreeSet::new();
+    let mut passes = 0;
     loop {
-        let (highest, kept) = (snapshot::highest_number(store)?, snapshot::list(store)?);
-        let (last, exact) = (kept.last().copied(), kept.iter().rfind(|one| one.is_exact).copied());
+        let highest = snapshot::highest_number(store)?;
+        let kept = snapshot::list(store)?;
+        let last = kept.last().copied();
+        let exact = kept.iter().rfind(|one| one.is_exact).copied();
         let chosen =
             Vec::from_iter(kept.into_iter().filter(|one| is_all || [last, exact].contains(&Some(*one))));
         let survey = Mutex::new(Survey::default());
@@ -131,7 +135,8 @@ fn note<T>(survey: &Mutex<Survey>, name: &str, read: Result<T, TierError>) -> Re
 }
 
 fn reach_snapshot(history: &History, number: u64, survey: &Mutex<Survey>) -> Result<(), TierError> {
-    let (store, name) = (history.store().as_ref(), snapshot::name(number));
+    let store = history.store().as_ref();
+    let name = snapshot::name(number);
     // The checksum of sealed nodes is checked before they are opened.
     if let Err(SnapshotError::Tier(error)) = snapshot::load_nodes(store, number, None) {
         note::<()>(survey, &name, Err(error))?;
@@ -193,7 +198,8 @@ fn check_length(name: &str, pieces: &BTreeSet<Piece>, len: Option<&u64>) -> Resu
 
 /// Streams the object once, since a pack has a piece for each partition.
 fn check_content(store: &dyn Store, name: &str, pieces: &BTreeSet<Piece>) -> Result<(), TierError> {
-    let (mut hashers, mut len) = (vec![crc32fast::Hasher::new(); pieces.len()], 0);
+    let mut hashers = vec![crc32fast::Hasher::new(); pieces.len()];
+    let mut len = 0;
     store.read(name, None, &mut |chunk| {
         let within = |position: u64| position.saturating_sub(len).min(chunk.len() as u64) as usize;
         for ((start, end, _), hasher) in pieces.iter().zip(&mut hashers) {
@@ -212,7 +218,8 @@ fn in_parallel<T>(
     items: impl Iterator<Item = T> + Send,
     work: impl Fn(T) -> Result<(), TierError> + Sync,
 ) -> Result<(), TierError> {
-    let (items, outcome) = (Mutex::new(items), Mutex::new(Ok(())));
+    let items = Mutex::new(items);
+    let outcome = Mutex::new(Ok(()));
     let next = || if outcome.lock().is_ok() { items.lock().next() } else { None };
     std::thread::scope(|scope| {
         for _ in 0..THREADS {

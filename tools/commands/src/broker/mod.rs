@@ -112,8 +112,8 @@ async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> 
         let [leads, keeps, out_of_sync] =
             [one.leads, one.keeps, one.out_of_sync].map(|count| count.to_string());
         let role_label = if one.controller && one.address.is_some() { "controller" } else { "" };
-        let (address, rack) =
-            (one.address.unwrap_or("not there".to_owned()), one.rack.unwrap_or("-".to_owned()));
+        let address = one.address.unwrap_or("not there".to_owned());
+        let rack = one.rack.unwrap_or("-".to_owned());
         rows.push([
             one.broker.to_string(),
             address,

@@ -24,7 +24,8 @@ pub async fn tails(
     count: u64,
 ) -> Result<Tails, ClientError> {
     let each = ends.iter().map(|(id, end)| async move { (id, tail(consumer, id, *end, count).await) });
-    let (mut each, mut tails) = (stream::iter(each).buffer_unordered(PARALLEL), Tails::new());
+    let mut each = stream::iter(each).buffer_unordered(PARALLEL);
+    let mut tails = Tails::new();
     while let Some((id, tail)) = each.next().await {
         tails.insert(id.clone(), tail?);
     }
@@ -39,8 +40,8 @@ async fn tail(
     count: u64,
 ) -> Result<Vec<(Offset, Timestamp)>, ClientError> {
     let first = consumer.offset(partition, OffsetSpec::Earliest).await?;
-    let (mut span, count) =
-        (i64::try_from(count).unwrap_or(i64::MAX), usize::try_from(count).unwrap_or(usize::MAX));
+    let mut span = i64::try_from(count).unwrap_or(i64::MAX);
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
     let mut found = Vec::new();
     while found.len() < count && end > first {
         let start = Offset::new(end.raw().saturating_sub(span)).max(first);
@@ -50,7 +51,9 @@ async fn tail(
             window.extend(records.iter().map(|record| (record.offset, record.timestamp)));
         }
         window.append(&mut found);
-        (found, end, span) = (window, start, span.saturating_mul(2));
+        found = window;
+        end = start;
+        span = span.saturating_mul(2);
     }
     Ok(found.split_off(found.len().saturating_sub(count)))
 }
@@ -86,7 +89,8 @@ pub async fn print(
         let (records, marks) = fetched.entry(id).or_default();
         if records.is_empty() {
             let more = consumer.fetch_available(id, offset, consumer.config().partition_max_bytes).await?;
-            (*records, *marks) = (more.0.records.into(), more.1);
+            *records = more.0.records.into();
+            *marks = more.1;
         }
         // Compaction may have removed it since it was counted.
         if let Some(record) = records.pop_front_if(|record| record.offset <= offset) {

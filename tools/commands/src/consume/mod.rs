@@ -123,7 +123,8 @@ impl Options {
         let beginning = self.from_beginning.then_some(Start::At(OffsetSpec::Earliest));
         let starts = self.offset.iter().map(|bounds| bounds.start).chain([self.from, beginning]);
         let untils = self.offset.iter().map(|bounds| bounds.until).chain([self.until]);
-        let (starts, untils): (Vec<_>, Vec<_>) = (starts.flatten().collect(), untils.flatten().collect());
+        let starts: Vec<_> = starts.flatten().collect();
+        let untils: Vec<_> = untils.flatten().collect();
         if starts.len() + usize::from(self.last.is_some()) > 1 || untils.len() > 1 {
             return Err(Failure::usage("give one start (--from, --last or --offset) and one end at most"));
         }
@@ -142,7 +143,8 @@ impl Options {
 }
 
 pub async fn run(options: Options) -> Result<(), Failure> {
-    let (topics, Bounds { start, until }) = (options.topics.topics()?, options.bounds()?);
+    let topics = options.topics.topics()?;
+    let Bounds { start, until } = options.bounds()?;
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
     let mut output = Output::new(options.output, options.max)?;
     if options.schemas.decode {
@@ -185,7 +187,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let start = start.unwrap_or(Start::At(if follows { OffsetSpec::Latest } else { OffsetSpec::Earliest }));
     let cluster = options.bootstrap.cluster().await?;
     let config = ConsumerConfig { cluster: cluster.config().clone(), isolation, ..ConsumerConfig::default() };
-    let (partitions, last) = (options.partition, options.last);
+    let partitions = options.partition;
+    let last = options.last;
     let selection = assigned::Selection { topics, partitions, start, last, until, follows };
     assigned::run(SimpleConsumer::with_cluster(cluster, config), selection, output).await
 }

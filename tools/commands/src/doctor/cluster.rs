@@ -68,8 +68,10 @@ impl Survey {
     /// Queries every broker, at its advertised address.
     pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
         let collect = async |inspector: &Inspector| {
-            let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
-            let (mut missing, mut unsecured) = (Vec::new(), Vec::new());
+            let mut clock_skews_ms = BTreeMap::new();
+            let mut broker_configs = BTreeMap::new();
+            let mut missing = Vec::new();
+            let mut unsecured = Vec::new();
             let mut unconfirmed_clocks = Vec::new();
             let mut quarantined = Vec::new();
             for &id in inspector.metadata.brokers.keys() {

@@ -56,7 +56,8 @@ impl Machine {
     }
 
     pub fn checks(&self) -> Vec<Check> {
-        let (directory, free) = (self.directory.display(), self.free_bytes);
+        let directory = self.directory.display();
+        let free = self.free_bytes;
         let space = Check::ok(
             "disk_space",
             format!("{directory} has {} of {} free", HumanBytes(free), HumanBytes(self.total_bytes)),
@@ -119,7 +120,8 @@ fn time_writes(directory: &Path) -> io::Result<Duration> {
     fs::remove_file(path)?;
     file.write_all_at(&vec![0; WRITES * WRITE_BYTES], 0)?;
     file.sync_all()?;
-    let (started, mut times) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut times = Vec::new();
     while times.len() < WRITES && started.elapsed() < WRITES_DEADLINE {
         let before = Instant::now();
         file.write_all_at(&[1; WRITE_BYTES], (times.len() * WRITE_BYTES) as u64)?;

@@ -147,7 +147,8 @@ async fn produce(options: Produce) -> Result<(), Failure> {
     for (index, producer) in producers.into_iter().enumerate() {
         let share = options.records / options.producers
             + u64::from((index as u64) < options.records % options.producers);
-        let (topic, payloads) = (options.topic.clone(), Arc::clone(&payloads));
+        let topic = options.topic.clone();
+        let payloads = Arc::clone(&payloads);
         running.spawn(one_producer(producer, topic, payloads, share, Pace { start, interval }));
     }
     let mut latencies = histogram()?;
@@ -223,9 +224,11 @@ async fn consume(options: Consume) -> Result<(), Failure> {
     let ends = consumer.offsets(&options.topic, OffsetSpec::Latest).await?;
     let from = if options.live { OffsetSpec::Latest } else { OffsetSpec::Earliest };
     let mut reader = Reader::of_topic(consumer, &options.topic, from).await?;
-    let (mut records, mut bytes) = (0u64, 0u64);
+    let mut records = 0u64;
+    let mut bytes = 0u64;
     let mut latencies = histogram()?;
-    let (mut first, mut last) = (Instant::now(), Instant::now());
+    let mut first = Instant::now();
+    let mut last = Instant::now();
     let limit = options.records.unwrap_or(u64::MAX);
     let is_at_end = |reader: &Reader| {
         reader.positions().all(|(at, position)| ends.get(&at.partition).is_none_or(|end| position >= *end))
@@ -271,7 +274,9 @@ fn report(
     if let Some(latencies) = latencies {
         let millis = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
         let slowest = latencies.max() as f64 / 1e3;
-        let (middle, late, latest) = (millis(0.5), millis(0.99), millis(0.999));
+        let middle = millis(0.5);
+        let late = millis(0.99);
+        let latest = millis(0.999);
         writeln!(out, "latency ms p50 {middle:.3} p99 {late:.3} p99.9 {latest:.3} max {slowest:.3}")?;
     }
     Ok(out.flush()?)

@@ -40,7 +40,8 @@ impl Report {
     }
 
     pub fn to_json(&self) -> Value {
-        let (mut all, (resource, share)) = (json!(self), self.bound());
+        let mut all = json!(self);
+        let (resource, share) = self.bound();
         all["bound"] = json!({ "resource": resource, "share": share });
         all
     }
@@ -56,7 +57,8 @@ impl fmt::Display for Report {
         ] {
             writeln!(f, "{name:8}{:12.0}   {:.2} ms, {:.2} ms", rate / 1e6, latency.p50_ms, latency.p99_ms)?;
         }
-        let (records, used) = (broker.bytes_per_second / RECORD_BYTES as f64, broker.processors_used);
+        let records = broker.bytes_per_second / RECORD_BYTES as f64;
+        let used = broker.processors_used;
         writeln!(
             f,
             "\nThe broker takes {records:.0} records of 1 KiB a second, with {used:.2} of {processors} processors."
@@ -80,7 +82,8 @@ mod tests {
 
     #[test]
     fn the_bound_is_the_resource_with_the_least_left() {
-        let (latency, processors) = (Latency::default(), 2);
+        let latency = Latency::default();
+        let processors = 2;
         let report = |disk| Report {
             processors,
             is_memory: false,

@@ -103,9 +103,11 @@ impl Client {
         let large =
             (0..FILES).map(|partition| request(partition, APPEND_BYTES)).collect::<io::Result<Vec<_>>>()?;
         stream(&mut socket, &large, budget.warm_up())?;
-        let (began, before) = (Instant::now(), cpu_time_of(self.broker_pid)?);
+        let began = Instant::now();
+        let before = cpu_time_of(self.broker_pid)?;
         let bytes = stream(&mut socket, &large, budget)?;
-        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_time_of(self.broker_pid)? - before);
+        let seconds = began.elapsed().as_secs_f64();
+        let cpu = cpu_time_of(self.broker_pid)? - before;
         let small = request(0, RECORD_BYTES)?;
         let latency =
             time_lone_writes(|| socket.write_all(&small).and_then(|()| read_acknowledgement(&mut socket)))?;
@@ -133,7 +135,8 @@ fn stream(socket: &mut TcpStream, requests: &[Bytes], budget: Budget) -> io::Res
 
 /// A Produce with `acks=all` and so many bytes of records.
 fn request(partition: usize, bytes: usize) -> io::Result<Bytes> {
-    let (mut batch, timestamp) = (BatchBuilder::new(BatchOptions::default()), now());
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    let timestamp = now();
     for value in incompressible(bytes).chunks(RECORD_BYTES) {
         batch.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
     }

@@ -24,8 +24,8 @@ pub struct Budget {
 impl Budget {
     /// Yields once for each large append, until the time or one share in `shares` of the bytes is used.
     pub fn appends(self, shares: usize) -> impl Iterator<Item = usize> {
-        let (end, count) =
-            (Instant::now() + self.time, (self.bytes as usize / shares).div_ceil(APPEND_BYTES));
+        let end = Instant::now() + self.time;
+        let count = (self.bytes as usize / shares).div_ceil(APPEND_BYTES);
         (0..count).take_while(move |_| Instant::now() < end)
     }
 
@@ -37,7 +37,8 @@ impl Budget {
 
 /// Times one write after the other.
 pub fn time_lone_writes(mut write: impl FnMut() -> io::Result<()>) -> io::Result<Latency> {
-    let (end, mut times) = (Instant::now() + LATENCY_TIME, Vec::new());
+    let end = Instant::now() + LATENCY_TIME;
+    let mut times = Vec::new();
     while times.is_empty() || Instant::now() < end {
         let began = Instant::now();
         write()?;

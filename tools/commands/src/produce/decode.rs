@@ -139,8 +139,8 @@ impl Decoder {
         } else if !has_topic {
             return Err(OptionsError::NoTopic);
         }
-        let (key, separator) =
-            (options.key.clone().map(Bytes::from), options.key_separator.as_deref().map(unescape));
+        let key = options.key.clone().map(Bytes::from);
+        let separator = options.key_separator.as_deref().map(unescape);
         Ok(Self { options, has_topic, key, separator, blank: 0, without_separator: 0, aborted: 0, open: 0 })
     }
 

@@ -103,7 +103,8 @@ impl Options {
         } else if !self.encodes_values() && self.key_subject.is_none() {
             return Ok(None);
         }
-        let (resolver, mut encoder) = (self.source.resolver(cluster), Encoder { key: None, value: None });
+        let resolver = self.source.resolver(cluster);
+        let mut encoder = Encoder { key: None, value: None };
         if self.encodes_values() {
             let subject = self.subject.clone().or_else(|| Some(format!("{}-value", topic?)));
             let subject = subject.ok_or_else(|| Failure::usage("--encode needs a topic, or --subject"))?;
@@ -149,7 +150,8 @@ impl Encoder {
         };
         for (part, target, header) in [("key", &self.key, KEY_HEADER), ("value", &self.value, VALUE_HEADER)] {
             let id = fields.remove(&format!("{part}_schema_id"));
-            let (was_decoded, id) = (id.is_some(), id.and_then(|id| id.get().parse().ok()));
+            let was_decoded = id.is_some();
+            let id = id.and_then(|id| id.get().parse().ok());
             let message = fields
                 .remove(&format!("{part}_message"))
                 .and_then(|name| serde_json::from_str(name.get()).ok());

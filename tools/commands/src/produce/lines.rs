@@ -44,7 +44,8 @@ pub struct Splitter {
 impl Splitter {
     /// For lines of at most `limit` bytes.
     pub fn new(limit: usize, raw: bool) -> Self {
-        let (pending, delimiter) = (BytesMut::new(), raw.then_some(b'\n'));
+        let pending = BytesMut::new();
+        let delimiter = raw.then_some(b'\n');
         Self {
             limit,
             raw,
@@ -60,7 +61,8 @@ impl Splitter {
 
     /// Takes the next bytes, or none at the end, and returns the lines that they complete.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Line>, Utf32Input> {
-        let (ended, mut lines) = (bytes.is_empty(), Vec::new());
+        let ended = bytes.is_empty();
+        let mut lines = Vec::new();
         self.append(bytes, ended);
         if !self.sniffed {
             // A short first line that is typed at a terminal doesn't wait for more.
@@ -73,12 +75,14 @@ impl Splitter {
         let is_over = |pending: &[u8], limit| pending.strip_suffix(b"\r").unwrap_or(pending).len() > limit;
         if self.delimiter.is_none() && (ended || is_over(&self.pending, self.limit)) {
             let is_cr_text = self.pending.contains(&b'\r') && !self.pending.contains(&0);
-            (self.delimiter, self.searched) = (Some(if is_cr_text { b'\r' } else { b'\n' }), 0);
+            self.delimiter = Some(if is_cr_text { b'\r' } else { b'\n' });
+            self.searched = 0;
             self.split(&mut lines);
         }
         if is_over(&self.pending, self.limit) {
             self.pending.clear();
-            (self.overflowed, self.searched) = (true, 0);
+            self.overflowed = true;
+            self.searched = 0;
         }
         if ended && (self.overflowed || !self.pending.is_empty()) {
             lines.push(self.take(self.pending.len()));
@@ -117,7 +121,8 @@ impl Splitter {
             let found = self.pending[end];
             lines.push(self.take(end));
             self.pending.advance(1);
-            (self.delimiter, self.searched) = (Some(found), 0);
+            self.delimiter = Some(found);
+            self.searched = 0;
             if found != delimiter {
                 return self.split(lines);
             }

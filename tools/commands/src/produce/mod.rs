@@ -175,7 +175,8 @@ impl Options {
 pub async fn run(mut options: Options) -> Result<(), Failure> {
     let started = Instant::now();
     let (topic, files) = options.take_arguments()?;
-    let (is_json, whole) = (options.input.is_json(), options.input.whole_file);
+    let is_json = options.input.is_json();
+    let whole = options.input.whole_file;
     // An empty line is no JSON.
     options.input.skip_blank_lines |= options.schemas.encodes_values() && !options.input.tombstone;
     let decoder = Decoder::new(options.input, topic.is_some()).map_err(Failure::usage)?;
@@ -356,7 +357,8 @@ impl Sender<'_> {
 
 /// Says once for each kind of error why records wait, unless a single retry gets past it.
 async fn explain_retries(producer: &Producer, bar: &ProgressBar) -> Infallible {
-    let (mut seen, mut said) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut said = BTreeSet::new();
     loop {
         tokio::time::sleep(RETRY_CHECK_INTERVAL).await;
         if let Some(error) = producer.take_retry_reason()
@@ -378,7 +380,8 @@ async fn warn_of_retention(admin: &Admin, topics: &BTreeMap<TopicName, Option<Ti
             && retention < age
             && !configs.has_append_times()
         {
-            let (age, retention) = (humanize::duration(age), humanize::duration(retention));
+            let age = humanize::duration(age);
+            let retention = humanize::duration(retention);
             complain(&format!(
                 "records are up to {age} old, and topic '{topic}' deletes them after {retention}; see --new-timestamps"
             ));
@@ -437,7 +440,8 @@ fn read_pieces(
     splitter: &mut Splitter,
     chunks: &mpsc::Sender<Chunk>,
 ) -> io::Result<()> {
-    let (mut chunk, mut number) = (vec![0; CHUNK_BYTES], 1);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut number = 1;
     loop {
         let read = match input.read(&mut chunk) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

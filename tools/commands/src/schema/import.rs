@@ -110,7 +110,8 @@ impl Source {
 
     /// The versions, each after those that it refers to.
     fn in_order(&self) -> Vec<(&(String, i32), &NewSchema)> {
-        let (mut ordered, mut waiting) = (Vec::new(), self.versions.iter().collect::<BTreeMap<_, _>>());
+        let mut ordered = Vec::new();
+        let mut waiting = self.versions.iter().collect::<BTreeMap<_, _>>();
         while !waiting.is_empty() {
             let is_ready = |(name, _): &(String, i32), schema: &NewSchema| {
                 let target = |one: &str| subject::qualify(subject::context(name), one);
@@ -184,13 +185,15 @@ pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure
     if !problems.is_empty() {
         return Err(Failure::Listed("all was imported but these".to_owned(), problems));
     }
-    let (versions, subjects) = (source.versions.len(), theirs.len());
+    let versions = source.versions.len();
+    let subjects = theirs.len();
     Ok(writeln!(terminal::stdout(), "imported {versions} versions in {subjects} subjects, with their ids")?)
 }
 
 /// Registers the versions, repeats the soft deletions and sets the configs. Returns what has failed.
 async fn copy(server: &Server, source: &Source) -> Vec<String> {
-    let (mut problems, mut deletions) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut deletions = Vec::new();
     let mut send = async |what: &str, method: &str, path: &str, body: Option<Value>| {
         let outcome = call::<Value>(server, method, path, body).await;
         if let Err(Failure::Failed(why) | Failure::Usage(why)) = &outcome {
@@ -199,8 +202,8 @@ async fn copy(server: &Server, source: &Source) -> Vec<String> {
         outcome.is_ok()
     };
     for ((subject, number), schema) in source.in_order() {
-        let (what, path) =
-            (format!("{subject} version {number}"), format!("/subjects/{}/versions", path_segment(subject)));
+        let what = format!("{subject} version {number}");
+        let path = format!("/subjects/{}/versions", path_segment(subject));
         if send(&what, "POST", &path, Some(json!(schema))).await && schema.deleted == Some(true) {
             deletions.push((what, format!("{path}/{number}")));
         }

@@ -151,7 +151,8 @@ async fn list(List { subject, deleted, server }: &List, as_json: bool) -> Result
             .await?;
         query += &format!("&subjectPrefix={subject}");
     }
-    let (mut versions, mut offset) = (Vec::new(), 0);
+    let mut versions = Vec::new();
+    let mut offset = 0;
     loop {
         let page: Vec<NewSchema> =
             call(server, "GET", &format!("/schemas?{query}&offset={offset}"), None).await?;
@@ -212,7 +213,8 @@ impl Candidate {
             references: self.references.clone(),
             ..NewSchema::default()
         };
-        let (subject, normalize) = (path_segment(&self.subject), self.normalize);
+        let subject = path_segment(&self.subject);
+        let normalize = self.normalize;
         let path = format!("{prefix}/subjects/{subject}/versions?verbose=true&normalize={normalize}");
         call(&self.server, "POST", &path, Some(json!(body))).await
     }
@@ -230,7 +232,9 @@ fn read(path: &Path) -> io::Result<String> {
 
 async fn register(candidate: &Candidate, as_json: bool) -> Result<(), Failure> {
     let response = candidate.post("").await?;
-    let (subject, id, version) = (&candidate.subject, &response["id"], &response["version"]);
+    let subject = &candidate.subject;
+    let id = &response["id"];
+    let version = &response["version"];
     if as_json {
         return json::print(
             &json!({ "subject": subject, "version": version, "id": id, "guid": response["guid"] }),

@@ -12,7 +12,8 @@ use super::cluster::{SecuredCluster, Server};
 
 /// Prints who would be rejected, and who would keep access.
 pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), Failure> {
-    let (registry, mut rejected) = (&cluster.registry, BTreeSet::new());
+    let registry = &cluster.registry;
+    let mut rejected = BTreeSet::new();
     // Before their update, brokers replicated without a login.
     let is_broker = |client_id: &str| servers.iter().any(|server| server.name.replace(' ', "-") == client_id);
     for (broker, report) in registry.client_reports().await.map_err(Failure::failed)? {

@@ -50,7 +50,8 @@ impl Replacement {
         let names =
             cluster.registry.session().latest_children(CERTIFICATES).await.map_err(Failure::failed)?;
         let paths = names.iter().map(|name| format!("{CERTIFICATES}/{name}")).collect();
-        let (mut certificates, mut obsolete) = (BTreeMap::new(), Vec::new());
+        let mut certificates = BTreeMap::new();
+        let mut obsolete = Vec::new();
         for (path, node) in cluster.registry.nodes(paths).await.map_err(Failure::failed)? {
             let certificate = node.map(|node| node.data).unwrap_or_default();
             let fingerprint = Fingerprint::of(&certificate);
@@ -88,8 +89,8 @@ impl Replacement {
         for path in self.obsolete {
             cluster.registry.session().delete(&path).await.map_err(Failure::failed)?;
         }
-        let (policy, recipients) =
-            (Policy { mode: Mode::Required, secret, ..cluster.policy }, Vec::from_iter(self.recipients));
+        let policy = Policy { mode: Mode::Required, secret, ..cluster.policy };
+        let recipients = Vec::from_iter(self.recipients);
         let steps = async {
             cluster.change_for(policy.clone(), &recipients).await?;
             // This session has the old secret, which is about to end.

@@ -93,7 +93,8 @@ impl Delivery {
         for file in &self.files {
             replace(file).map_err(|error| unwritten(file, &error))?;
         }
-        let (mut out, here) = (terminal::stdout(), std::env::current_dir().unwrap_or_default());
+        let mut out = terminal::stdout();
+        let here = std::env::current_dir().unwrap_or_default();
         writeln!(out, "{summary}")?;
         for File { path, purpose, .. } in &self.files {
             writeln!(out, "wrote {}: {purpose}", path.strip_prefix(&here).unwrap_or(path).display())?;

@@ -129,7 +129,8 @@ impl Grants {
     pub fn acls(&self, user: &str) -> Vec<Acl> {
         use Operation::{All, Create, Delete, Describe, DescribeConfigs, Read, Write};
         use ResourceType::{Cluster, Group, Topic, TransactionalId};
-        let (principal, mut acls) = (format!("User:{user}"), Vec::new());
+        let principal = format!("User:{user}");
+        let mut acls = Vec::new();
         let mut allow = |operation, kind, names: &[String]| {
             acls.extend(
                 names

@@ -109,7 +109,8 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure> {
     grants.check()?;
     let (cluster, access) = options.user.bootstrap.connect().await?;
-    let (admin, name) = (Admin::new(cluster), &options.user.name);
+    let admin = Admin::new(cluster);
+    let name = &options.user.name;
     if admin.list_users().await?.contains_key(name) {
         return Err(Failure::Failed(format!(
             "User:{name} exists: `loggos user renew` gives it a new password and file, `loggos acl allow` more permissions"
@@ -133,7 +134,8 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
 
 async fn renew(options: Issue) -> Result<(), Failure> {
     let (cluster, access) = options.user.bootstrap.connect().await?;
-    let (admin, name) = (Admin::new(cluster), &options.user.name);
+    let admin = Admin::new(cluster);
+    let name = &options.user.name;
     let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
     let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
     let delivery = options.destination.stage(&profile, Format::Java)?;

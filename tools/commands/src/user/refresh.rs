@@ -88,7 +88,9 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
 
 /// A properties file with this value for each of its embedded authorities; `None` if it has none.
 fn with_authority(text: &str, authority: &str) -> Option<String> {
-    let (mut lines, mut new_text, mut has_authority) = (text.split_inclusive('\n'), String::new(), false);
+    let mut lines = text.split_inclusive('\n');
+    let mut new_text = String::new();
+    let mut has_authority = false;
     while let Some(mut line) = lines.next() {
         let is_authority = |key: &&str| key.trim_end().ends_with(JAVA_AUTHORITY) && !key.contains(['#', '!']);
         let Some(key) = line.split_once('=').map(|(key, _)| key).filter(is_authority) else {

@@ -85,7 +85,8 @@ impl DryRun {
     fn space(&mut self, options: &Options, partitions: &[KafkaPartition]) -> Result<(), Error> {
         let whole = std::path::absolute(&options.data_dir).map_err(Error::io(&options.data_dir))?;
         let dir = whole.ancestors().find(|dir| dir.exists()).unwrap_or(&whole);
-        let (mut linked, mut copied) = (0, 0);
+        let mut linked = 0;
+        let mut copied = 0;
         for partition in partitions {
             let estimate = retrying(|| import::estimate(&FsDisk, partition, now()));
             let (linkable, rest) = self.unless_failed(estimate).unwrap_or_default();

@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn an_exposed_server_must_enforce_what_was_imported() {
-        let (both, mut configs) = (Findings { acls: 1, users: 1, ..Findings::default() }, Configs::new());
+        let both = Findings { acls: 1, users: 1, ..Findings::default() };
+        let mut configs = Configs::new();
         assert!(matches!(
             check(&both, &mut configs, |start| start.has_sasl = true),
             Err(StartRefusal::Open { .. })
@@ -212,8 +213,8 @@ mod tests {
 
     #[test]
     fn only_the_default_retention_is_suspended() {
-        let (old, mut configs) =
-            (Findings { old_topics: vec!["t".to_owned()], ..Findings::default() }, Configs::new());
+        let old = Findings { old_topics: vec!["t".to_owned()], ..Findings::default() };
+        let mut configs = Configs::new();
         assert_eq!(check(&old, &mut configs, |_| {}).unwrap(), 1);
         assert_eq!(configs["log.retention.ms"], "-1");
         let mut configs = Configs::from([("log.retention.hours".to_owned(), "1".to_owned())]);

@@ -97,7 +97,8 @@ impl Replay {
     }
 
     pub fn log_batch(&mut self, batch: &Batch) -> Decoded<()> {
-        let (header, from) = (&batch.header, self.end());
+        let header = &batch.header;
+        let from = self.end();
         if header.base_offset > from {
             return Err(DecodeError::Gap(from));
         }
@@ -138,7 +139,8 @@ impl Replay {
             1 => {}
             other => return Err(DecodeError::UnknownVersion("metadata frame", other.into())),
         }
-        let (kind, version) = (reader.varint()?, reader.varint()?);
+        let kind = reader.varint()?;
+        let version = reader.varint()?;
         let known = RECORDS.iter().find(|record| record.0 == kind);
         let &(_, name, highest, apply) =
             known.ok_or(DecodeError::Unknown("metadata record type", kind.into()))?;
@@ -160,7 +162,8 @@ impl Replay {
     }
 
     fn topic(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (name, id) = (TopicName::new(reader.string()?), reader.topic_id()?);
+        let name = TopicName::new(reader.string()?);
+        let id = reader.topic_id()?;
         self.names.insert(id, name.clone());
         self.metadata.topics.insert(name, Topic { id: id.to_bytes(), partitions: BTreeMap::new() });
         Ok(())
@@ -180,10 +183,16 @@ impl Replay {
     }
 
     fn partition(&mut self, version: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (id, topic) = (PartitionId::new(reader.i32()?), reader.topic_id()?);
+        let id = PartitionId::new(reader.i32()?);
+        let topic = reader.topic_id()?;
         let mut brokers = || reader.brokers().map(Option::unwrap_or_default);
-        let (replicas, isr, removing, adding) = (brokers()?, brokers()?, brokers()?, brokers()?);
-        let (_leader, epoch, _partition_epoch) = (reader.i32()?, reader.i32()?, reader.i32()?);
+        let replicas = brokers()?;
+        let isr = brokers()?;
+        let removing = brokers()?;
+        let adding = brokers()?;
+        let _leader = reader.i32()?;
+        let epoch = reader.i32()?;
+        let _partition_epoch = reader.i32()?;
         if version >= 1 {
             let _directories = reader.list(Reader::topic_id)?;
         }
@@ -202,7 +211,8 @@ impl Replay {
     }
 
     fn partition_change(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (id, topic) = (PartitionId::new(reader.i32()?), reader.topic_id()?);
+        let id = PartitionId::new(reader.i32()?);
+        let topic = reader.topic_id()?;
         let partition = self.partitions(topic)?.get_mut(&id).ok_or(DecodeError::NoTopic(topic))?;
         for (tag, mut field) in reader.tags()? {
             let list = match tag {
@@ -237,7 +247,8 @@ impl Replay {
     }
 
     fn config(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (resource_type, name) = (reader.i8()?, reader.string()?);
+        let resource_type = reader.i8()?;
+        let name = reader.string()?;
         let (configs, name) = match resource_type {
             2 => (&mut self.metadata.topic_configs, name),
             4 if name.is_empty() => (&mut self.metadata.broker_configs, path::ALL_BROKERS.to_owned()),
@@ -253,7 +264,9 @@ impl Replay {
     fn scram(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
         let (user, mechanism) = scram_key(reader)?;
         let mut field = || reader.bytes().map(|bytes| BASE64_STANDARD.encode(bytes));
-        let (salt, stored, server) = (field()?, field()?, field()?);
+        let salt = field()?;
+        let stored = field()?;
+        let server = field()?;
         let text =
             format!("salt={salt},stored_key={stored},server_key={server},iterations={}", reader.i32()?);
         set(&mut self.metadata.client_configs, user, mechanism, Some(text));
@@ -272,7 +285,8 @@ impl Replay {
             reader.tags().map(|_| part)
         })?;
         let parts: Vec<_> = parts.iter().map(|(kind, name)| (kind.as_str(), name.as_deref())).collect();
-        let (key, limit) = (reader.string()?, f64::from_be_bytes(reader.array()?));
+        let key = reader.string()?;
+        let limit = f64::from_be_bytes(reader.array()?);
         let limit = (reader.i8()? == 0).then(|| limit.to_string());
         match ClientEntity::decode(&parts) {
             Ok(entity) => set(&mut self.metadata.client_configs, access::entity_path(&entity), key, limit),
@@ -308,8 +322,9 @@ impl Replay {
     }
 
     fn token(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (owner, _requester, _renewers) =
-            (reader.string()?, reader.string()?, reader.list(Reader::string)?);
+        let owner = reader.string()?;
+        let _requester = reader.string()?;
+        let _renewers = reader.list(Reader::string)?;
         let _timestamps = reader.array::<24>()?;
         self.tokens.insert(reader.string()?, owner);
         Ok(())
@@ -321,7 +336,8 @@ impl Replay {
     }
 
     fn feature(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (name, level) = (reader.string()?, reader.i16()?);
+        let name = reader.string()?;
+        let level = reader.i16()?;
         if name == "metadata.version" && level > METADATA_VERSION_MAX {
             return Err(DecodeError::Unknown("metadata.version level", level.into()));
         }
@@ -329,7 +345,8 @@ impl Replay {
     }
 
     fn producer_ids(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
-        let (_broker, _epoch) = (reader.i32()?, reader.i64()?);
+        let _broker = reader.i32()?;
+        let _epoch = reader.i64()?;
         self.metadata.next_producer_id = reader.i64()?;
         Ok(())
     }

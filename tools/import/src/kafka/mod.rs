@@ -178,7 +178,8 @@ pub fn fuzz(bytes: &[u8]) {
         let length = usize::from(*rest.split_off_first()?);
         rest.split_off(..length)
     };
-    let (mut kraft, mut offsets) = (kraft::Replay::default(), offsets::Replay::default());
+    let mut kraft = kraft::Replay::default();
+    let mut offsets = offsets::Replay::default();
     let mut transactions = transactions::Transactions::new();
     while let (Some(key), value) = (field(), field()) {
         let mut builder = BatchBuilder::new(BatchOptions::default());

@@ -65,7 +65,8 @@ impl Replay {
         for record in records(batch)? {
             let record = record?;
             let mut key = Reader::classic(record.key.as_deref().ok_or(DecodeError::Malformed)?);
-            let (kind, value) = (key.i16()?, record.value.as_deref());
+            let kind = key.i16()?;
+            let value = record.value.as_deref();
             if !(0..=TYPE_MAX).contains(&kind) {
                 return Err(DecodeError::Unknown("group record type", kind.into()));
             }

@@ -107,7 +107,8 @@ impl Plan {
         plan.drop_internal_topics();
         plan.filter_configs(&mut problems);
         for entry in plan.metadata.acls.values().flatten().filter(|entry| entry.host.contains('/')) {
-            let (principal, host) = (entry.principal.clone(), entry.host.clone());
+            let principal = entry.principal.clone();
+            let host = entry.host.clone();
             match entry.permission {
                 Permission::Deny => problems.push(Problem::DeniedNetwork(principal, host)),
                 _ => drop(
@@ -127,8 +128,9 @@ impl Plan {
     }
 
     fn choose_replicas(&mut self, summary: &Summary, gone: &[BrokerId], problems: &mut Vec<Problem>) {
-        let (mut absent, mut lost, mut offline) =
-            (BTreeMap::<BrokerId, Vec<String>>::new(), Vec::new(), Vec::new());
+        let mut absent = BTreeMap::<BrokerId, Vec<String>>::new();
+        let mut lost = Vec::new();
+        let mut offline = Vec::new();
         for (name, topic) in &mut self.metadata.topics {
             if !TopicName::is_valid(name.as_str()) {
                 problems.push(Problem::TopicName(name.to_string()));

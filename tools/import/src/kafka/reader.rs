@@ -136,7 +136,8 @@ impl<'a> Reader<'a> {
     pub fn tags(&mut self) -> Decoded<Vec<(u32, Self)>> {
         let count = if self.is_flexible { self.varint()? } else { 0 };
         let mut field = || -> Decoded<(u32, Self)> {
-            let (tag, length) = (self.varint()?, self.varint()?);
+            let tag = self.varint()?;
+            let length = self.varint()?;
             Ok((tag, Self::flexible(self.take(length as usize)?)))
         };
         (0..count).map(|_| field()).collect()

@@ -15,10 +15,12 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     let Written { logs, registry, findings } = written;
     let mebibytes =
         |bytes: fn(&Imported) -> u64| logs.iter().map(bytes).sum::<u64>() as f64 / f64::from(1 << 20);
-    let (linked, copied) = (mebibytes(|log| log.linked_bytes), mebibytes(|log| log.copied_bytes));
+    let linked = mebibytes(|log| log.linked_bytes);
+    let copied = mebibytes(|log| log.copied_bytes);
     let configs = plan.metadata.client_configs.values().flat_map(|configs| configs.keys());
     let quotas = configs.filter(|key| loggos_protocol::quota::QuotaType::from_key(key).is_some()).count();
-    let (brokers, controllers) = (plan.brokers(), &plan.metadata.controllers);
+    let brokers = plan.brokers();
+    let controllers = &plan.metadata.controllers;
     let is_controller = controllers.contains(&me) && !brokers.contains(&me) && !brokers.is_empty();
     let role = if is_controller { "controller" } else { "broker" };
     let mut out = terminal::stdout();
@@ -53,7 +55,8 @@ fn print_next_steps(
     me: BrokerId,
     written: &Written,
 ) -> io::Result<()> {
-    let (controllers, findings) = (&plan.metadata.controllers, &written.findings);
+    let controllers = &plan.metadata.controllers;
+    let findings = &written.findings;
     let is_cluster = plan.brokers().iter().chain(controllers).any(|node| *node != me);
     // KRaft's file names the ensemble's servers.
     let servers = if is_cluster && controllers.is_empty() { " --servers HOST,HOST,HOST" } else { "" };

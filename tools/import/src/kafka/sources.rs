@@ -51,7 +51,9 @@ impl Sources {
         zookeeper_log_dir: Option<&Path>,
         is_dry_run: bool,
     ) -> Result<Self, Error> {
-        let (mut kafka, mut zookeepers, mut summaries) = (Vec::new(), Vec::new(), Vec::new());
+        let mut kafka = Vec::new();
+        let mut zookeepers = Vec::new();
+        let mut summaries = Vec::new();
         let mut sources = Self::default();
         let mut seen = BTreeSet::new();
         for path in paths {
@@ -116,8 +118,8 @@ impl Sources {
     fn add_log_dir(&mut self, dir: &Path) -> Result<(), Error> {
         let (id, described) = identity(&dir.join(META_PROPERTIES))?;
         let new = || described.clone();
-        let (node, local) =
-            (self.summary.nodes.entry(id).or_insert_with(new), self.local.entry(id).or_default());
+        let node = self.summary.nodes.entry(id).or_insert_with(new);
+        let local = self.local.entry(id).or_default();
         if node.cluster_id != described.cluster_id {
             return Err(Error::OtherCluster(dir.to_owned()));
         }
@@ -227,7 +229,8 @@ fn coordinator_states(partitions: &[KafkaPartition]) -> Result<Vec<Option<Coordi
 }
 
 fn coordinator_state(partition: &KafkaPartition) -> Result<CoordinatorState, Error> {
-    let (mut state, mut offsets) = (CoordinatorState::default(), offsets::Replay::default());
+    let mut state = CoordinatorState::default();
+    let mut offsets = offsets::Replay::default();
     for batch in Batches::of_dir(&FsDisk, &partition.dir, partition.log_start)? {
         let batch = batch?;
         state.last_batch = Some((batch.header.leader_epoch, batch.header.base_offset));

@@ -76,7 +76,8 @@ pub fn write(
                 .insert(format!("{} bytes of a torn write at the end of {name}", log.torn_bytes));
         }
     }
-    let (brokers, metadata) = (plan.brokers(), &plan.metadata);
+    let brokers = plan.brokers();
+    let metadata = &plan.metadata;
     let has_password = |configs: &&Configs| configs.keys().any(|key| key.starts_with("SCRAM-"));
     let findings = Findings {
         acls: metadata.acls.values().map(BTreeSet::len).sum(),
@@ -106,7 +107,9 @@ pub fn own_partitions(
     me: BrokerId,
     left_behind: &mut BTreeSet<String>,
 ) -> Vec<(TopicId, KafkaPartition)> {
-    let (local, broker, mut own) = (&sources.local[&me], dynamic_configs(plan, me), Vec::new());
+    let local = &sources.local[&me];
+    let broker = dynamic_configs(plan, me);
+    let mut own = Vec::new();
     left_behind.extend(local.skipped.iter().map(|dir| format!("{}, which is no replica", dir.display())));
     for source in local.partitions.iter().filter(|source| !is_internal(source.topic.as_str())) {
         let topic = plan.metadata.topics.get(&source.topic).filter(|topic| {
@@ -127,7 +130,8 @@ pub fn own_partitions(
 
 fn dynamic_configs(plan: &Plan, me: BrokerId) -> BrokerConfig {
     let of = |name: &str| plan.metadata.broker_configs.get(name).cloned().unwrap_or_default();
-    let (broker, cluster_default) = (of(&me.to_string()), of(path::ALL_BROKERS));
+    let broker = of(&me.to_string());
+    let cluster_default = of(path::ALL_BROKERS);
     BrokerConfig::new(ConfigSources { broker, cluster_default, ..ConfigSources::default() })
 }
 
@@ -140,12 +144,14 @@ fn topic_config(plan: &Plan, source: &KafkaPartition, broker: &BrokerConfig) -> 
 
 /// The topics whose oldest segment proves a static retention above the default, which would delete it.
 fn old_topics(plan: &Plan, import: &Import) -> Vec<String> {
-    let (broker, mut old) = (dynamic_configs(plan, import.broker_id), BTreeSet::new());
+    let broker = dynamic_configs(plan, import.broker_id);
+    let mut old = BTreeSet::new();
     if retention_ms.synonyms.iter().any(|key| broker.sources().is_set(key)) {
         return Vec::new();
     }
     for (_, source) in &import.partitions {
-        let (name, config) = (source.topic.as_str(), topic_config(plan, source, &broker));
+        let name = source.topic.as_str();
+        let config = topic_config(plan, source, &broker);
         let has_own =
             plan.metadata.topic_configs.get(name).is_some_and(|own| own.contains_key(retention_ms.name));
         let Some(retention) = config.retention_ms.filter(|_| config.cleanup_policy.delete && !has_own) else {
@@ -167,7 +173,8 @@ fn oldest_segment_time(source: &KafkaPartition) -> Option<i64> {
         let paths = fs::read_dir(&source.dir).ok()?.flatten().map(|entry| entry.path());
         let first =
             paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min()?;
-        let (index, mut time) = (fs::File::open(first.with_extension("timeindex")).ok()?, [0; 8]);
+        let index = fs::File::open(first.with_extension("timeindex")).ok()?;
+        let mut time = [0; 8];
         index.read_exact_at(&mut time, index.metadata().ok()?.len().checked_sub(ENTRY_BYTES)?).ok()?;
         // An index that was not closed ends with zeros.
         Some(i64::from_be_bytes(time)).filter(|time| *time > 0)

@@ -49,13 +49,15 @@ fn offset_value(offset: u8) -> Vec<u8> {
 
 /// PrepareCommit in protocol version 2, at the last epoch of producer 1, whose successor is 2.
 fn exhausted_transaction() -> Vec<u8> {
-    let (id, next) = (1i64.to_be_bytes(), 2i64.to_be_bytes());
+    let id = 1i64.to_be_bytes();
+    let next = 2i64.to_be_bytes();
     let tags = [&[2u8, 1, 8][..], &next, &[2, 2, 0, 2]].concat();
     [&[0, 1][..], &id, &[0x7f, 0xff, 0, 0, 9, 0, 2], b"\x02\x02t", &ONE, &[0], &[0; 16], &tags].concat()
 }
 
 fn batch(key: &[u8], value: Option<&[u8]>, producer: Option<i64>) -> Batch {
-    let (epoch, base_sequence) = (ProducerEpoch::new(0), Sequence::new(0));
+    let epoch = ProducerEpoch::new(0);
+    let base_sequence = Sequence::new(0);
     let producer = producer.map(|id| BatchProducer { id: ProducerId::new(id), epoch, base_sequence });
     let options = BatchOptions { transactional: producer.is_some(), producer, ..BatchOptions::default() };
     let mut builder = BatchBuilder::new(options);
@@ -139,7 +141,8 @@ fn the_last_leader_comes_before_other_eligible_replicas() {
 fn the_latest_commit_in_the_log_wins() {
     let commit = |offset, producer| batch(OFFSET_KEY, Some(&offset_value(offset)), producer);
     let end = |id, committed| {
-        let (producer_id, producer_epoch) = (ProducerId::new(id), ProducerEpoch::new(0));
+        let producer_id = ProducerId::new(id);
+        let producer_epoch = ProducerEpoch::new(0);
         Marker { producer_id, producer_epoch, committed, coordinator_epoch: 0 }.to_batch(Timestamp::new(0))
     };
     let after = |batches: &[Batch]| {

@@ -33,7 +33,10 @@ pub fn replay(transactions: &mut Transactions, batch: &Batch) -> Decoded<()> {
 /// `None` for an id that has expired.
 fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
     let (_, mut reader) = Reader::versioned(value, "TransactionLogValue", 1, 1)?;
-    let (id, epoch, timeout_ms, status) = (reader.i64()?, reader.i16()?, reader.i32()?, reader.i8()?);
+    let id = reader.i64()?;
+    let epoch = reader.i16()?;
+    let timeout_ms = reader.i32()?;
+    let status = reader.i8()?;
     let topics = reader.list(|reader| {
         let topic = (TopicName::new(reader.string()?), reader.list(Reader::i32)?);
         reader.tags().map(|_| topic)
@@ -41,7 +44,9 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
     let producer = Producer::new(id, epoch);
     let mut record = TransactionRecord::new(producer, timeout_ms, Timestamp::new(reader.i64()?));
     record.started = Timestamp::new(reader.i64()?);
-    let (mut previous_id, mut next_id, mut protocol_version) = (-1, -1, 0);
+    let mut previous_id = -1;
+    let mut next_id = -1;
+    let mut protocol_version = 0;
     for (tag, mut field) in reader.tags()? {
         match tag {
             0 => previous_id = field.i64()?,

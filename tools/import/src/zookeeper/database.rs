@@ -116,7 +116,8 @@ impl Database {
                     let counted = parent.creates.wrapping_add(is_new.into());
                     let creates = if parent_creates == -1 { counted } else { parent_creates };
                     if creates > parent.creates {
-                        (parent.creates, parent.pzxid) = (creates, zxid);
+                        parent.creates = creates;
+                        parent.pzxid = zxid;
                     }
                     let node = ImportedNode {
                         data: data.map(|data| Arc::from(&data[..])),
@@ -132,12 +133,15 @@ impl Database {
                 Change::SetData { path, data, version } => {
                     let Some(node) = self.nodes.get_mut(&path) else { continue };
                     node.data = data.map(|data| Arc::from(&data[..]));
-                    (node.version, node.mzxid, node.mtime_ms) = (version, zxid, time_ms);
+                    node.version = version;
+                    node.mzxid = zxid;
+                    node.mtime_ms = time_ms;
                 }
                 Change::SetAcl { path, acl, version } => {
                     let acl = self.share(acl);
                     let Some(node) = self.nodes.get_mut(&path) else { continue };
-                    (node.acl, node.aversion) = (acl, version);
+                    node.acl = acl;
+                    node.aversion = version;
                 }
                 Change::CreateSession { timeout_ms } => {
                     self.sessions.insert(session, timeout_ms);

@@ -96,12 +96,15 @@ pub fn run(options: &Options) -> Result<(), Failure> {
             "{path} has {bytes} bytes; writing it needs jute.maxbuffer or --jute-maxbuffer, at most {most}"
         ));
     }
-    let (zxid, epoch) = (database.zxid.raw(), source.current_epoch().map_err(Failure::failed)?);
+    let zxid = database.zxid.raw();
+    let epoch = source.current_epoch().map_err(Failure::failed)?;
     let tree = database.into_tree(epoch).map_err(Failure::failed)?;
     seed::write_tree(staging.path(), &tree).map_err(Failure::failed)?;
     fingerprint.write(staging.path()).map_err(Failure::failed)?;
     staging.commit().map_err(Failure::failed)?;
-    let (nodes, sessions, dir) = (tree.node_count(), tree.session_count(), options.data_dir.display());
+    let nodes = tree.node_count();
+    let sessions = tree.session_count();
+    let dir = options.data_dir.display();
     let mut out = terminal::stdout();
     writeln!(out, "Imported into {dir}: nodes: {nodes}, sessions: {sessions}, last zxid: {zxid:#x}.")?;
     writeln!(out, "Start it at ZooKeeper's address: loggos coordinator --data-dir {dir}")?;

@@ -155,7 +155,8 @@ impl Replay {
     }
 
     fn apply(&mut self, transaction: Transaction, log: &Path) -> Result<(), ReadError> {
-        let (last, next) = (self.database.zxid, transaction.zxid);
+        let last = self.database.zxid;
+        let next = transaction.zxid;
         if next <= last {
             return Ok(());
         }

@@ -38,7 +38,8 @@ pub(super) struct Snapshot {
 pub(super) fn decode(bytes: &Bytes) -> Result<Snapshot, FormatError> {
     let mut reader = Reader::new(bytes.clone());
     check_header(&mut reader, MAGIC)?;
-    let (mut checksum, mut summed) = (Adler32::new(), 0);
+    let mut checksum = Adler32::new();
+    let mut summed = 0;
     let mut check_seal = |reader: &mut Reader| {
         let position = bytes.len() - reader.remaining();
         checksum.write_slice(&bytes[summed..position]);

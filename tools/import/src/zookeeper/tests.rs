@@ -56,15 +56,18 @@ struct Server {
 
 impl Server {
     fn new(seed: u64) -> Self {
-        let (rng, database) = (SmallRng::seed_from_u64(seed), Database::initial());
+        let rng = SmallRng::seed_from_u64(seed);
+        let database = Database::initial();
         Self { rng, database, next_zxid: 1, files: BTreeMap::new(), log: None }
     }
 
     /// The type and the fields of a transaction that is valid now.
     fn random_change(&mut self, session: SessionId) -> (i32, BytesMut) {
         let path = PATHS[self.rng.random_range(0..PATHS.len())];
-        let (choice, data) = (self.rng.random_range(0..10), self.rng.random::<[u8; 2]>());
-        let (database, acl) = (&self.database, acl("ip", &format!("10.0.0.{}", data[0])));
+        let choice = self.rng.random_range(0..10);
+        let data = self.rng.random::<[u8; 2]>();
+        let database = &self.database;
+        let acl = acl("ip", &format!("10.0.0.{}", data[0]));
         let parent = path.rsplit_once('/').map(|(parent, _)| if parent.is_empty() { "/" } else { parent });
         let parent = database.node(parent.expect("a slash"));
         let parent = parent.filter(|node| !matches!(node.lifetime, Lifetime::Ephemeral(_)));
@@ -211,7 +214,8 @@ impl Server {
             let named = |path: &PathBuf| Some((super::directory::zxid_in(path, prefix)?, path.clone()));
             self.files.keys().filter_map(named).collect::<BTreeMap<_, _>>().into_iter().collect()
         };
-        let (files, mut warnings) = (Files { snapshots: list("snapshot."), logs: list("log.") }, Vec::new());
+        let files = Files { snapshots: list("snapshot."), logs: list("log.") };
+        let mut warnings = Vec::new();
         let read = |path: &Path| Ok(Bytes::copy_from_slice(&self.files[path]));
         replay::restore(&files, &read, without_logs, &mut warnings).map(|database| (database, warnings))
     }
@@ -299,7 +303,8 @@ fn an_incomplete_snapshot_is_replaced_by_the_logs() {
 fn a_torn_last_entry_is_left_out() {
     let mut server = Server::new(3);
     server.run(10);
-    let (before, name) = (server.database.clone(), server.log.clone().expect("a log"));
+    let before = server.database.clone();
+    let name = server.log.clone().expect("a log");
     let start = server.file(&name).len();
     server.run(1);
     server.database = before;
@@ -338,7 +343,8 @@ fn a_multi_applies_all_parts_or_none() {
         });
         (op::CREATE, fields)
     };
-    let (mut server, session) = (Server::new(5), SessionId::new(1));
+    let mut server = Server::new(5);
+    let session = SessionId::new(1);
     for parts in
         [[create("/a", 1), create("/b", 2)], [create("/c", 3), (txn_log::ERROR, encode(|out| out.int(-101)))]]
     {

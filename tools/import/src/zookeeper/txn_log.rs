@@ -100,8 +100,11 @@ fn written_len(mut bytes: &[u8]) -> usize {
 
 pub(super) fn decode(body: Bytes) -> Result<Transaction, FormatError> {
     let mut reader = Reader::new(body);
-    let (session, _cxid) = (SessionId::new(reader.long()?), reader.int()?);
-    let (zxid, time_ms, kind) = (Zxid::new(reader.long()?), reader.long()?, reader.int()?);
+    let session = SessionId::new(reader.long()?);
+    let _cxid = reader.int()?;
+    let zxid = Zxid::new(reader.long()?);
+    let time_ms = reader.long()?;
+    let kind = reader.int()?;
     let mut changes = Vec::new();
     if kind == op::MULTI {
         let parts = reader.vector(8, |reader| Ok((reader.int()?, reader.buffer()?.unwrap_or_default())))?;
@@ -121,7 +124,9 @@ pub(super) fn decode(body: Bytes) -> Result<Transaction, FormatError> {
 fn decode_change(kind: i32, session: SessionId, reader: &mut Reader) -> Result<Option<Change>, FormatError> {
     Ok(Some(match kind {
         op::CREATE | op::CREATE2 | op::CREATE_CONTAINER | op::CREATE_TTL => {
-            let (path, data, acl) = (reader.present_string()?, reader.buffer()?, reader.acl()?);
+            let path = reader.present_string()?;
+            let data = reader.buffer()?;
+            let acl = reader.acl()?;
             let is_ephemeral = matches!(kind, op::CREATE | op::CREATE2) && reader.bool()?;
             // ZooKeeper 3.3 didn't log the parent's counter.
             let parent_creates = if reader.remaining() == 0 { -1 } else { reader.int()? };

@@ -78,7 +78,8 @@ pub async fn run(
         let config = ClusterConfig { auto_create_topics: false, ..side.cluster.clone() };
         Cluster::with_security(config, side.security.clone())
     };
-    let (from, to) = (cluster(&source.spec.from), cluster(&source.spec.to));
+    let from = cluster(&source.spec.from);
+    let to = cluster(&source.spec.to);
     let member = source.member_group.as_deref().map(|group| Membership::new(cluster(&source.spec.to), group));
     let reading = ConsumerConfig {
         isolation: Isolation::ReadCommitted,
@@ -134,7 +135,8 @@ impl Session<'_> {
             })
         });
         self.copier.release(&Vec::from_iter(self.copier.copies().into_keys())).await;
-        let (admin, mut failures) = (Admin::new(self.to.clone()), Vec::new());
+        let admin = Admin::new(self.to.clone());
+        let mut failures = Vec::new();
         for topic in self.topics.values().filter(|topic| topic.is_borrowed) {
             failures.extend(topic.set_offsets(&admin, ASSIGNED).await.err());
         }
@@ -146,10 +148,12 @@ impl Session<'_> {
 
     /// Returns only with `once`, or with an error that no retry cures.
     async fn passes(&mut self) -> Result<Option<Report>, SourceError> {
-        let (began, once) = (Instant::now(), self.source.spec.once);
+        let began = Instant::now();
+        let once = self.source.spec.once;
         let mut assigned = self.member.map(Membership::watch);
         // Since when nothing has moved, with the sum of the copies' ends.
-        let (mut blocked, mut backoff) = (None::<(Instant, i128)>, Duration::ZERO);
+        let mut blocked = None::<(Instant, i128)>;
+        let mut backoff = Duration::ZERO;
         loop {
             if let Some(assigned) = &mut assigned {
                 assigned.mark_unchanged();

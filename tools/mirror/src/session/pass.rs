@@ -36,7 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 impl Session<'_> {
     pub(super) async fn pass(&mut self) -> Result<(), SourceError> {
         // What these two say must be older than the target's ends, and those older than the source's.
-        let (assigned, now) = (self.member.map(Membership::assigned), clock::now());
+        let assigned = self.member.map(Membership::assigned);
+        let now = clock::now();
         self.learn();
         let (mut from, mut to) = tokio::try_join!(Survey::of(&self.from), Survey::of(&self.to))?;
         self.select(&from, &to);
@@ -93,7 +94,8 @@ impl Session<'_> {
 
     /// Makes `topics` those that are selected now.
     fn select(&mut self, from: &Survey, to: &Survey) {
-        let (source, mut before) = (self.source, std::mem::take(&mut self.topics));
+        let source = self.source;
+        let mut before = std::mem::take(&mut self.topics);
         let selection = &source.spec.selection;
         for (name, metadata) in &from.metadata.topics {
             if metadata.internal || !selection.matches(name) {
@@ -220,7 +222,8 @@ impl Session<'_> {
 
     /// Starts the partitions that are ours and not running, each at its target's end.
     async fn start(&mut self, from: &Survey, to: &mut Survey, now: Timestamp) -> Result<(), ClientError> {
-        let (mut source_tps, mut checks) = (Vec::new(), Vec::new());
+        let mut source_tps = Vec::new();
+        let mut checks = Vec::new();
         for (source_tp, partition) in &self.partitions {
             let topic = &self.topics[&source_tp.topic];
             if let Some(copying) = topic.copying.as_ref().filter(|_| topic.is_current && partition.is_ours)
@@ -233,7 +236,8 @@ impl Session<'_> {
             }
         }
         let mut checked = concurrently(checks).await;
-        let (mut unfenced, mut needs_identity) = (Vec::new(), false);
+        let mut unfenced = Vec::new();
+        let mut needs_identity = false;
         for (pair, (_, copying)) in checked.iter().zip(&source_tps) {
             if let (Ok(pair), false) = (pair, copying.rules.given_offsets) {
                 needs_identity = true;
@@ -262,7 +266,10 @@ impl Session<'_> {
                     let stored = stored.and_then(|(origin, _)| origin.checked);
                     fresh.insert(source_tp, partition.resume(&pair, &copying, identity, stored, now));
                 }
-                Err(trouble) => (partition.trouble, partition.last_stop) = (Some(trouble), None),
+                Err(trouble) => {
+                    partition.trouble = Some(trouble);
+                    partition.last_stop = None;
+                }
             }
         }
         // The origins are stored before the first record, so that a mirror that is killed now has left them.
@@ -287,7 +294,8 @@ impl Session<'_> {
         copying: &Copying,
     ) -> Result<Pair, Trouble> {
         let pair = Pair { in_source: from.range(&source)?, in_target: to.range(&target)?, source, target };
-        let (end, goal) = (pair.in_target.end, pair.in_source.end);
+        let end = pair.in_target.end;
+        let goal = pair.in_source.end;
         if end > goal {
             return Err(Trouble::TargetAhead { target: pair.target, end, goal });
         }
@@ -307,8 +315,9 @@ impl Session<'_> {
                 && partition.needs_scan(copy, tombstone_ms, seen, clock::now())
             {
                 partition.is_scanning = true;
-                let (comparer, source, target) =
-                    (Arc::clone(&self.comparer), source_tp.clone(), copy.target.clone());
+                let comparer = Arc::clone(&self.comparer);
+                let source = source_tp.clone();
+                let target = copy.target.clone();
                 self.scans.spawn(async move {
                     let outcome = comparer.check_deletions(&source, &target).await;
                     (source, outcome)
@@ -319,7 +328,8 @@ impl Session<'_> {
 
     /// Deletes the padding at the start of new copies, and what the source has deleted.
     async fn trim(&mut self, from: &Survey, to: &Survey) {
-        let (mut source_tps, mut deletions) = (Vec::new(), Vec::new());
+        let mut source_tps = Vec::new();
+        let mut deletions = Vec::new();
         for (source_tp, copy) in &self.copies {
             let Some(copying) = self.topics.get(&source_tp.topic).and_then(|topic| topic.copying.as_ref())
             else {
@@ -374,7 +384,8 @@ impl Session<'_> {
     async fn mirror_groups(&mut self) -> Result<(), ClientError> {
         let source = self.source;
         let Some(pattern) = &source.spec.groups else { return Ok(()) };
-        let (from, to) = (Groups::of(&self.from), Groups::of(&self.to));
+        let from = Groups::of(&self.from);
+        let to = Groups::of(&self.to);
         let mut groups = from.list().await?;
         groups.retain(|group| {
             pattern.is_match(group)
@@ -392,7 +403,8 @@ impl Session<'_> {
         let outcomes = concurrently(mirrors).await;
         // Only new offsets make the target evict groups, and a failed commit may have stored some.
         let may_evict = outcomes.iter().any(|outcome| matches!(outcome, Ok(GroupCopy::Added) | Err(_)));
-        let (mut copied, mut checks) = (Vec::new(), Vec::new());
+        let mut copied = Vec::new();
+        let mut checks = Vec::new();
         for (group, outcome) in groups.iter().zip(outcomes) {
             match outcome {
                 Ok(GroupCopy::Added | GroupCopy::Updated) if may_evict => {

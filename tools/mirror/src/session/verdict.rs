@@ -70,7 +70,8 @@ impl Session<'_> {
 
     /// The report, with each problem and whether it lasts.
     fn assess(&self) -> (Report, BTreeMap<String, bool>) {
-        let (mut report, mut problems) = (Report::default(), BTreeMap::new());
+        let mut report = Report::default();
+        let mut problems = BTreeMap::new();
         let mut note = |text: String, is_lasting| {
             problems.insert(text.clone(), is_lasting);
             text
@@ -81,7 +82,8 @@ impl Session<'_> {
         }
         for (name, topic) in &self.topics {
             let problems = topic.troubles.iter().map(|one| note(one.to_string(), one.is_lasting())).collect();
-            let (target, state) = (topic.target.clone(), topic.state);
+            let target = topic.target.clone();
+            let state = topic.state;
             report.topics.insert(
                 name.clone(),
                 TopicReport { target, state, partitions: BTreeMap::new(), problems, losses: Vec::new() },

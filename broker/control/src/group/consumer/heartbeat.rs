@@ -96,7 +96,8 @@ impl ConsumerState {
         if let Some(pattern) = beat.regex.as_deref().filter(|pattern| !pattern.is_empty()) {
             self.compile_pattern(pattern)?;
         }
-        let (id, was_member) = (&beat.member, self.members.contains_key(&beat.member));
+        let id = &beat.member;
+        let was_member = self.members.contains_key(&beat.member);
         self.identify(now, beat)?;
         let is_resubscribed = self.update_profile(id, beat, assignor) | self.update_authorized(id, beat);
         // A static member that rejoins with its assignment continues at once.
@@ -171,8 +172,10 @@ impl ConsumerState {
             // A member that rejoins under its old id has released all its partitions.
             if member.epoch != JOINING && member.epoch != LEAVING_STATIC {
                 let owned: Vec<TopicIdPartition> = member.holds().copied().collect();
-                (member.assigned, member.revoking) = (PartitionSet::new(), PartitionSet::new());
-                (member.epoch, member.progress) = (JOINING, Progress::Stable);
+                member.assigned = PartitionSet::new();
+                member.revoking = PartitionSet::new();
+                member.epoch = JOINING;
+                member.progress = Progress::Stable;
                 member.revoke_deadline = None;
                 self.members.dirty.insert(beat.member.clone());
                 for topic_partition in owned {

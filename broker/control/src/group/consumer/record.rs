@@ -64,11 +64,13 @@ pub(crate) fn restore(
     for stored in members {
         let Some(part) = stored.reconciling.clone() else { continue };
         let names = stored.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
-        let (id, info) = (stored.id.clone(), MemberInfo::from_record(stored));
+        let id = stored.id.clone();
+        let info = MemberInfo::from_record(stored);
         let assignor = part.assignor.as_deref().and_then(Assignor::from_name);
         let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
         let mut member = ConsumerMember::new(id, profile, now);
-        (member.epoch, member.previous_epoch) = (part.epoch, part.previous_epoch);
+        member.epoch = part.epoch;
+        member.previous_epoch = part.previous_epoch;
         // A change that took several writes and didn't complete may name two owners: the second waits.
         member.assigned = from_stored(&part.assigned)
             .into_iter()

@@ -134,7 +134,8 @@ impl ConsumerState {
 
     /// Whether each subscribed partition is assigned to a subscriber, so that only the balance can improve.
     fn is_target_complete(&self) -> bool {
-        let (mut subscribed, mut assigned) = (BTreeSet::new(), 0);
+        let mut subscribed = BTreeSet::new();
+        let mut assigned = 0;
         for member in self.members.values() {
             let topics = self.topics_of(member);
             for (topic, _) in self.target.get(&member.id).into_iter().flatten() {

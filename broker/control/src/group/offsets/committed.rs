@@ -61,7 +61,8 @@ impl Cache {
 
     /// Returns whether it is the partition's first record.
     fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
-        let (offset, timestamp) = (new.offset, new.timestamp);
+        let offset = new.offset;
+        let timestamp = new.timestamp;
         let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
         let first = (Commit::new(old.offset, old.timestamp), Pace::default());
         let (commit, pace) = self.progress.entry(partition.clone()).or_insert(first);

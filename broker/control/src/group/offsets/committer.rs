@@ -108,7 +108,8 @@ impl Committer {
 
     /// Writes a round; where a part of it fails, the rest is written without it.
     async fn write(&self, round: Vec<InFlight>) {
-        let (mut work, mut frozen) = (vec![round], BTreeMap::new());
+        let mut work = vec![round];
+        let mut frozen = BTreeMap::new();
         while let Some(mut parts) = work.pop() {
             self.drop_invalid(&mut parts);
             if parts.is_empty() {
@@ -209,7 +210,9 @@ fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
     // One version for each group, though it may move meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
-        let (group, topic, committed) = (&part.group, &part.partition.0, &part.committed);
+        let group = &part.group;
+        let topic = &part.partition.0;
+        let committed = &part.committed;
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         CommitPart {
             group: group.clone(),

@@ -73,10 +73,12 @@ impl<S: Clone> Commits<S> {
         }
         self.remaining.insert(ticket, changes.len());
         for (partition, value) in changes {
-            let (end, committed) = (self.queued(), committed.clone());
+            let end = self.queued();
+            let committed = committed.clone();
             let position = *self.positions.entry((group.clone(), partition.clone())).or_insert(end);
             if let Some(part) = self.waiting.get_mut((position - self.taken) as usize) {
-                (part.value, part.committed) = (value, committed);
+                part.value = value;
+                part.committed = committed;
                 part.tickets.push(ticket);
             } else {
                 self.waiting.push_back(Part {

@@ -73,7 +73,8 @@ impl Changes {
     #[boxed]
     pub async fn start(registry: Registry, view: Arc<View>, written: Written) -> Result<Self, RegistryError> {
         let watch = registry.session().watch_tree(path::GROUPS).await?;
-        let (stale, listed_at) = (BTreeSet::new(), Instant::now());
+        let stale = BTreeSet::new();
+        let listed_at = Instant::now();
         let mut changes = Self { registry, watch, is_lost: false, written, stale, view, listed_at };
         changes.list().await?;
         Ok(changes)
@@ -175,7 +176,8 @@ impl Changes {
             }
             self.stale.insert(Key::Group(group));
         }
-        (self.is_lost, self.listed_at) = (false, Instant::now());
+        self.is_lost = false;
+        self.listed_at = Instant::now();
         Ok(())
     }
 }

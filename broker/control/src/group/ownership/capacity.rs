@@ -29,7 +29,8 @@ impl Group {
     /// Its position in the order of eviction, if it is stored and empty.
     pub(super) fn usage(&self, id: &GroupId) -> Option<Usage> {
         let since = self.head.empty_since.filter(|_| self.nodes.exist() && self.machine.is_empty())?;
-        let (mut last_used, mut has_pending) = ((!self.is_empty_since_assumed).then_some(since), false);
+        let mut last_used = (!self.is_empty_since_assumed).then_some(since);
+        let mut has_pending = false;
         self.committed.for_each(|_, record| {
             last_used = last_used.max(Some(record.timestamp));
             has_pending |= !record.pending().is_empty();

@@ -145,7 +145,8 @@ impl Inventory {
     pub fn victim(&self, needed: usize, skipped: &BTreeSet<GroupId>) -> Option<(Usage, GroupId)> {
         let candidates =
             self.by_usage.iter().filter(|(usage, id)| usage.evictable > 0 && !skipped.contains(id));
-        let (mut candidates, mut freed) = (candidates.peekable(), 0);
+        let mut candidates = candidates.peekable();
+        let mut freed = 0;
         let first = *candidates.peek()?;
         let is_enough = candidates.any(|(usage, _)| {
             freed += usage.evictable;

@@ -36,7 +36,9 @@ impl Groups {
 
     /// Follows the brokers and the topics in the view.
     async fn follow(&self) {
-        let (mut views, mut last_brokers, mut last_topics) = (self.metadata.changes(), None, self.topics());
+        let mut views = self.metadata.changes();
+        let mut last_brokers = None;
+        let mut last_topics = self.topics();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let epochs = Vec::from_iter(view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)));

@@ -317,7 +317,8 @@ impl Groups {
             Some((version, known)) if known == connection => self.store.resume_group(id, version).await,
             _ => self.store.claim_group(id).await,
         };
-        let (claim, config) = (claim.map_err(|error| code_of(&error))?, self.config(id));
+        let claim = claim.map_err(|error| code_of(&error))?;
+        let config = self.config(id);
         let summary = self.inventory.lock().take(id);
         let is_takeover = summary.is_none();
         let (mut nodes, head, offsets, topics) = match claim {

@@ -90,7 +90,8 @@ impl Groups {
         let Some(group) = guard.as_mut() else { return Next::Tick };
         group.is_visit_due = false;
         report_delays(id, group, &mut lines.lock());
-        let (deadline, now) = (group.machine.next_deadline(), Instant::now());
+        let deadline = group.machine.next_deadline();
+        let now = Instant::now();
         if group.committed.is_invalid() || lacks_shares(group) || deadline.is_some_and(|at| at <= now) {
             return Next::Tick;
         }
@@ -168,7 +169,8 @@ fn lacks_shares(group: &Group) -> bool {
 }
 
 fn summarize(group: &Group) -> Option<Summary> {
-    let (mut topics, mut offsets) = (BTreeMap::<TopicName, Vec<_>>::new(), group.committed.len());
+    let mut topics = BTreeMap::<TopicName, Vec<_>>::new();
+    let mut offsets = group.committed.len();
     group.committed.for_each(|(topic, partition), record| {
         let commit = record.is_committed().then_some((*partition, record.offset, record.timestamp));
         topics.entry(topic.clone()).or_default().extend(commit);

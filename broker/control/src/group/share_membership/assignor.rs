@@ -92,7 +92,8 @@ fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
 
 /// Moves partitions from the most to the least loaded member, until their loads differ by at most one.
 fn balance(held: &mut [PartitionSet], total: usize) {
-    let (low, high) = (total / held.len(), total.div_ceil(held.len()));
+    let low = total / held.len();
+    let high = total.div_ceil(held.len());
     loop {
         let loads = || held.iter().map(PartitionSet::len).zip(0_usize..);
         let Some(((least, to), (most, from))) = loads().min().zip(loads().max()) else { return };
@@ -124,8 +125,8 @@ mod tests {
     }
 
     fn member(topics: impl IntoIterator<Item = usize>, previous: Option<&PartitionSet>) -> Subscriber {
-        let (topics, previous) =
-            (topics.into_iter().map(id).collect(), previous.cloned().unwrap_or_default());
+        let topics = topics.into_iter().map(id).collect();
+        let previous = previous.cloned().unwrap_or_default();
         Subscriber { id: MemberId::new("m"), instance: None, topics, previous }
     }
 
@@ -176,7 +177,8 @@ mod tests {
     #[test]
     fn a_backlog_gets_as_many_idle_members_as_it_has_records_and_returns_them() {
         let members = vec![member([0], None); 12];
-        let (assignments, mut borrowed) = (assign(&members, &topics(&[6])), [None; 12]);
+        let assignments = assign(&members, &topics(&[6]));
+        let mut borrowed = [None; 12];
         for (records, expected) in [(300, 10), (5, 3), (2, 0)] {
             lend(&members, &assignments, &[((id(0), PartitionId::new(4)), records)].into(), &mut borrowed);
             assert_eq!(borrowed.iter().flatten().count(), expected);

@@ -140,7 +140,8 @@ impl ShareNodes {
     ) -> NewNodes {
         let mut missing = NewNodes::new();
         for id in names.iter().filter_map(|name| topics.id(name)) {
-            let (known, count) = (self.topics.get(&id), topics.partitions(id));
+            let known = self.topics.get(&id);
+            let count = topics.partitions(id);
             let older = known.map_or(if is_awaited { 0 } else { count }, |known| known.record.partitions);
             for partition in (0..count).map(PartitionId::new) {
                 if known.is_none_or(|known| !known.partitions.contains(&partition)) {

@@ -153,7 +153,8 @@ impl Groups {
     ) -> Result<(), Rejection> {
         let mut group = require_empty(self.lock_share_group(id, true).await?)?;
         let mut nodes = self.take_nodes(id, &mut group).await?;
-        let (mut missing, mut existing) = (NewNodes::new(), Vec::new());
+        let mut missing = NewNodes::new();
+        let mut existing = Vec::new();
         for (partition, start) in starts {
             let value = start.map(starting_at).unwrap_or_default();
             match nodes.path(partition) {
@@ -323,7 +324,8 @@ impl Groups {
 
     /// Replaces a share partition's state. The node's new version fences the leader that had claimed it.
     async fn reset(&self, claimed: &GroupNodes, path: String, data: Vec<u8>) -> Result<(), RegistryError> {
-        let (session, base) = (self.store.session(), path::share_base(&path));
+        let session = self.store.session();
+        let base = path::share_base(&path);
         for _ in 0..ATTEMPTS {
             let version = session.get_latest(&path).await?.ok_or(RegistryError::Absent)?.version;
             let mut ops = vec![Op::Set { path: path.clone(), data: data.clone(), version: Some(version) }];

@@ -71,7 +71,8 @@ impl ShareState {
             let Some(part) = record.reconciling.clone() else { continue };
             let names =
                 record.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
-            let (id, info) = (record.id.clone(), MemberInfo::from_record(record));
+            let id = record.id.clone();
+            let info = MemberInfo::from_record(record);
             // A change that took several writes may have ended before the group's own node. A new target
             // still needs a new epoch, by which a lost response is noticed.
             state.epoch = state.epoch.max(part.epoch.saturating_add(i32::from(part.assigned != part.target)));
@@ -92,7 +93,8 @@ impl ShareState {
 
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(Kind::Share, Generation::new(self.epoch));
-        (head.protocol_type, head.protocol) = (SHARE.to_owned(), Some(ASSIGNOR.to_owned()));
+        head.protocol_type = SHARE.to_owned();
+        head.protocol = Some(ASSIGNOR.to_owned());
         head
     }
 
@@ -196,7 +198,8 @@ impl ShareState {
         let rack = beat.rack.filter(|rack| profile.rack.as_ref() != Some(rack));
         let mut has_changed =
             names.is_some() || rack.is_some() || profile.info.session_timeout != limits.session;
-        (profile.rack, profile.info.session_timeout) = (rack.or(profile.rack.take()), limits.session);
+        profile.rack = rack.or(profile.rack.take());
+        profile.info.session_timeout = limits.session;
         if let Some(names) = names {
             profile.names = names;
             self.bump_epoch();
@@ -205,7 +208,8 @@ impl ShareState {
         member.deadline = now + limits.session;
         let sends_assignment = is_full || beat.epoch != member.epoch || member.assigned != member.target;
         if member.epoch != self.epoch || member.assigned != member.target {
-            (member.previous_epoch, member.epoch) = (beat.epoch, self.epoch);
+            member.previous_epoch = beat.epoch;
+            member.epoch = self.epoch;
             member.assigned.clone_from(&member.target);
             has_changed = true;
         }
@@ -236,7 +240,8 @@ impl ShareState {
         for ((member, mut target), borrowed) in self.members.values_mut().zip(targets).zip(borrowed) {
             target.extend(borrowed);
             changed.extend((member.target != target).then(|| member.id.clone()));
-            (member.target, member.borrowed) = (target, borrowed);
+            member.target = target;
+            member.borrowed = borrowed;
         }
         let has_changed = !changed.is_empty();
         self.members.dirty.extend(changed);

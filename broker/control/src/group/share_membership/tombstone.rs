@@ -80,8 +80,8 @@ pub(super) async fn prune(session: &dyn GroupSession, limit: usize) -> Result<()
     if names.len() <= limit {
         return Ok(());
     }
-    let (groups, mut by_age) =
-        (Vec::from_iter(names.iter().filter_map(|name| path::group_of(name))), Vec::new());
+    let groups = Vec::from_iter(names.iter().filter_map(|name| path::group_of(name)));
+    let mut by_age = Vec::new();
     for chunk in groups.chunks(READS) {
         let paths = Vec::from_iter(chunk.iter().map(path::expired_share_group));
         let nodes = futures::future::try_join_all(paths.iter().map(|path| session.get(path))).await?;
@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_group_resumes_where_it_was_and_at_zero_in_newer_partitions() {
-        let (name, [old, new]) = (TopicName::new("jobs"), [1, 2].map(|byte| TopicId::from_bytes([byte; 16])));
+        let name = TopicName::new("jobs");
+        let [old, new] = [1, 2].map(|byte| TopicId::from_bytes([byte; 16]));
         let topics = |id, partitions| Topics::new(std::iter::once((name.clone(), id, partitions)));
         let state = Stored { end_epoch: LeaderEpoch::new(3), ..Stored::starting_at(Offset::new(7)) };
         let states = BTreeMap::from([((old, PartitionId::new(0)), state.clone())]);

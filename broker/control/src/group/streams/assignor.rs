@@ -128,9 +128,11 @@ pub(super) fn assign(
         found.sort_by_key(|(task, _)| task.partition);
         found
     };
-    let (were_active, were_standby) = (previous(Role::Active), previous(Role::Standby));
+    let were_active = previous(Role::Active);
+    let were_standby = previous(Role::Standby);
 
-    let (quota, mut extra) = (tasks.len() / members.len(), tasks.len() % members.len());
+    let quota = tasks.len() / members.len();
+    let mut extra = tasks.len() % members.len();
     for &(task, member) in were_active.iter().chain(&were_standby) {
         if plan.holders(task).is_empty() && plan.load(member) < quota + extra.min(1) {
             extra -= usize::from(plan.load(member) == quota);
@@ -212,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_lost_members_tasks_go_to_their_standbys() {
-        let (tasks, empty) = (tasks(3, 0), ["a", "b", "c"].map(|process| (process, Tasks::new())));
+        let tasks = tasks(3, 0);
+        let empty = ["a", "b", "c"].map(|process| (process, Tasks::new()));
         let mut members: Vec<_> = PROCESSES.into_iter().zip(assign(&empty, &tasks, 1)).collect();
         members.pop();
         for ((_, before), after) in members.iter().zip(assign(&members, &tasks, 1)) {

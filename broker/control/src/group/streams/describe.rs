@@ -92,7 +92,8 @@ impl StreamsState {
                     by_endpoint.entry(address).or_default().extend(member.assigned());
                 }
             }
-            let (mut checksum, mut all) = (crc32fast::Hasher::new(), Vec::new());
+            let mut checksum = crc32fast::Hasher::new();
+            let mut all = Vec::new();
             for (address, tasks) in by_endpoint {
                 let entry = EndpointToPartitions::default()
                     .with_user_endpoint(endpoint(&address.0, address.1))

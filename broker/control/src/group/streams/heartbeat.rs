@@ -103,7 +103,8 @@ impl StreamsState {
         config: &GroupConfig,
         beat: StreamsHeartbeat,
     ) -> Result<StreamsReply, Rejection> {
-        let (id, request) = (&beat.member, &beat.request);
+        let id = &beat.member;
+        let request = &beat.request;
         let mut response = Box::new(StreamsGroupHeartbeatResponse::default());
         response.member_id = request.member_id.clone();
         if request.member_epoch == LEAVING {
@@ -121,7 +122,8 @@ impl StreamsState {
         }
         self.note_shutdown(&beat);
         let member = self.members.get_mut(id).expect("the sender is a member");
-        let (before, assigned_before) = ((member.info.clone(), member.stored.clone()), member.assigned());
+        let before = (member.info.clone(), member.stored.clone());
+        let assigned_before = member.assigned();
         update_profile(member, now, config, &beat);
         self.reconcile(now, id, owned.as_ref());
 
@@ -241,7 +243,8 @@ impl StreamsState {
     }
 
     fn statuses(&self, member: &StreamsMember) -> Vec<Status> {
-        let (own, current) = (member.stored.topology_epoch, self.topology.epoch);
+        let own = member.stored.topology_epoch;
+        let current = self.topology.epoch;
         let stale = (own < current).then(|| {
             (STALE_TOPOLOGY, format!("The member's topology epoch {own} is behind the group's, {current}."))
         });

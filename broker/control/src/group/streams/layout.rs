@@ -59,7 +59,8 @@ impl Layout {
             let message = format!("The topics have so many partitions that tasks exceed {TASKS_MAX}.");
             return Err(NotReady::IncorrectlyPartitioned(message));
         }
-        let (mut missing, mut tasks) = (BTreeMap::new(), BTreeMap::new());
+        let mut missing = BTreeMap::new();
+        let mut tasks = BTreeMap::new();
         for (index, (subtopology, size)) in topology.subtopologies.iter().zip(sizes).enumerate() {
             let has_state = !subtopology.state_changelog_topics.is_empty();
             tasks.extend((0..size).map(|partition| (TaskId { subtopology: index, partition }, has_state)));

@@ -72,7 +72,8 @@ impl StreamsState {
         let mut state = Self::new(config, head.generation.raw(), Arc::new(topology));
         state.is_topology_dirty = false;
         for mut record in members {
-            let (id, mut stored) = (record.id.clone(), record.streams.take().unwrap_or_default());
+            let id = record.id.clone();
+            let mut stored = record.streams.take().unwrap_or_default();
             stored.held.retain(|task, _| task.subtopology < state.topology.subtopologies.len());
             for task in stored.held.keys() {
                 state.holders.entry(*task).or_default().insert(id.clone());
@@ -148,7 +149,8 @@ impl StreamsState {
             self.topics = Arc::clone(&config.topics);
             let layout = Layout::new(&self.topology, &self.topics);
             is_stale |= layout != self.layout;
-            (self.layout, self.endpoints) = (layout, None);
+            self.layout = layout;
+            self.endpoints = None;
         }
         if is_stale && !self.members.is_empty() {
             self.bump_epoch();
@@ -185,7 +187,8 @@ impl StreamsState {
         self.release(id, member.stored.held.into_keys());
         self.endpoints = None;
         if self.members.is_empty() {
-            (self.shutdown_by, self.delayed_until) = (None, None);
+            self.shutdown_by = None;
+            self.delayed_until = None;
         }
         true
     }
@@ -214,7 +217,8 @@ impl StreamsState {
             member.target.iter().map(|(task, role)| (*task, *role)).filter(is_granted).collect();
         let stored = &mut self.members.get_mut(id).expect("it is a member").stored;
         if stored.epoch != self.epoch {
-            (stored.previous_epoch, stored.epoch) = (stored.epoch, self.epoch);
+            stored.previous_epoch = stored.epoch;
+            stored.epoch = self.epoch;
         }
         for (task, role) in granted {
             stored.held.insert(task, Held { role, since: self.epoch, revoking: false });

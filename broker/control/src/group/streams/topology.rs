@@ -98,7 +98,8 @@ pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> 
         counts.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
         counts.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
     }
-    let (writers, mut has_grown) = (in_kafkas_order(&topology.subtopologies), true);
+    let writers = in_kafkas_order(&topology.subtopologies);
+    let mut has_grown = true;
     while std::mem::take(&mut has_grown) {
         for writer in &writers {
             let Some(size) = largest_input(writer, &counts) else { continue };

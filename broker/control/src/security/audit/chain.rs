@@ -122,7 +122,8 @@ impl Verifier {
         } else {
             Ok(())
         };
-        (chain.last, chain.hash) = (sequence, stated.to_owned());
+        chain.last = sequence;
+        chain.hash = stated.to_owned();
         chain.recent.insert(sequence, own);
         if chain.recent.len() > 2 * BATCH_ENTRIES {
             chain.recent.pop_first();
@@ -164,13 +165,15 @@ mod tests {
 
     #[test]
     fn interleaved_repeated_and_expired_entries_are_no_problem() {
-        let (a, b) = (entries(1, HASH_FIELD), entries(2, "b"));
+        let a = entries(1, HASH_FIELD);
+        let b = entries(2, "b");
         assert_eq!(problems(&[&a[0], &b[2], &a[1], &a[0], &a[1], &b[3], &a[2]]), [""; 0]);
     }
 
     #[test]
     fn removed_and_replaced_entries_are_found() {
-        let (a, other) = (entries(1, "a"), entries(1, "other"));
+        let a = entries(1, "a");
+        let other = entries(1, "other");
         assert_eq!(problems(&[&a[0], &a[3]]), ["entries 1 to 2 of broker 1 are missing"]);
         assert_eq!(problems(&[&other[0], &a[1]]), ["entry 1 of broker 1 does not follow the one before it"]);
         assert_eq!(problems(&[&a[0], &a[1], &other[0]]), ["entry 0 of broker 1 is out of place"]);

@@ -58,13 +58,16 @@ impl TopicWriter {
     #[boxed]
     pub async fn run(self, security: Arc<Security>) {
         let queue = &security.audit.queue;
-        let (mut changes, mut producer, mut failures) = (queue.subscribe(), new_producer(), 0);
+        let mut changes = queue.subscribe();
+        let mut producer = new_producer();
+        let mut failures = 0;
         let mut unacknowledged = None;
         while changes.wait_for(|queue| !queue.entries.is_empty()).await.is_ok() {
             let (count, batch) =
                 unacknowledged.take().unwrap_or_else(|| first_batch(&queue.borrow(), producer));
             let Err(error) = self.write(batch.clone()).await else {
-                (failures, producer.base_sequence) = (0, producer.base_sequence.plus(count as i32));
+                failures = 0;
+                producer.base_sequence = producer.base_sequence.plus(count as i32);
                 queue.send_modify(|queue| {
                     queue.bytes -= queue.entries.drain(..count).map(|entry| entry.len()).sum::<usize>()
                 });
@@ -102,10 +105,13 @@ fn new_producer() -> BatchProducer {
 /// The oldest entries as a record batch, and their number.
 fn first_batch(queue: &Queue, producer: BatchProducer) -> (usize, Bytes) {
     let mut builder = BatchBuilder::new(BatchOptions { producer: Some(producer), ..BatchOptions::default() });
-    let (mut count, mut bytes, timestamp) = (0, 0, clock::now());
+    let mut count = 0;
+    let mut bytes = 0;
+    let timestamp = clock::now();
     for entry in queue.entries.iter().take(BATCH_ENTRIES) {
         builder.push(&RecordView { timestamp, key: None, value: Some(entry.as_bytes()), headers: &[] });
-        (count, bytes) = (count + 1, bytes + entry.len());
+        count += 1;
+        bytes += entry.len();
         if bytes >= BATCH_BYTES {
             break;
         }

@@ -201,7 +201,8 @@ impl Authorizer {
         entries.sort_by(|a, b| (user_of(a), a).cmp(&(user_of(b), b)));
         entries.dedup();
         let index = self.types.entry(pattern.resource_type).or_default();
-        let (name, pattern_type) = (pattern.name.clone(), pattern.pattern_type);
+        let name = pattern.name.clone();
+        let pattern_type = pattern.pattern_type;
         let acls = (!entries.is_empty()).then_some(PatternAcls { pattern, entries });
         let names = match pattern_type {
             PatternType::Prefixed => index.prefixes.entry(name.len()).or_default(),

@@ -242,7 +242,8 @@ impl Entry {
         }
         let mut needs_producer_id = false;
         for waiter in &mut self.waiters {
-            let (ongoing, request) = (self.ongoing.as_ref(), &waiter.request);
+            let ongoing = self.ongoing.as_ref();
+            let request = &waiter.request;
             let admission =
                 OngoingTransaction::admit(ongoing, draft.as_ref(), request, waiter.arrived, now.instant);
             let result = match admission {
@@ -272,7 +273,8 @@ impl Entry {
         let Prepare(marker) = record.state else { return };
         let Some(unmarked) = record.participants.iter().next() else {
             record.state = Complete(marker.outcome);
-            (self.complete_at, self.stuck_at) = (Some(now + COMPLETE_AFTER), None);
+            self.complete_at = Some(now + COMPLETE_AFTER);
+            self.stuck_at = None;
             return;
         };
         if self.stuck_at.take_if(|at| *at <= now).is_some() {
@@ -282,8 +284,10 @@ impl Entry {
 
     /// Caches a durable record, and starts its timeout or the delivery of its markers.
     fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
-        let (known, before) = (self.ongoing.take(), std::mem::replace(&mut self.stored, stored));
-        (self.complete_at, self.stuck_at) = (None, None);
+        let known = self.ongoing.take();
+        let before = std::mem::replace(&mut self.stored, stored);
+        self.complete_at = None;
+        self.stuck_at = None;
         self.evict_at = now.instant + CACHED_FOR;
         let Some(StoredTransaction { record, .. }) = &self.stored else { return };
         if record.state == Ongoing {
@@ -348,7 +352,8 @@ impl Entry {
     /// After a failure the node is read again even if no request comes: a decision may be durable and need
     /// its markers.
     fn back_off(&mut self, now: Instant, out: &mut Outbox) {
-        (self.must_read, self.pending) = (true, Some(Pending::Retry(now + RETRY_BACKOFF)));
+        self.must_read = true;
+        self.pending = Some(Pending::Retry(now + RETRY_BACKOFF));
         self.fail(ErrorCode::COORDINATOR_NOT_AVAILABLE, out);
     }
 

@@ -60,7 +60,8 @@ impl Rounds {
     }
 
     fn take_writes(&mut self) -> Vec<TransactionWrite> {
-        let (mut round, mut bytes) = (Vec::new(), 0);
+        let mut round = Vec::new();
+        let mut bytes = 0;
         while round.len() < ROUND_IDS
             && bytes < ROUND_BYTES
             && let Some(write) = self.writes.pop_front()

@@ -98,7 +98,8 @@ impl Transition<'_> {
             Empty | Complete(_) if is_retry => {}
             Empty | Complete(_) => {
                 self.bump(record, init.expected)?;
-                (record.state, record.started) = (Empty, Timestamp::NONE);
+                record.state = Empty;
+                record.started = Timestamp::NONE;
             }
         }
         record.timeout_ms = init.timeout_ms;
@@ -123,7 +124,9 @@ impl Transition<'_> {
         }
         if record.state != Ongoing && !new.is_empty() {
             record.number = record.number.wrapping_add(1) & i32::MAX;
-            (record.state, record.started, record.previous) = (Ongoing, self.now, None);
+            record.state = Ongoing;
+            record.started = self.now;
+            record.previous = None;
         }
         Ok(())
     }
@@ -150,7 +153,8 @@ impl Transition<'_> {
             // The producer can't know whether any of its writes arrived.
             (Protocol::V2, _) if outcome == Outcome::Abort => {
                 self.bump(record, Some(producer))?;
-                (record.state, record.started) = (Complete(outcome), self.now);
+                record.state = Complete(outcome);
+                record.started = self.now;
             }
             _ => return Err(ErrorCode::INVALID_TXN_STATE.into()),
         }
@@ -173,7 +177,8 @@ impl Transition<'_> {
             "{next:?} is no fresh, fenceable epoch"
         );
         record.producer = next;
-        (record.previous, record.timed_out) = (previous, false);
+        record.previous = previous;
+        record.timed_out = false;
         Ok(fence)
     }
 

@@ -34,7 +34,8 @@ pub fn path(base: Offset, suffix: &str) -> PathBuf {
 pub fn data(rng: &mut SmallRng, options: BatchOptions) -> Batch {
     let mut builder = BatchBuilder::new(options);
     for _ in 0..rng.random_range(1..4) {
-        let (key, value) = ([rng.random_range(0..16u8)], vec![rng.random::<u8>(); rng.random_range(0..900)]);
+        let key = [rng.random_range(0..16u8)];
+        let value = vec![rng.random::<u8>(); rng.random_range(0..900)];
         let timestamp = Timestamp::new(rng.random_range(1..NOW.raw()));
         builder.push(&RecordView { timestamp, key: Some(&key), value: Some(&value), headers: &[] });
     }
@@ -53,7 +54,8 @@ impl Kafka {
 
     /// The same without a trace of the cleaner, which has removed those at some positions in a segment.
     pub fn without(seed: u64, is_removed: &dyn Fn(usize) -> bool) -> Self {
-        let (mut rng, disk) = (SmallRng::seed_from_u64(seed), SimDisk::new(seed, Faults::default()));
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let disk = SimDisk::new(seed, Faults::default());
         disk.create_dir_all(&Path::new(KAFKA).join("t-0")).unwrap();
         let mut kafka = Self {
             disk,
@@ -64,7 +66,8 @@ impl Kafka {
         };
         let mut epochs = vec![(3, 0)];
         for _ in 0..3 {
-            let (base, first) = (kafka.end, kafka.batches.len());
+            let base = kafka.end;
+            let first = kafka.batches.len();
             for at in 0..SEGMENT_BATCHES {
                 let mut batch = kafka.next_batch(&mut rng);
                 if kafka.end > Offset::ZERO && rng.random_bool(0.03) {
@@ -93,7 +96,8 @@ impl Kafka {
 
     /// Producers 0 and 1 are transactional, and 2 is idempotent.
     fn next_batch(&self, rng: &mut SmallRng) -> Batch {
-        let (id, epoch) = (ProducerId::new(rng.random_range(0..5)), ProducerEpoch::new(1));
+        let id = ProducerId::new(rng.random_range(0..5));
+        let epoch = ProducerEpoch::new(1);
         let state = self.producers.state(id);
         if state.is_some_and(|state| state.transaction.is_some()) && rng.random_bool(0.4) {
             return Marker {
@@ -111,7 +115,9 @@ impl Kafka {
 
     fn write_segment(&self, base: Offset, first: usize) {
         let [mut log, mut index, mut times, mut aborted, mut states] = [const { Vec::<u8>::new() }; 5];
-        let (mut indexed_at, mut greatest, mut timed) = (0, (-1, 0), -1);
+        let mut indexed_at = 0;
+        let mut greatest = (-1, 0);
+        let mut timed = -1;
         let mut add_time = |(time, relative): (i64, u32)| {
             if time > std::mem::replace(&mut timed, time) {
                 times.put_i64(time);

@@ -42,7 +42,8 @@ fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
 
 /// All batches, verified as a fetch verifies them.
 fn read(log: &Log) -> Result<Vec<Batch>, LogError> {
-    let (mut found, mut offset) = (Vec::new(), log.log_start());
+    let mut found = Vec::new();
+    let mut offset = log.log_start();
     while let Some(mut slice) = log.read(offset, log.log_end(), (20_000, true))? {
         offset = slice.verify()?;
         found.extend(batch::split(slice.read().unwrap()).map(Result::unwrap));
@@ -186,8 +187,8 @@ fn a_torn_or_preallocated_tail_is_left_out_only_where_kafka_would() {
 #[test]
 fn leftovers_of_the_cleaner_count_as_kafka_counts_them() {
     let kafka = Kafka::new(3, true);
-    let (files, [first, second, active]) =
-        (contents(&kafka.disk, KAFKA), kafka.bases[..].try_into().unwrap());
+    let files = contents(&kafka.disk, KAFKA);
+    let [first, second, active] = kafka.bases[..].try_into().unwrap();
     kafka.put(
         path(first, ".log.swap"),
         &[&files[&path(first, ".log")][..], &files[&path(second, ".log")]].concat(),
@@ -262,7 +263,8 @@ fn a_crash_or_a_full_disk_leaves_all_or_nothing() {
 
 /// Each way in which a log changes its files.
 fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result<(), LogError> {
-    let (mut rng, inside) = (SmallRng::seed_from_u64(0), kafka.batches[80].header.base_offset);
+    let mut rng = SmallRng::seed_from_u64(0);
+    let inside = kafka.batches[80].header.base_offset;
     let mut append =
         || log.append_as_leader(data(&mut rng, BatchOptions::default()), LeaderEpoch::new(99), NOW);
     match kind {
@@ -312,7 +314,8 @@ fn no_change_and_no_recovery_touches_the_originals() {
         if kind == 7 {
             kafka.disk.rot(&path(Offset::ZERO, ".log"), 3000);
         }
-        let (originals, mut step) = (contents(&kafka.disk, KAFKA), 0u64);
+        let originals = contents(&kafka.disk, KAFKA);
+        let mut step = 0u64;
         loop {
             step += 1;
             let disk = kafka.disk.copy();
@@ -328,7 +331,8 @@ fn no_change_and_no_recovery_touches_the_originals() {
             let is_done = change(kind, &kafka, &opened).is_ok();
             // It rewrites what a full disk has lost.
             let _ = opened.0.checkpoint();
-            let (has_crashed, end) = (disk.has_crashed(), opened.1.log_end());
+            let has_crashed = disk.has_crashed();
+            let end = opened.1.log_end();
             let disk = if step.is_multiple_of(2) {
                 disk.after_kill()
             } else {
@@ -363,12 +367,15 @@ fn no_change_and_no_recovery_touches_the_originals() {
 #[test]
 fn kafka_may_start_again_on_its_files() {
     for round in 0..8 {
-        let (is_behind, is_deleted, loses_checkpoint) = (round & 1 > 0, round & 2 > 0, round & 4 > 0);
+        let is_behind = round & 1 > 0;
+        let is_deleted = round & 2 > 0;
+        let loses_checkpoint = round & 4 > 0;
         let mut kafka = Kafka::new(7, false);
         let active = path(kafka.bases[2], ".log");
         let mut bytes = contents(&kafka.disk, KAFKA)[&active].clone();
         let mut later = data(&mut SmallRng::seed_from_u64(1), BatchOptions::default());
-        (later.header.base_offset, later.header.leader_epoch) = (kafka.end, LeaderEpoch::new(98));
+        later.header.base_offset = kafka.end;
+        later.header.leader_epoch = LeaderEpoch::new(98);
         if is_behind {
             // As a follower, it truncates its last batch.
             later.header.base_offset = kafka.batches[179].header.base_offset;
@@ -406,17 +413,22 @@ fn kafka_may_start_again_on_its_files() {
 #[test]
 fn a_divergent_replica_converges() {
     for has_gaps in [false, true] {
-        let (leader, follower) = (Kafka::new(8, has_gaps), Kafka::new(8, false));
-        let (agreed, epoch) = (follower.end, follower.batches[179].header.leader_epoch);
+        let leader = Kafka::new(8, has_gaps);
+        let follower = Kafka::new(8, false);
+        let agreed = follower.end;
+        let epoch = follower.batches[179].header.leader_epoch;
         let mut rng = SmallRng::seed_from_u64(0);
         for (kafka, epoch) in [(&leader, epoch.next()), (&follower, epoch)] {
-            let (active, mut batch) = (path(kafka.bases[2], ".log"), data(&mut rng, BatchOptions::default()));
-            (batch.header.base_offset, batch.header.leader_epoch) = (agreed, epoch);
+            let active = path(kafka.bases[2], ".log");
+            let mut batch = data(&mut rng, BatchOptions::default());
+            batch.header.base_offset = agreed;
+            batch.header.leader_epoch = epoch;
             kafka.put(&active, &[&contents(&kafka.disk, KAFKA)[&active][..], &batch.to_bytes()].concat());
             kafka.kill();
             run(&kafka.disk).unwrap();
         }
-        let ((_one, leader), (_other, follower)) = (open(&leader.disk), open(&follower.disk));
+        let (_one, leader) = open(&leader.disk);
+        let (_other, follower) = open(&follower.disk);
         assert_eq!(leader.epoch_end(follower.latest_epoch().unwrap()), Some((epoch, agreed)));
         assert!((0..agreed.raw()).map(Offset::new).all(|at| leader.epoch_of(at) == follower.epoch_of(at)));
         for end in [agreed, Offset::ZERO] {
@@ -433,13 +445,15 @@ fn a_divergent_replica_converges() {
 
 #[test]
 fn mutated_files_give_an_error_or_a_log_that_opens() {
-    let (mut imported, mut refused) = (0, 0);
+    let mut imported = 0;
+    let mut refused = 0;
     for has_gaps in [false, true] {
         let kafka = Kafka::new(9, has_gaps);
         let files: Vec<_> =
             contents(&kafka.disk, KAFKA).into_iter().filter(|(_, bytes)| !bytes.is_empty()).collect();
         for seed in 0..300 {
-            let (mut rng, disk) = (SmallRng::seed_from_u64(seed), kafka.disk.copy());
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let disk = kafka.disk.copy();
             for _ in 0..rng.random_range(1..4) {
                 let (path, mut bytes) = files[rng.random_range(0..files.len())].clone();
                 // Half of them hit a header.

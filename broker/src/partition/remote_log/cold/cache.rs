@@ -160,7 +160,8 @@ impl<R, T> Slot<R, T> {
         // Hashing the attempt gives a jitter that a simulation can repeat.
         let jitter = 0.5 + (attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as f64 / 256.0;
         self.retry_at = now.plus(Duration::from_millis(pause as u64).mul_f64(jitter));
-        (self.state, self.failures) = (Download::Queued, self.failures.saturating_add(1));
+        self.state = Download::Queued;
+        self.failures = self.failures.saturating_add(1);
     }
 }
 
@@ -230,10 +231,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         });
         let is_reached = demand.distance == 0 && slot.demand.distance > 0;
         if is_reached || slot.is_read || now.since(slot.wanted) >= IDLE_MS {
-            (slot.ticket, slot.since) = (self.counter, now);
+            slot.ticket = self.counter;
+            slot.since = now;
         }
         slot.demand.distance = slot.demand.distance.min(demand.distance);
-        (slot.reader, slot.wanted, slot.is_read) = (reader, now, false);
+        slot.reader = reader;
+        slot.wanted = now;
+        slot.is_read = false;
         let hangs = match &slot.state {
             Download::Ready(value) => {
                 // There is room for another part ahead.
@@ -251,7 +255,9 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     /// Notes that a reader is done with a part.
     pub(super) fn release(&mut self, key: &K) {
         if let Some(slot) = self.slots.get_mut(key).filter(|slot| matches!(slot.state, Download::Ready(_))) {
-            (slot.is_read, slot.readers, self.has_changed) = (true, slot.readers.saturating_add(1), true);
+            slot.is_read = true;
+            slot.readers = slot.readers.saturating_add(1);
+            self.has_changed = true;
         }
     }
 
@@ -287,20 +293,27 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         };
         match result {
             Ok(value) => {
-                (slot.state, slot.wanted, slot.since, slot.is_lost) =
-                    (Download::Ready(value), now, now, false);
-                (self.requests_max, self.is_failing) = ((self.requests_max + 1).min(REQUESTS_MAX), false);
+                slot.state = Download::Ready(value);
+                slot.wanted = now;
+                slot.since = now;
+                slot.is_lost = false;
+                self.requests_max = (self.requests_max + 1).min(REQUESTS_MAX);
+                self.is_failing = false;
             }
             Err(Failure::Store) => {
                 slot.back_off(attempt, now);
-                (self.requests_max, self.is_failing) = ((self.requests_max / 2).max(REQUESTS_MIN), true);
+                self.requests_max = (self.requests_max / 2).max(REQUESTS_MIN);
+                self.is_failing = true;
             }
             Err(Failure::Lost) => {
                 slot.is_lost = true;
                 slot.back_off(attempt, now);
             }
             Err(Failure::Disk) if slot.in_memory => slot.back_off(attempt, now),
-            Err(Failure::Disk) => (slot.state, self.disk_failed) = (Download::Queued, Some(now)),
+            Err(Failure::Disk) => {
+                slot.state = Download::Queued;
+                self.disk_failed = Some(now);
+            }
             Err(Failure::Outdated) => drop(self.slots.remove(key)),
         }
     }
@@ -328,15 +341,19 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         self.expire(in_memory, now);
         self.refill_quota(limits.bytes_per_second, now);
 
-        let (mut queue, mut victims) = (Vec::new(), Vec::new());
-        let (mut running, mut used, mut ahead) = (0, 0, 0);
+        let mut queue = Vec::new();
+        let mut victims = Vec::new();
+        let mut running = 0;
+        let mut used = 0;
+        let mut ahead = 0;
         for (key, slot) in &self.slots {
             running += usize::from(matches!(slot.state, Download::Running { .. }));
             if matches!(slot.state, Download::Queued) {
                 queue.extend((slot.retry_at <= now).then_some((slot.demand.distance, slot.ticket, *key)));
             } else if slot.in_memory == in_memory {
-                let (size, evictable, wanted) =
-                    (slot.demand.size(capacity), slot.evictable(now), slot.wanted);
+                let size = slot.demand.size(capacity);
+                let evictable = slot.evictable(now);
+                let wanted = slot.wanted;
                 used += size;
                 if slot.demand.distance > 0 && evictable != Some(Evictable::Unused) {
                     ahead += size;
@@ -351,11 +368,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         while (read_once > READ_ONCE_BYTES_MAX || used > capacity)
             && let Some(victim) = victims.pop_front_if(|victim| victim.evictable <= Evictable::Unused)
         {
-            (read_once, used) = (read_once.saturating_sub(victim.size), used - victim.size);
+            read_once = read_once.saturating_sub(victim.size);
+            used -= victim.size;
             self.evict(&victim.key);
         }
 
-        let (mut starts, mut is_blocked) = (Vec::new(), false);
+        let mut starts = Vec::new();
+        let mut is_blocked = false;
         for (distance, _, key) in queue {
             // Read-ahead leaves some requests to the readers that wait.
             if running >= self.requests_max - if distance > 0 { self.requests_max / 8 } else { 0 } {
@@ -382,7 +401,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                     used -= victim.size;
                     self.evict(&victim.key);
                 }
-                (used, ahead) = (used + size, ahead + if distance > 0 { size } else { 0 });
+                used += size;
+                ahead += if distance > 0 { size } else { 0 };
                 self.quota.0 -= demand.bytes as f64;
             }
             running += 1;
@@ -395,7 +415,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     fn start(&mut self, key: K, in_memory: bool, now: Moment) -> Option<Start<K, R>> {
         let slot = self.slots.get_mut(&key)?;
         self.counter += 1;
-        (slot.state, slot.in_memory) = (Download::Running { attempt: self.counter, since: now }, in_memory);
+        slot.state = Download::Running { attempt: self.counter, since: now };
+        slot.in_memory = in_memory;
         Some(Start { key, reader: slot.reader.clone(), attempt: self.counter, in_memory })
     }
 
@@ -407,7 +428,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
 
     /// Times downloads out, and drops what is no longer wanted: on a full disk, all that is not in use.
     fn expire(&mut self, in_memory: bool, now: Moment) {
-        let (mut expired, mut timed_out) = (Vec::new(), Vec::new());
+        let mut expired = Vec::new();
+        let mut timed_out = Vec::new();
         for (key, slot) in &self.slots {
             let idle = now.since(slot.wanted);
             let is_expired = match slot.state {
@@ -484,8 +506,11 @@ mod tests {
         const PARTS: usize = 6;
         for seed in 0..40 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (readers, mut driver) = (random.random_range(1..80), Driver::new(random.random_range(1..40)));
-            let (mut positions, mut running, mut downloads) = (vec![0; readers], Vec::new(), 0);
+            let readers = random.random_range(1..80);
+            let mut driver = Driver::new(random.random_range(1..40));
+            let mut positions = vec![0; readers];
+            let mut running = Vec::new();
+            let mut downloads = 0;
             while positions.iter().any(|position| *position < PARTS) {
                 assert!(driver.now < 600_000, "seed {seed}: {positions:?}");
                 for (reader, position) in positions.iter_mut().enumerate().filter(|(_, at)| **at < PARTS) {
@@ -527,7 +552,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_an_error_only_after_30_s_with_few_requests_and_ends_with_the_store() {
-        let (mut driver, mut requests) = (Driver::new(100), 0);
+        let mut driver = Driver::new(100);
+        let mut requests = 0;
         while driver.now < OUTAGE_MS {
             (0..50).for_each(|reader| assert_eq!(driver.want((reader, 0), 0), Err(Unready::Pending)));
             let started = driver.step(100, Err(Failure::Store));
@@ -567,7 +593,8 @@ mod tests {
 
     #[test]
     fn downloads_keep_to_the_quota() {
-        let (mut driver, mut downloads) = (Driver::new(1000), 0);
+        let mut driver = Driver::new(1000);
+        let mut downloads = 0;
         driver.limits.bytes_per_second = 2.0 * PART as f64;
         while driver.now < 10_000 {
             (0..100).for_each(|reader| assert_ne!(driver.want((reader, 0), 0), FAILED));

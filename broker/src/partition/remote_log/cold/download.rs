@@ -74,7 +74,8 @@ impl ColdReads {
                 found.map(|found| Value::Found(Arc::new(found))).map_err(DownloadError::Tier)
             }
         };
-        let (topic, id) = (partition.topic(), partition.id());
+        let topic = partition.topic();
+        let id = partition.id();
         match result {
             Ok(value) => {
                 if let (Item::Part(part), Some(obstacle)) = (key.item, partition.remote.lost_object())
@@ -126,8 +127,10 @@ impl ColdReads {
     ) -> Result<Arc<CachedPart>, DownloadError> {
         let name = part.location.part.to_string();
         let mut writer = self.files.create(part.bytes, in_memory).map_err(DownloadError::Disk)?;
-        let (mut crc, mut left, mut trailer, mut written) =
-            (crc32fast::Hasher::new(), part.bytes, Vec::new(), Ok(()));
+        let mut crc = crc32fast::Hasher::new();
+        let mut left = part.bytes;
+        let mut trailer = Vec::new();
+        let mut written = Ok(());
         let read = self.history.store().read(&name, Some(part.location.range()), &mut |chunk| {
             TIER_DOWNLOADED_BYTES_TOTAL.increment(chunk.len() as u64);
             self.cache.lock().note_progress(key, clock::moment());

@@ -106,7 +106,8 @@ impl ColdReads {
             else {
                 return Ok(local);
             };
-            let (from, local_start) = (evicted.head.start, evicted.upto);
+            let from = evicted.head.start;
+            let local_start = evicted.upto;
             for entry in &self.query(&evicted, Query::GreatestTime { from, upto: local_start }, 0)?.entries {
                 if entry.start >= from && entry.end <= local_start {
                     greatest = greatest.max(entry.max_timestamp);

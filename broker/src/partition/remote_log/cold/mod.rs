@@ -153,7 +153,8 @@ pub struct ColdReads {
 impl ColdReads {
     /// Empties the cache in `dir`. Waits for the disk.
     pub fn new(history: Arc<History>, dir: &LogDir) -> Arc<Self> {
-        let (files, cache) = (PartFiles::new(dir), Mutex::new(Cache::new(clock::moment())));
+        let files = PartFiles::new(dir);
+        let cache = Mutex::new(Cache::new(clock::moment()));
         Arc::new(Self { history, files, cache, changed: Notify::new(), warned: Mutex::default() })
     }
 
@@ -176,7 +177,8 @@ impl ColdReads {
                 Err(Unready::Failed(code)) => {
                     // A download that hangs reports nothing itself.
                     if code == ErrorCode::KAFKA_STORAGE_ERROR && self.may_warn() {
-                        let (topic, id) = (partition.topic(), partition.id());
+                        let topic = partition.topic();
+                        let id = partition.id();
                         tracing::warn!(%topic, partition = %id, "the object store doesn't deliver a part; its consumers get {code} and retry");
                     }
                     return Err(code);
@@ -196,12 +198,14 @@ impl ColdReads {
         if request.last_epoch != LeaderEpoch::NONE && request.offset > read.log_start {
             let (epoch, end) = self.epoch_end(partition, request.last_epoch)?;
             if end < request.offset || (epoch < request.last_epoch && end > request.offset) {
-                (read.diverging, read.is_pending) = (Some((epoch, end)), false);
+                read.diverging = Some((epoch, end));
+                read.is_pending = false;
                 return Ok(());
             }
         }
         let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
-        let (evicted, mut from) = (evicted.ok_or(Unready::Pending)?, request.offset);
+        let evicted = evicted.ok_or(Unready::Pending)?;
+        let mut from = request.offset;
         // Some clients stall on a response without a record, as in `Log::read_records`.
         for _ in 0..SKIPPED_PARTS_MAX {
             if from >= evicted.upto {
@@ -231,7 +235,8 @@ impl ColdReads {
         request: ReadRequest,
         read: &mut Read,
     ) -> Result<(), Unready> {
-        let (from, limit) = (request.offset, (request.max_bytes, request.at_least_one));
+        let from = request.offset;
+        let limit = (request.max_bytes, request.at_least_one);
         let found = self.with_part(evicted, part, |cached| {
             let Some((slice, is_last)) = cached.read(from..evicted.upto, limit)? else { return Ok(None) };
             let aborted = if request.read_committed { cached.aborted_in(&slice, from) } else { Vec::new() };
@@ -240,7 +245,9 @@ impl ColdReads {
         // Otherwise its first batch doesn't fit into this response, and the fetch has to repeat the read.
         if let Some((slice, aborted, is_last)) = found {
             let is_half_read = slice.position() + slice.len() as u64 >= part.bytes / 2;
-            (read.slice, read.aborted, read.is_pending) = (Some(slice), aborted, false);
+            read.slice = Some(slice);
+            read.aborted = aborted;
+            read.is_pending = false;
             self.read_ahead(evicted, part, is_half_read);
             if is_last {
                 self.release(evicted, part);
@@ -258,7 +265,8 @@ impl ColdReads {
             evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(2).count()
         });
         let count = [2 * usize::from(is_half_read), AHEAD_PARTS_MAX / 2, AHEAD_PARTS_MAX][behind];
-        let (mut next, mut listed) = (part.end, Arc::<Page>::default());
+        let mut next = part.end;
+        let mut listed = Arc::<Page>::default();
         for distance in 1..=count {
             let in_list =
                 |listed: &Page| listed.entries.iter().find(|entry| entry.start == next).map(Part::from);
@@ -337,7 +345,8 @@ impl ColdReads {
 
     fn want(&self, evicted: &Evicted<'_>, item: Item, distance: usize) -> Result<Value, Unready> {
         let bytes = if let Item::Part(part) = item { part.bytes.max(1) } else { 0 };
-        let (key, reader) = (evicted.key(item), Arc::downgrade(evicted.partition));
+        let key = evicted.key(item);
+        let reader = Arc::downgrade(evicted.partition);
         self.with_cache(|cache| cache.want(key, Demand { bytes, distance }, reader, clock::moment()))
     }
 

@@ -28,7 +28,8 @@ impl Query {
         head: &Head,
         page: impl Fn(&Entry) -> Result<Arc<Page>, E>,
     ) -> Result<Page, E> {
-        let (mut found, mut greatest) = (Page::default(), None::<Entry>);
+        let mut found = Page::default();
+        let mut greatest = None::<Entry>;
         let entries = &mut found.entries;
         match self {
             Self::Parts(offset) => History::walk_pages(head, page, |entry| {

@@ -34,7 +34,8 @@ struct Twins {
 
 /// Batches with times that rise and fall, several epochs, and runs of placeholders; the last has records.
 fn batches(random: &mut StdRng, count: usize) -> Vec<Batch> {
-    let (mut next, mut epoch) = (Offset::ZERO, LeaderEpoch::new(1));
+    let mut next = Offset::ZERO;
+    let mut epoch = LeaderEpoch::new(1);
     let batch = |at: usize| {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         for _ in 0..random.random_range(1..4) {
@@ -43,7 +44,8 @@ fn batches(random: &mut StdRng, count: usize) -> Vec<Batch> {
         }
         let mut batch = builder.build();
         epoch = LeaderEpoch::new(epoch.raw() + 2 * i32::from(random.random_ratio(1, 20)));
-        (batch.header.base_offset, batch.header.leader_epoch) = (next, epoch);
+        batch.header.base_offset = next;
+        batch.header.leader_epoch = epoch;
         if at % 10 < 3 && at + 1 < count && random.random_bool(0.7) {
             batch = Batch::placeholder(next, 2, epoch);
         }
@@ -57,7 +59,8 @@ impl Twins {
     /// Parts have two batches, so that their manifest has pages. `bounds` gives the log start and the local
     /// start by the log end.
     fn new(batches: &[Batch], bounds: impl FnOnce(i64) -> (i64, i64)) -> Self {
-        let (disk, store) = (Arc::new(SimDisk::new(0, Faults::default())), Arc::new(MemoryStore::default()));
+        let disk = Arc::new(SimDisk::new(0, Faults::default()));
+        let store = Arc::new(MemoryStore::default());
         let dir = open(disk.clone());
         let (start, local_start) = bounds(batches.last().unwrap().header.next_offset().raw());
         let leader = |name: &str, is_tiered: bool, first: i64| {
@@ -74,8 +77,10 @@ impl Twins {
             log.retention().delete_records_before(Offset::new(first)).unwrap();
             lone_leader(log, config, EPOCH)
         };
-        let (tiered, whole) = (leader("tiered", true, local_start), leader("whole", false, start));
-        let (topic_id, partition) = (tiered.topic_id(), tiered.id());
+        let tiered = leader("tiered", true, local_start);
+        let whole = leader("whole", false, start);
+        let topic_id = tiered.topic_id();
+        let partition = tiered.id();
         let mut builder =
             Builder { topic_id, partition, writer: (1, EPOCH), head: Head::default(), root: Page::default() };
         for part in batches.chunks(2) {
@@ -183,7 +188,8 @@ fn reads_and_lookups_agree_with_a_log_that_has_everything() {
 #[test]
 fn a_cache_file_that_rots_is_never_served_and_is_downloaded_again() {
     let batches = batches(&mut StdRng::seed_from_u64(0), 10);
-    let (twins, last) = (Twins::new(&batches, |end| (0, end)), &batches[9]);
+    let twins = Twins::new(&batches, |end| (0, end));
+    let last = &batches[9];
     let offset = last.header.base_offset.raw();
     let mut slice = twins.read(&twins.tiered, offset, -1).unwrap().slice.unwrap();
     let file = twins.disk.open(slice.path(), OpenMode::default()).unwrap();

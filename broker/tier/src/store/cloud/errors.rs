@@ -70,7 +70,8 @@ pub(super) fn classify(url: &str, object: Option<&str>, error: &Error) -> StoreE
         }
         return StoreError::Unavailable(format!("{url}: {cause}"));
     };
-    let (code, message) = (element(&text, "<Code>"), element(&text, "<Message>"));
+    let code = element(&text, "<Code>");
+    let message = element(&text, "<Message>");
     let response =
         format!("{url} responds {status} {code}: {message}").trim_end_matches([' ', ':', '.']).to_owned();
     match (status, code.as_str(), object) {

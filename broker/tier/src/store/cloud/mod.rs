@@ -193,7 +193,8 @@ impl Store for CloudStore {
     }
 
     fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
-        let (mut objects, mut next) = (self.client.list(Some(&self.path(directory))), None);
+        let mut objects = self.client.list(Some(&self.path(directory)));
+        let mut next = None;
         loop {
             // `visit` runs outside, since it may call the store.
             block_on(async {

@@ -159,7 +159,8 @@ pub(super) fn client(
     {
         return Err(OptionsError::User);
     }
-    let (connector, mut timeout) = (Connector::default(), DEFAULT_TIMEOUT);
+    let connector = Connector::default();
+    let mut timeout = DEFAULT_TIMEOUT;
     macro_rules! build {
         ($builder:ident, $cloud:ident) => {{
             let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
