@@ -60,8 +60,8 @@ impl Controller {
                 }
                 Ok(None) => {
                     // Another broker is the controller: wait until it is gone.
-                    let gone = views.wait_for(|view| view.controller.is_none()).await.is_err();
-                    if gone {
+                    let is_closed = views.wait_for(|view| view.controller.is_none()).await.is_err();
+                    if is_closed {
                         return;
                     }
                 }
@@ -77,11 +77,13 @@ impl Controller {
     async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<View>>) {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
+
         // We may have been elected before our view shows it.
         let seen = self.metadata.wait_for(RECHECK_INTERVAL, |view| view.controller == Some(self.me)).await;
         if seen.is_none() {
             return;
         }
+
         let mut balanced = Instant::now();
         let mut settled = None;
         loop {
@@ -89,13 +91,16 @@ impl Controller {
             if view.controller != Some(self.me) {
                 return;
             }
+
             let configs = view.broker_config(self.me, &self.start);
             let mut done = self.process(&view, &mut settled, &configs, fence).await;
+
             let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
                 balanced = Instant::now();
                 done = self.balance(&view, &configs, fence).await;
             }
+
             match done {
                 Ok(()) => {}
                 Err(Interrupted::Deposed) => {
@@ -106,6 +111,7 @@ impl Controller {
                     tracing::warn!(%error, "a registry request of the controller failed; retrying")
                 }
             }
+
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = generation.changed() => return,
@@ -124,6 +130,7 @@ impl Controller {
         fence: &Fence,
     ) -> Result<(), Interrupted> {
         let topics = unsettled(view, settled.as_deref());
+
         // Elections go first, because clients wait for them.
         let due: Vec<Due> =
             topics.iter().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
@@ -132,8 +139,10 @@ impl Controller {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
             let unclean = due.iter().filter(|one| is_unclean(view, &one.state)).count();
+
             let began = Instant::now();
             self.set_states(due, fence).await?;
+
             for (outcome, count) in
                 [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
             {
@@ -142,9 +151,13 @@ impl Controller {
             let elapsed_ms = began.elapsed().as_millis() as u64;
             tracing::info!(partitions, without, elapsed_ms, "leaders elected");
         }
+
         for topic in &topics {
-            is_settled &= !self.complete_reassignments(view, topic, fence).await?;
+            if self.complete_reassignments(view, topic, fence).await? {
+                is_settled = false;
+            }
         }
+
         if is_settled {
             *settled = Some(Arc::clone(view));
         }
@@ -157,6 +170,7 @@ impl Controller {
         loop {
             let marked = views.wait_for(|view| !view.deletions.is_empty());
             let Ok(marked) = marked.await.map(|view| view.deletions.clone()) else { return };
+
             for name in &marked {
                 match self.registry.delete_topic(name, fence).await {
                     // The broker that got the request is deleting too; if it stops, the next pass finishes.
@@ -167,6 +181,7 @@ impl Controller {
                     }
                 }
             }
+
             let _ = tokio::time::timeout(RECHECK_INTERVAL, views.changed()).await;
         }
     }
@@ -176,6 +191,7 @@ impl Controller {
         if !configs.auto_leader_rebalance_enable {
             return Ok(());
         }
+
         let percentage = configs.leader_imbalance_per_broker_percentage;
         let due: Vec<Due> = balance::due(view, percentage)
             .into_iter()
@@ -184,6 +200,7 @@ impl Controller {
             })
             .map(|state| Due { state, checks: Vec::new() })
             .collect();
+
         if !due.is_empty() {
             let partitions = due.len();
             self.set_states(due, fence).await?;
@@ -193,11 +210,15 @@ impl Controller {
     }
 
     /// Writes states and waits until the view shows them, because an older view would repeat the writes.
+    ///
+    /// Each write is conditional on the controller's epoch, and on the version of the state that the election
+    /// read. So a deposed controller elects nobody, and neither does a view with an outdated ISR.
     async fn set_states(&self, mut due: Vec<Due>, fence: &Fence) -> Result<(), Interrupted> {
         let mut chunks = Vec::new();
         while !due.is_empty() {
             chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
         }
+
         let changes = chunks.into_iter().map(|chunk| async move {
             let (states, checks): (Vec<NewState>, Vec<Vec<Op>>) =
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
@@ -209,21 +230,22 @@ impl Controller {
             }
         });
         let last: Vec<_> = futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).try_collect().await?;
+
         self.metadata
             .wait_for(RECHECK_INTERVAL, |view| last.iter().flatten().all(|(new, _)| shows(view, new)))
             .await;
         Ok(())
     }
 
-    /// Returns whether any was ready to be completed.
+    /// Completes the topic's reassignments whose targets are in sync, and returns whether there were any.
     async fn complete_reassignments(
         &self,
         view: &View,
         topic: &TopicView,
         fence: &Fence,
     ) -> Result<bool, Interrupted> {
-        let (mut changed, mut states): (BTreeMap<PartitionId, Assignment>, Vec<NewState>) =
-            Default::default();
+        let mut changed: BTreeMap<PartitionId, Assignment> = BTreeMap::new();
+        let mut states: Vec<NewState> = Vec::new();
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning()) {
             let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
             let Some(step) = reassignment::complete(partition, is_alive) else { continue };
@@ -233,6 +255,7 @@ impl Controller {
         if changed.is_empty() {
             return Ok(false);
         }
+
         match self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, fence).await {
             Ok(()) => {
                 tracing::info!(topic = %topic.name, partitions = changed.len(), "reassignments are complete");
@@ -268,12 +291,14 @@ pub(super) fn shows(view: &View, new: &NewState) -> bool {
 fn is_unclean(view: &View, new: &NewState) -> bool {
     let leader = new.state.leader;
     let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
-    let before = before.filter(|before| before.state_version.is_some() && leader != BrokerId::NONE);
-    before.is_some_and(|before| {
-        !before.isr.contains(&leader)
-            && !before.elr.replicas.contains(&leader)
-            && !before.awaited.contains_key(&leader)
-    })
+    let Some(before) = before else { return false };
+    if before.state_version.is_none() || leader == BrokerId::NONE {
+        return false;
+    }
+
+    !before.isr.contains(&leader)
+        && !before.elr.replicas.contains(&leader)
+        && !before.awaited.contains_key(&leader)
 }
 
 #[cfg(test)]

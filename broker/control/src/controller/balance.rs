@@ -20,19 +20,21 @@ pub fn due(view: &View, percentage: i64) -> Vec<Due> {
         topics.flat_map(|topic| topic.partitions.iter().map(move |(id, partition)| (topic, id, partition)))
     {
         let Some(first) = partition.replicas.first() else { continue };
-        let (count, able) = preferred.entry(*first).or_default();
+        let (count, elections) = preferred.entry(*first).or_default();
         *count += 1;
+
         // A reassignment elects its own leader when it completes.
         if let Ok(elected) = election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
             && !partition.is_reassigning()
         {
-            able.push((topic.name.clone(), *id, elected));
+            elections.push((topic.name.clone(), *id, elected));
         }
     }
+
     preferred
         .into_values()
-        .filter(|(count, able)| able.len() as i64 * 100 > count * percentage)
-        .flat_map(|(_, able)| able)
+        .filter(|(count, elections)| elections.len() as i64 * 100 > count * percentage)
+        .flat_map(|(_, elections)| elections)
         .collect()
 }
 

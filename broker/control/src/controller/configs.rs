@@ -76,7 +76,7 @@ impl Admin {
         self.change_node(&entity.path(), topic, change, validate_only).await
     }
 
-    /// The same for the configs in the node at `path`.
+    /// Like [`Admin::change_configs`], for the configs in the node at `path`.
     pub async fn change_configs_at(
         &self,
         path: &str,
@@ -106,12 +106,14 @@ impl Admin {
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);
             }
+
             match self.registry.set_configs(path, &after, version).await {
                 Ok(()) => return Ok(Some(after)),
                 Err(RegistryError::Conflict) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+
         Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing these configs; try again"))
     }
 }

@@ -23,11 +23,13 @@ impl Admin {
         let Placement::Automatic { partitions, factor } = spec.placement else {
             return Ok((spec.clone(), view));
         };
+
         let brokers = self.broker_config(&view);
         let partitions = match partitions {
             -1 => brokers.num_partitions,
             given => given,
         };
+
         let mut size = ClusterSize::default();
         let mut configs = spec.configs.clone();
         let mut grows = false;
@@ -42,12 +44,14 @@ impl Admin {
             grows = size.live < REPLICAS;
             if is_replicated { size.widest() as i16 } else { 1 }
         };
+
         if grows {
             configs.entry(GROW.to_owned()).or_insert_with(|| true.to_string());
         }
         if size.requires_two_in_sync(usize::try_from(factor).unwrap_or(0), grows) && !self.has_min_in_sync() {
             require_two_in_sync(&mut configs);
         }
+
         Ok((
             TopicSpec { placement: Placement::Automatic { partitions, factor }, configs, ..spec.clone() },
             view,
@@ -84,11 +88,13 @@ impl Admin {
         if coordinators >= REPLICAS {
             self.metadata.wait_for(FORMING.saturating_sub(self.started.elapsed()), is_complete).await;
         }
+
         let view = self.metadata.view();
         let live = view.staying_brokers().count();
         if is_complete(&view) {
             return Ok((ClusterSize { live, in_use: live, ever: live, coordinators }, view));
         }
+
         let ever = self.registry.session().children(path::BROKER_LIVES).await?.len();
         let in_use =
             view.replica_counts.keys().chain(view.brokers.keys()).filter(|id| !view.is_retiring(**id));

@@ -27,6 +27,10 @@ impl Elected {
 /// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
 /// keeps its last ISR, unless `unclean` lets any live replica lead at the risk of data loss. A leader that
 /// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (docs/decisions/0005).
+///
+/// A clean election picks a replica that has received every committed record: a record is committed only when
+/// the whole ISR has it, and nothing was committed since a member of the ELR left the ISR. Each election
+/// raises the leader epoch, which fences the old leader.
 pub fn elect(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
@@ -35,29 +39,33 @@ pub fn elect(
 ) -> Option<Elected> {
     let alive_in_sync: Vec<BrokerId> =
         partition.isr.iter().copied().filter(|broker| is_alive(*broker)).collect();
-    let keeps = partition.leader != BrokerId::NONE && is_alive(partition.leader) && !has_restarted;
-    if keeps {
+    let leader_stays = partition.leader != BrokerId::NONE && is_alive(partition.leader) && !has_restarted;
+    if leader_stays {
         return None;
     }
-    let best = partition.replicas.iter().copied().find(|replica| alive_in_sync.contains(replica));
+
+    let first_in_sync = partition.replicas.iter().copied().find(|replica| alive_in_sync.contains(replica));
     // A replica on a replaced data directory is empty or stale: prefer any other.
-    let any = || {
+    let first_alive = || {
         let alive = || partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
         alive().find(|replica| !partition.awaited.contains_key(replica)).or_else(|| alive().next())
     };
-    let eligible = || {
+    let first_eligible = || {
         let is_eligible = |replica: &BrokerId| partition.elr.replicas.contains(replica) && is_alive(*replica);
         partition.replicas.iter().copied().find(is_eligible)
     };
-    if let Some(leader) = best {
+
+    if let Some(leader) = first_in_sync {
         Some(Elected::next(partition, leader, alive_in_sync))
-    } else if let Some(leader) = eligible() {
+    } else if let Some(leader) = first_eligible() {
         Some(Elected::next(partition, leader, vec![leader]))
-    } else if let Some(leader) = any().filter(|_| unclean) {
+    } else if unclean && let Some(leader) = first_alive() {
         Some(Elected { elr: Elr::NONE, ..Elected::next(partition, leader, vec![leader]) })
+    } else if partition.leader != BrokerId::NONE {
+        Some(Elected::next(partition, BrokerId::NONE, partition.isr.clone()))
     } else {
-        let leaderless = Elected::next(partition, BrokerId::NONE, partition.isr.clone());
-        (partition.leader != BrokerId::NONE).then_some(leaderless)
+        // The partition is offline already.
+        None
     }
 }
 
@@ -87,7 +95,11 @@ pub fn distrust(
     broker: BrokerId,
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
-    let mut next = without(state, broker).filter(|next| !next.isr.is_empty() || !next.elr.is_empty())?;
+    let mut next = without(state, broker)?;
+    if next.isr.is_empty() && next.elr.is_empty() {
+        return None;
+    }
+
     if state.leader == broker {
         next.leader = next.isr.iter().copied().find(|other| is_alive(*other)).unwrap_or(BrokerId::NONE);
     }
@@ -99,6 +111,7 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     if !state.isr.contains(&broker) && !state.elr.replicas.contains(&broker) {
         return None;
     }
+
     let mut next = state.clone();
     next.isr.retain(|other| *other != broker);
     next.elr = state.elr.filtered(|other| *other != broker);
@@ -116,6 +129,7 @@ pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> b
     if partition.leader != BrokerId::NONE {
         return Vec::new();
     }
+
     let back = partition.awaited.iter().filter(|(broker, incarnation)| is_back(**broker, incarnation));
     back.map(|(broker, _)| *broker).filter(|broker| partition.replicas.contains(broker)).collect()
 }
@@ -136,7 +150,7 @@ pub enum NotElected {
     NoneEligible,
 }
 
-/// Elects the preferred replica, the first one.
+/// Elects the preferred replica, the first one. It must be in the ISR, so it has every committed record.
 ///
 /// # Errors
 ///
@@ -179,7 +193,7 @@ pub fn elect_unclean(
 }
 
 /// Removes `broker` from the ISR, for a shutdown or a sick disk. `None` if it is not a member, or the only
-/// one.
+/// one. If it leads, its successor comes from the rest of the ISR, and so has every committed record.
 pub fn leave(
     partition: &PartitionView,
     broker: BrokerId,
@@ -189,10 +203,14 @@ pub fn leave(
     if isr.is_empty() || isr.len() == partition.isr.len() {
         return None;
     }
+
     let may_lead = |replica: &BrokerId| isr.contains(replica) && is_alive(*replica);
-    let keeps = partition.leader != broker;
-    let next = if keeps { Some(partition.leader) } else { partition.replicas.iter().copied().find(may_lead) };
-    let leader = next.unwrap_or(BrokerId::NONE);
+    let leader = if partition.leader == broker {
+        partition.replicas.iter().copied().find(may_lead).unwrap_or(BrokerId::NONE)
+    } else {
+        partition.leader
+    };
+
     // The epoch always rises, so that this state can't pass for the election of a leader that has restarted
     // meanwhile (docs/decisions/0005).
     Some(Elected::next(partition, leader, isr))
@@ -212,16 +230,20 @@ pub fn keep_only(
     if isr.is_empty() {
         return Err(NotElected::NoneEligible);
     }
+
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
     // Also a replica outside the ISR: the leader may be about to add it, and that write must fail.
     let keeps_all = partition.replicas.iter().all(|broker| kept.contains(broker));
     if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_all {
         return Ok(None);
     }
-    let keeps = kept.contains(&partition.leader) && may_lead(&partition.leader);
-    let next =
-        if keeps { Some(partition.leader) } else { kept.iter().copied().find(|broker| may_lead(broker)) };
-    let leader = next.unwrap_or(BrokerId::NONE);
+
+    let leader = if kept.contains(&partition.leader) && may_lead(&partition.leader) {
+        partition.leader
+    } else {
+        kept.iter().copied().find(|broker| may_lead(broker)).unwrap_or(BrokerId::NONE)
+    };
+
     // Always a new epoch, as in Kafka: a removed replica must no longer be counted.
     let elr = partition.elr.filtered(|broker| kept.contains(broker));
     Ok(Some(Elected { elr, ..Elected::next(partition, leader, isr) }))

@@ -193,6 +193,7 @@ impl Admin {
             let message = format!("Creation of internal topic {name} is prohibited.");
             return Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
         }
+
         let is_reserved = name == offsets_topic::TOPIC && !spec.is_internal;
         if is_reserved || view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
             return Err(AdminError::new(
@@ -200,7 +201,9 @@ impl Admin {
                 format!("Topic '{name}' already exists."),
             ));
         }
-        if let Some(other) = view.colliding_topic(name).filter(|_| !spec.is_internal) {
+        if !spec.is_internal
+            && let Some(other) = view.colliding_topic(name)
+        {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
@@ -213,6 +216,7 @@ impl Admin {
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
         self.tier_by_default(&spec.name, &mut configs).await?;
+
         let partitions = match &spec.placement {
             Placement::Automatic { partitions, .. } => usize::try_from(*partitions).unwrap_or(0),
             Placement::Explicit(assigned) => assigned.len(),
@@ -225,7 +229,9 @@ impl Admin {
 
         let mut notes = PlacementNotes::default();
         if matches!(spec.placement, Placement::Explicit(_)) {
-            replicas.keys().for_each(|partition| notes.pinned.set(*partition, true));
+            for partition in replicas.keys() {
+                notes.pinned.set(*partition, true);
+            }
         }
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(CheckedTopic { topic: NewTopic { name: spec.name.clone(), id, replicas, configs }, notes })
@@ -270,13 +276,12 @@ impl Admin {
     ) -> Result<Option<Arc<TopicView>>, AdminError> {
         let exists = |view: &View| view.topics.contains_key(&spec.name);
         if !exists(&self.metadata.view()) {
-            self.create_topic(&self.check_topic(spec).await?).await?;
+            let checked = self.check_topic(spec).await?;
+            self.create_topic(&checked).await?;
         }
-        Ok(self
-            .metadata
-            .wait_for(timeout, exists)
-            .await
-            .and_then(|view| view.topics.get(&spec.name).cloned()))
+
+        let view = self.metadata.wait_for(timeout, exists).await;
+        Ok(view.and_then(|view| view.topics.get(&spec.name).cloned()))
     }
 
     /// Creates a validated topic with the first leaders in `epoch`, if `checks` hold.
@@ -287,7 +292,8 @@ impl Admin {
         epoch: LeaderEpoch,
         checks: &[Op],
     ) -> Result<(), AdminError> {
-        let mut last = AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
+        let mut last_error =
+            AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
         for _ in 0..ATTEMPTS {
             match self.try_to_create(topic, epoch, checks).await {
                 // A new controller was elected, or another broker is still removing an earlier topic.
@@ -295,13 +301,13 @@ impl Admin {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) if error.retriable() => {
-                    last = error.into();
+                    last_error = error.into();
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 other => return other.map_err(AdminError::from),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn try_to_create(
@@ -313,6 +319,7 @@ impl Admin {
         let fence = self.registry.current_fence().await?;
         match self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await {
             Err(RegistryError::Exists) => match self.registry.topic_partitions(&topic.name).await? {
+                // An earlier attempt succeeded, and its response was lost.
                 Some((id, _)) if id == topic.id => Ok(()),
                 Some(_) => Err(RegistryError::Exists),
                 None => {
@@ -361,6 +368,7 @@ impl Admin {
             let message = "The number of partitions for the offsets topic cannot be changed.";
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
+
         let view = self.metadata.view();
         let unknown = || {
             AdminError::new(
@@ -370,6 +378,7 @@ impl Admin {
         };
         let topic = view.topics.get(name).ok_or_else(unknown)?;
         schemas::check_unprotected(&topic.configs)?;
+
         let had = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let rejected = |message: String| Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
         if total == had {
@@ -383,6 +392,7 @@ impl Admin {
         if total > PARTITIONS_MAX {
             return rejected(format!("A topic may have {PARTITIONS_MAX} partitions, not {total}."));
         }
+
         let added = total - had;
         let factor = topic.partitions.values().next().map_or(1, |partition| partition.target().len());
         let are_pinned = assigned.is_some();
@@ -398,6 +408,7 @@ impl Admin {
                 return Err(unassignable(placement::AssignmentError::Count { added, given: lists.len() }));
             }
         };
+
         let lists = topic
             .partitions
             .iter()
@@ -406,6 +417,7 @@ impl Admin {
         if validate_only {
             return Ok(());
         }
+
         let fence = self.registry.current_fence().await?;
         match self.registry.add_placed_partitions(name, &added, are_pinned, &fence).await {
             Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {
@@ -423,6 +435,7 @@ impl Admin {
             let start = self.registry.take_producer_ids(self.me, PRODUCER_ID_BLOCK).await?;
             *ids = start..start + PRODUCER_ID_BLOCK;
         }
+
         let exhausted = || AdminError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "there are no producer ids left");
         ids.next().map(ProducerId::new).ok_or_else(exhausted)
     }
@@ -467,6 +480,7 @@ fn check_assignment_size<'a>(
     if bytes <= ASSIGNMENT_BYTES_MAX {
         return Ok(());
     }
+
     let message = format!(
         "The topic's replica assignment would take {bytes} bytes, and the limit is {ASSIGNMENT_BYTES_MAX}. Spread the \
          partitions over several topics, or reassign fewer at a time."
@@ -508,6 +522,7 @@ fn assign_replicas(
                 let message = "Replication factor must be larger than 0, or -1 to use the default value.";
                 AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
             })?;
+
             let partitions = *partitions;
             if !(1..=PARTITIONS_MAX).contains(&partitions) {
                 let message = if partitions < 1 {
@@ -517,6 +532,7 @@ fn assign_replicas(
                 };
                 return Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
             }
+
             placer.place(view, &[], partitions, factor).ok_or_else(|| too_few(view, factor))
         }
         Placement::Explicit(assigned) => {
@@ -538,10 +554,13 @@ fn assign_added(
     let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
     let live = factor.min(view.staying_brokers().count());
     let mut lists = placer.place(view, &leaders, added, live).ok_or_else(|| too_few(view, factor))?;
+
     // The topic's stopped brokers follow where the live ones are too few.
     let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
     let is_stopped = |id: &BrokerId| !view.brokers.contains_key(id) && !view.is_retiring(*id);
     let stopped = Vec::from_iter(replicas.copied().filter(is_stopped).take(factor - live));
-    lists.values_mut().for_each(|list| list.extend(&stopped));
+    for list in lists.values_mut() {
+        list.extend(&stopped);
+    }
     Ok(lists)
 }

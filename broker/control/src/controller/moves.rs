@@ -32,7 +32,7 @@ pub struct Terms {
 }
 
 impl Default for Terms {
-    /// Those of Kafka's tools, whose users choose the replicas by hand.
+    /// The terms of Kafka's tools, whose users choose the replicas by hand.
     fn default() -> Self {
         Self { pin: Pin::Set, throttle: None }
     }
@@ -56,6 +56,7 @@ impl Admin {
                 .flat_map(|topic| topic.partitions.keys().map(|id| (topic.name.clone(), *id)))
                 .collect(),
         };
+
         let fence = match self.registry.current_fence().await {
             Ok(fence) => fence,
             Err(error) => {
@@ -66,6 +67,7 @@ impl Admin {
                     .collect();
             }
         };
+
         let mut due: Vec<(TopicPartition, NewState)> = Vec::new();
         let mut results: Vec<_> = Vec::new();
         for topic_partition in all {
@@ -75,6 +77,7 @@ impl Admin {
                 Err(error) => results.push((topic_partition, Err(error))),
             }
         }
+
         for chunk in due.chunks(STATES_MAX) {
             let states: Vec<NewState> = chunk.iter().map(|(_, state)| state.clone()).collect();
             let fates = match self.registry.set_states_apart(&states, &[], &[fence.check()]).await {
@@ -82,6 +85,7 @@ impl Admin {
                 Err(RegistryError::Refused { .. }) => Err(overtaken()),
                 Err(error) => Err(error.into()),
             };
+
             results.extend(chunk.iter().enumerate().map(|(at, (topic_partition, _))| {
                 let done = match &fates {
                     Ok(fates) if fates[at] == Fate::Written => Ok(()),
@@ -91,6 +95,7 @@ impl Admin {
                 (topic_partition.clone(), done)
             }));
         }
+
         results.sort_by(|(a, _), (b, _)| a.cmp(b));
         results
     }
@@ -105,14 +110,17 @@ impl Admin {
         terms: Terms,
         deadline: Instant,
     ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
-        let mut last =
+        let mut last_error =
             AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again");
         loop {
             let view = self.metadata.view();
             let (steps, rejected) = steps_of(&view, name, targets);
-            let Some(topic) = view.topics.get(name).filter(|_| !steps.is_empty()) else { return rejected };
+            let Some(topic) = view.topics.get(name) else { return rejected };
+            if steps.is_empty() {
+                return rejected;
+            }
             if let Err(error) = check_size_after(topic, &steps) {
-                last = error;
+                last_error = error;
                 break;
             }
 
@@ -129,19 +137,21 @@ impl Admin {
                 }
                 // The write is idempotent, so an unknown outcome is safe to retry.
                 Err(error) if error.retriable() => {
-                    last = error.into();
+                    last_error = error.into();
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => {
-                    last = error.into();
+                    last_error = error.into();
                     break;
                 }
             }
+
             if Instant::now() >= deadline {
                 break;
             }
         }
-        targets.keys().map(|id| (*id, Err(last.clone()))).collect()
+
+        targets.keys().map(|id| (*id, Err(last_error.clone()))).collect()
     }
 
     /// Writes steps of a topic, unless it has changed since `view`.
@@ -158,6 +168,7 @@ impl Admin {
             .iter()
             .filter_map(|(id, step)| new_state(view, topic, *id, step.state.clone()?, fence.epoch))
             .collect();
+
         let unchanged = (&topic.name, topic.id, topic.version);
         self.registry.reassign_with_notes(unchanged, &changed, Some(notes), &states, &fence).await
     }
@@ -191,6 +202,7 @@ impl Admin {
             new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
         };
         let due: Vec<NewState> = elections.into_iter().filter_map(state).collect();
+
         let mut written = Vec::new();
         for chunk in due.chunks(STATES_MAX) {
             match self.registry.set_states_apart(chunk, &[], &[fence.check()]).await {
@@ -212,6 +224,7 @@ impl Admin {
         let fence = self.registry.current_fence().await?;
         let view = self.metadata.view();
         let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
+
         let mut count = 0;
         let mut last = None;
         let checks = [fence.check()];
@@ -220,6 +233,7 @@ impl Admin {
             .map(|chunk| self.registry.set_states(chunk, &checks).map(move |done| (chunk, done)).boxed())
             .collect();
         let mut writes = futures::stream::iter(writes).buffered(CHANGES_MAX);
+
         while let Some((chunk, done)) = writes.next().await {
             match done {
                 Ok(()) => written(chunk),
@@ -229,6 +243,7 @@ impl Admin {
             count += chunk.len();
             last = chunk.last();
         }
+
         self.metadata.wait_for(super::VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
         Ok(count)
     }
@@ -238,26 +253,29 @@ impl Admin {
     /// leaders shrink their ISRs while it still follows. Returns the new states.
     #[boxed]
     pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
-        let mut given: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
+        let mut transferred: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
         for _ in 0..ATTEMPTS {
             let view = self.metadata.view();
             let fence = self.registry.current_fence().await?;
             let due = self.departures(&view, &fence, |topic_partition, partition| {
-                partition.leader == self.me && !given.contains_key(topic_partition)
+                partition.leader == self.me && !transferred.contains_key(topic_partition)
             });
+
             let mut parts = vec![fence.check(), Registry::retire(self.me)];
             if view.controller == Some(self.me) {
                 parts.push(Registry::abdicate());
             }
+
+            // Every write has the fence, and only the last one deregisters. It is made even without states.
             let last = due.len().saturating_sub(1) / STATES_MAX;
             let mut chunks = due.chunks(STATES_MAX).enumerate();
             let rejected = loop {
                 let (at, chunk) = chunks.next().unwrap_or((last, &[]));
-                let with = if at == last { &parts[..] } else { &parts[..1] };
-                match self.registry.set_states(chunk, with).await {
+                let ops = if at == last { &parts[..] } else { &parts[..1] };
+                match self.registry.set_states(chunk, ops).await {
                     Ok(()) => {
                         let done = chunk.iter().map(|one| ((one.topic.clone(), one.partition), one.clone()));
-                        given.extend(done);
+                        transferred.extend(done);
                     }
                     Err(RegistryError::Refused { .. }) => break true,
                     Err(error) => return Err(error.into()),
@@ -267,8 +285,9 @@ impl Admin {
                 }
             };
             if !rejected {
-                return Ok(given.into_values().collect());
+                return Ok(transferred.into_values().collect());
             }
+
             // A leader or a new controller wrote first, so wait for the next view.
             self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
         }
@@ -285,12 +304,16 @@ impl Admin {
         let mut due = Vec::new();
         for topic in view.topics.values() {
             for (id, partition) in &topic.partitions {
+                if !is_selected(&(topic.name.clone(), *id), partition) {
+                    continue;
+                }
+
                 let is_alive = |broker: BrokerId| broker != self.me && view.is_online(broker, topic.id, *id);
-                let is_left = is_selected(&(topic.name.clone(), *id), partition);
-                let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
+                let Some(elected) = election::leave(partition, self.me, is_alive) else { continue };
                 // Staying is better than an offline partition.
-                let elected = elected.filter(|elected| elected.leader != BrokerId::NONE);
-                due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
+                if elected.leader != BrokerId::NONE {
+                    due.extend(new_state(view, topic, *id, elected, fence.epoch));
+                }
             }
         }
         due
@@ -303,9 +326,12 @@ fn election_of(
     unclean: bool,
     fence: &Fence,
 ) -> Result<NewState, AdminError> {
-    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
-    let found = topic.and_then(|topic| topic.partitions.get(id).map(|partition| (topic, partition)));
-    let (topic, partition) = found.ok_or_else(unknown)?;
+    if view.deletions.contains(name) {
+        return Err(unknown());
+    }
+    let topic = view.topics.get(name).ok_or_else(unknown)?;
+    let partition = topic.partitions.get(id).ok_or_else(unknown)?;
+
     let elected: Result<Elected, NotElected> = if unclean {
         election::elect_unclean(partition, |broker| view.is_online(broker, topic.id, *id))
     } else {
@@ -320,7 +346,7 @@ fn steps_of(
     name: &TopicName,
     targets: &BTreeMap<PartitionId, Target>,
 ) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
-    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name));
+    let topic = if view.deletions.contains(name) { None } else { view.topics.get(name) };
     let mut steps = BTreeMap::new();
     let mut rejected = BTreeMap::new();
     for (id, target) in targets {
@@ -341,6 +367,7 @@ fn steps_of(
                 }),
             },
         };
+
         match step {
             Ok(step) => {
                 steps.insert(*id, step);

@@ -31,6 +31,7 @@ impl Placer {
             self.loads = loads.collect();
             self.view_version = view.version;
         }
+
         loggos_planner::place(&view.live_brokers_for_planner(), &mut self.loads, had, count, factor)
     }
 }
@@ -70,6 +71,7 @@ pub(super) fn check(
         if list.is_empty() {
             return Err(AssignmentError::Empty);
         }
+
         let mut sorted = list.clone();
         sorted.sort_unstable();
         if let Some(unknown) = sorted.iter().find(|broker| !is_registered(broker)) {
@@ -92,12 +94,14 @@ pub(super) fn numbered(
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AssignmentError> {
     let lists: Vec<Vec<BrokerId>> = assigned.iter().map(|(_, list)| list.clone()).collect();
     check(&lists, None, is_registered)?;
+
     let mut assignment = BTreeMap::new();
     for (partition, list) in assigned {
         if assignment.insert(*partition, list.clone()).is_some() {
             return Err(AssignmentError::DuplicatePartition(*partition));
         }
     }
+
     if assignment.keys().zip(0..).any(|(partition, number)| partition.raw() != number) {
         return Err(AssignmentError::NotConsecutive);
     }

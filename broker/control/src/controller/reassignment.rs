@@ -50,11 +50,14 @@ pub fn begin(
     let adding: Vec<BrokerId> = target.iter().copied().filter(|broker| !before.contains(broker)).collect();
     let removing: Vec<BrokerId> = before.iter().copied().filter(|broker| !target.contains(broker)).collect();
     let replicas: Vec<BrokerId> = target.iter().chain(&removing).copied().collect();
+
     let state = election::keep_only(partition, &replicas, is_alive)?;
     Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
 }
 
 /// Completes a reassignment once all target replicas are in sync.
+///
+/// The other replicas can go then: each target is in the ISR, and so has every committed record.
 pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Option<Step> {
     let target = partition.target();
     let is_ready = !target.is_empty() && target.iter().all(|broker| partition.isr.contains(broker));
@@ -63,6 +66,7 @@ pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) 
     if !partition.is_reassigning() || !is_ready || !may_lead {
         return None;
     }
+
     let state = election::keep_only(partition, &target, is_alive).ok()?;
     Some(Step { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
 }
@@ -76,6 +80,7 @@ pub fn cancel(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
     if !partition.is_reassigning() {
         return Err(NotElected::NotNeeded);
     }
+
     let replicas = original(partition);
     let state = election::keep_only(partition, &replicas, is_alive)?;
     Ok(Step { assignment: Assignment { replicas, ..Assignment::default() }, state })

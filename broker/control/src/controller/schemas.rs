@@ -50,7 +50,9 @@ pub fn pin(
         (false, true) => after.extend(PINNED.map(|(name, value)| (name.to_owned(), value.to_owned()))),
         (true, true) => {
             let changed = PINNED.into_iter().find(|(name, _)| after.get(*name) != before.get(*name));
-            return changed.map_or(Ok(()), |(name, value)| Err(SchemasError::Pinned(name, value)));
+            if let Some((name, value)) = changed {
+                return Err(SchemasError::Pinned(name, value));
+            }
         }
         // AlterConfigs drops all that it doesn't name.
         (true, false) if !after.contains_key(WRITABLE.name) => return Err(SchemasError::Protected),

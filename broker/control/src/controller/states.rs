@@ -25,9 +25,11 @@ pub fn new_state(
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
     let Elected { leader, leader_epoch, isr, elr } = elected;
+
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     // An older leader would advance the high watermark past the eligible replicas.
     let elr = if is_enough || view.lacks(leader, features::ELR) { Elr::NONE } else { elr };
+
     let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr).with_elr(elr);
     let version = partition.state_version?;
     Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
@@ -36,12 +38,14 @@ pub fn new_state(
 /// The topics that may need the controller, each with only those partitions that may. `settled` is an earlier
 /// view in which none did.
 pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
+    // A change of the brokers can affect any partition, so then all are examined.
     let settled = settled.filter(|settled| {
         settled.brokers == view.brokers
             && settled.offline == view.offline
             && settled.broker_states == view.broker_states
             && settled.broker_configs == view.broker_configs
     });
+
     let empty = View::default();
     let unsettled = view.unmarked_topic_changes(settled.unwrap_or(&empty)).filter_map(|change| {
         let topic = change.after?;
@@ -75,6 +79,7 @@ pub fn due_elections(
     if due.is_empty() {
         return Vec::new();
     }
+
     let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable;
     let elected = due.into_iter().filter_map(|(id, partition)| {
         let (elected, checks) = elect(view, topic.id, *id, partition, unclean)?;
@@ -115,15 +120,20 @@ fn elect(
     let incarnations =
         returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
     let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
+
     // An older broker does not leave the eligible replicas when its data directory is replaced.
     let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
     let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };
-    let elected = election::elect(&trusted, is_alive, has_restarted, unclean).or_else(|| {
-        let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
-        let has_changed = elr != partition.elr && partition.awaited.is_empty();
-        has_changed.then(|| Elected { leader, leader_epoch: leader_epoch.next(), isr, elr })
-    });
-    Some((elected?, checks))
+    if let Some(elected) = election::elect(&trusted, is_alive, has_restarted, unclean) {
+        return Some((elected, checks));
+    }
+
+    // The partition stays offline, but the replicas that are no longer eligible must be written.
+    let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
+    if elr == partition.elr || !partition.awaited.is_empty() {
+        return None;
+    }
+    Some((Elected { leader, leader_epoch: leader_epoch.next(), isr, elr }, checks))
 }
 
 #[cfg(test)]

@@ -54,8 +54,11 @@ impl Admin {
         {
             return Ok(());
         }
+
         match self.check_brokers().await {
-            Ok(()) => drop(configs.insert(remote_storage_enable.name.to_owned(), true.to_string())),
+            Ok(()) => {
+                configs.insert(remote_storage_enable.name.to_owned(), true.to_string());
+            }
             Err(error) if error.code != ErrorCode::INVALID_CONFIG => return Err(error),
             Err(reason) => tracing::warn!(%topic, %reason, "a new topic isn't tiered"),
         }
@@ -73,11 +76,13 @@ impl Admin {
         if !is_tiered(before) && !is_tiered(after) {
             return Ok(());
         }
+
         let view = self.metadata.view();
         check_configs(after, &TopicConfig::new(after, &view.broker_config(self.me, &self.start)))?;
         if is_tiered(before) {
             return Ok(());
         }
+
         if topic.as_str() == offsets_topic::TOPIC {
             return Err(TieringError::OffsetsTopic.into());
         }
@@ -87,10 +92,13 @@ impl Admin {
     /// Only a lone broker tiers without a shared store.
     async fn check_brokers(&self) -> Result<(), AdminError> {
         self.require(Feature::Tiering).await.map_err(FeatureError::invalid_config)?;
+
         let view = self.metadata.view();
         let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);
-        let without = self.broker_without(&view, TIER_STORE).await?.filter(|_| has_others);
-        without.map_or(Ok(()), |id| Err(TieringError::NoSharedStore(id).into()))
+        match self.broker_without(&view, TIER_STORE).await? {
+            Some(id) if has_others => Err(TieringError::NoSharedStore(id).into()),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -100,12 +108,14 @@ fn check_configs(given: &Configs, config: &TopicConfig) -> Result<(), TieringErr
     if !config.remote_storage_enable {
         return if config.remote_log_delete_on_disable { Ok(()) } else { Err(TieringError::Disabled) };
     }
+
     let limits = [
         ("retention.ms", config.local_retention_ms, config.retention_ms),
         ("retention.bytes", config.local_retention_bytes, config.retention_bytes.map(u64::cast_signed)),
     ];
     for (key, local, total) in limits {
-        if let Some(total) = total.filter(|total| local == -1 || local > *total)
+        if let Some(total) = total
+            && (local == -1 || local > total)
             && given.contains_key(&format!("local.{key}"))
         {
             return Err(TieringError::LocalRetention { key, local, total });

@@ -68,18 +68,22 @@ impl Admin {
         if self.is_finalized(feature) {
             return Ok(());
         }
+
         let session = self.registry.session();
         let view = self.metadata.view();
         let Some(marker) = marker(feature) else { return self.check_support(&view, feature).await };
         if session.get_latest(marker).await?.is_none() {
             // A view without this broker may lack others too.
-            view.brokers.get(&self.me).ok_or(RegistryError::Expired)?;
+            if !view.brokers.contains_key(&self.me) {
+                return Err(RegistryError::Expired.into());
+            }
             self.check_support(&view, feature).await?;
             match feature {
                 Feature::Transactions => self.registry.enable_transactions().await?,
                 _ => session.create_if_absent(marker, b"").await?,
             }
         }
+
         self.finalized.fetch_or(1 << feature as u32, Ordering::Relaxed);
         Ok(())
     }
@@ -97,8 +101,10 @@ impl Admin {
     /// Checks the brokers as [`Admin::require`] does, and finalizes nothing.
     #[boxed]
     pub async fn check_support(&self, view: &View, feature: Feature) -> Result<(), FeatureError> {
-        let lacking = self.broker_without(view, feature.name()).await?;
-        lacking.map_or(Ok(()), |broker| Err(FeatureError::Unsupported { feature, broker }))
+        match self.broker_without(view, feature.name()).await? {
+            Some(broker) => Err(FeatureError::Unsupported { feature, broker }),
+            None => Ok(()),
+        }
     }
 
     /// A live broker without this name in its registration, or a holder of replicas that last ran without it.
@@ -111,6 +117,7 @@ impl Admin {
         if let Some(live) = live_broker_without(view, name) {
             return Ok(Some(live));
         }
+
         for id in view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)) {
             let Some(node) = self.registry.session().get(&path::lives(*id)).await? else { continue };
             if !LifeRecord::from_bytes(&node.data).is_ok_and(|last| last.features().any(|had| had == name)) {
