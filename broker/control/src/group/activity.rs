@@ -59,6 +59,7 @@ impl Activity {
             Machine::Share(state) => state.members.get(member).map(|one| &one.profile.info),
         };
         let Some(info) = info else { return };
+
         if self.departures.len() == DEPARTURES_MAX {
             self.departures.pop_front();
         }
@@ -102,6 +103,7 @@ impl Activity {
             since: Timestamp::new(at.raw() - now.duration_since(since).as_millis() as i64),
             until: Timestamp::new(at.raw() + delay.until.duration_since(now).as_millis() as i64),
         });
+
         GroupFacts {
             rebalances: self.rebalances,
             rebalanced_at: self.rebalanced_at,

@@ -53,7 +53,7 @@ impl Topics {
         changed.cloned().collect()
     }
 
-    /// Those that were created, deleted or both.
+    /// The topics that were created, deleted or both since `earlier`.
     pub(super) fn created_or_deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
         let mut changed = self.changed_since(earlier);
         changed.retain(|name| earlier.id(name) != self.id(name));
@@ -115,10 +115,10 @@ impl Assignor {
 #[derive(Clone, Debug)]
 pub struct Subscriber {
     pub id: MemberId,
-    /// Its instance id: a static member keeps its rank across restarts.
+    /// The instance id, by which a static member keeps its rank across restarts.
     pub instance: Option<String>,
     pub topics: BTreeSet<TopicId>,
-    /// Its previous target assignment.
+    /// The member's previous target assignment.
     pub previous: PartitionSet,
 }
 
@@ -129,10 +129,12 @@ fn all_of(topic: TopicId, topics: &Topics) -> impl Iterator<Item = TopicIdPartit
 fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
     let mut order: Vec<&Subscriber> = members.iter().collect();
     order.sort_by_key(|member| (member.instance.is_none(), member.instance.clone(), member.id.clone()));
+
     let mut assignment: BTreeMap<MemberId, PartitionSet> =
         members.iter().map(|member| (member.id.clone(), PartitionSet::new())).collect();
     let subscribed: BTreeSet<TopicId> =
         members.iter().flat_map(|member| member.topics.iter().copied()).collect();
+
     for topic in subscribed {
         let subscribers: Vec<&&Subscriber> =
             order.iter().filter(|member| member.topics.contains(&topic)).collect();
@@ -152,6 +154,7 @@ fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partit
     let subscribed: BTreeSet<TopicId> =
         members.iter().flat_map(|member| member.topics.iter().copied()).collect();
     let mut free: PartitionSet = subscribed.iter().flat_map(|topic| all_of(*topic, topics)).collect();
+
     // Each member keeps the partitions that it still subscribes to.
     let mut assignment: BTreeMap<MemberId, PartitionSet> = BTreeMap::new();
     for member in members {
@@ -164,6 +167,7 @@ fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partit
         }
         assignment.insert(member.id.clone(), kept);
     }
+
     if members.iter().all(|member| member.topics == subscribed) {
         homogeneous(members.len(), &mut assignment, free);
     } else {
@@ -177,20 +181,24 @@ fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, 
     if count == 0 {
         return;
     }
+
     let total = free.len() + assignment.values().map(BTreeSet::len).sum::<usize>();
     let least = total / count;
     let more = total % count;
+
     // The members that hold the most get the larger shares, so that fewer partitions move.
     let mut order: Vec<MemberId> = assignment.keys().cloned().collect();
     order.sort_by_key(|id| std::cmp::Reverse(assignment[id].len()));
     let shares: Vec<(MemberId, usize)> =
         order.into_iter().enumerate().map(|(at, id)| (id, least + usize::from(at < more))).collect();
+
     for (id, share) in &shares {
         let owned = assignment.get_mut(id).expect("every member has an entry");
         while owned.len() > *share {
             free.extend(owned.pop_last());
         }
     }
+
     for (id, share) in &shares {
         let owned = assignment.get_mut(id).expect("every member has an entry");
         while owned.len() < *share {
@@ -207,16 +215,18 @@ fn heterogeneous(
     free: PartitionSet,
 ) {
     let subscribers = |topic: TopicId| members.iter().filter(move |member| member.topics.contains(&topic));
-    let least = |topic: TopicId, assignment: &BTreeMap<MemberId, PartitionSet>| {
+    let least_loaded = |topic: TopicId, assignment: &BTreeMap<MemberId, PartitionSet>| {
         subscribers(topic).map(|member| &member.id).min_by_key(|id| assignment[*id].len()).cloned()
     };
+
     let mut order: Vec<TopicIdPartition> = free.into_iter().collect();
     order.sort_by_key(|topic_partition| (subscribers(topic_partition.0).count(), *topic_partition));
     for topic_partition in order {
-        if let Some(id) = least(topic_partition.0, assignment) {
+        if let Some(id) = least_loaded(topic_partition.0, assignment) {
             assignment.entry(id).or_default().insert(topic_partition);
         }
     }
+
     for _ in 0..BALANCE_ROUNDS {
         let mut moved = false;
         let assigned: Vec<(MemberId, TopicIdPartition)> = assignment
@@ -224,7 +234,7 @@ fn heterogeneous(
             .flat_map(|(id, owned)| owned.iter().map(|topic_partition| (id.clone(), *topic_partition)))
             .collect();
         for (from, topic_partition) in assigned {
-            let Some(to) = least(topic_partition.0, assignment) else { continue };
+            let Some(to) = least_loaded(topic_partition.0, assignment) else { continue };
             if assignment[&to].len() + 1 < assignment[&from].len() {
                 assignment.entry(from).or_default().remove(&topic_partition);
                 assignment.entry(to).or_default().insert(topic_partition);

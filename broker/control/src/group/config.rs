@@ -60,7 +60,7 @@ pub struct GroupConfig {
     pub assignment_interval: Duration,
     pub streams: StreamsLimits,
     pub migration: Migration,
-    /// The same limits for share groups.
+    /// The limits of share groups.
     pub share: ConsumerLimits,
     pub topics: Arc<Topics>,
 }

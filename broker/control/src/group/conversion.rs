@@ -18,8 +18,7 @@ use super::config::{ConsumerLimits, GroupConfig, Limits, Migration};
 use super::consumer::member::{ClassicSide, ConsumerMember, Profile, Progress};
 use super::consumer::state::ConsumerState;
 use super::event::{
-    Action, Caller, Join, Joined, LEAVING_STATIC, MemberIdentity, MemberInfo, Reply, RequestId, Sync,
-    UpgradeError,
+    Action, Caller, Join, Joined, LEAVING_STATIC, MemberIdentity, MemberInfo, Reply, Sync, UpgradeError,
 };
 use super::record::CONSUMER;
 
@@ -36,6 +35,7 @@ impl ConsumerState {
         if timeout < limits.session_min || timeout > limits.session_max {
             return rejected(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
+
         let current_id =
             join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
         if !self.admits_classic(&join, current_id.as_ref().or(join.member.as_ref()), config.migration) {
@@ -47,6 +47,7 @@ impl ConsumerState {
         let Some(subscription) = subscription_of(&join.info) else {
             return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
+
         let id = match (&join.member, current_id) {
             (None, Some(old)) => {
                 // In the classic protocol, a new member always fences the current owner of its instance id.
@@ -59,6 +60,7 @@ impl ConsumerState {
             }
             (Some(id), _) => id.clone(),
         };
+
         if !self.members.contains_key(&id) {
             if self.members.len() >= self.limits.members {
                 return rejected(ErrorCode::GROUP_MAX_SIZE_REACHED);
@@ -67,6 +69,7 @@ impl ConsumerState {
             self.insert_member(member, PartitionSet::new());
             self.bump_epoch();
         }
+
         let owned = by_topic_id(&subscription.owned, &self.topics);
         let member = self.members.get_mut(&id).expect("inserted above");
         let mut profile = profile(&join.info, &subscription);
@@ -79,10 +82,12 @@ impl ConsumerState {
         member.classic = Some(ClassicSide { protocols: join.info.protocols.clone(), sync_deadline });
         member.touch(now);
         self.members.dirty.insert(id.clone());
+
         if is_resubscribed {
             self.bump_epoch();
         }
         self.reconcile(now, &id, Some(&owned));
+
         let member = &self.members[&id];
         Reply::Joined(Joined {
             generation: Generation::new(member.epoch),
@@ -108,7 +113,7 @@ impl ConsumerState {
         let is_migrating = migration.upgrade || migration.downgrade;
         join.protocol_type == CONSUMER
             && (is_rejoining
-                || is_migrating && join.info.protocols.iter().any(|offered| is_shared(&offered.name)))
+                || (is_migrating && join.info.protocols.iter().any(|offered| is_shared(&offered.name))))
     }
 
     pub(super) fn classic_sync(&mut self, now: Instant, sync: &Sync) -> Reply {
@@ -116,6 +121,7 @@ impl ConsumerState {
         if code != ErrorCode::NONE {
             return Reply::NotSynced(code);
         }
+
         self.assign_if_due(now);
         let epoch = self.assignment_epoch;
         let member = self.members.get_mut(&sync.caller.member).expect("checked above");
@@ -126,6 +132,7 @@ impl ConsumerState {
         if epoch > member.epoch && member.progress != Progress::Revoking {
             return Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
         }
+
         if let Some(classic) = &mut member.classic {
             classic.sync_deadline = None;
         }
@@ -139,6 +146,7 @@ impl ConsumerState {
         if code != ErrorCode::NONE {
             return code;
         }
+
         self.assign_if_due(now);
         let waits = |member: &ConsumerMember| {
             let target = self.target.get(&member.id);
@@ -150,6 +158,7 @@ impl ConsumerState {
         let must_rejoin = member.epoch < self.assignment_epoch
             || member.progress == Progress::Revoking
             || (member.progress == Progress::Unreleased && !waits(member));
+
         self.members.get_mut(&caller.member).expect("checked above").touch(now);
         if must_rejoin { ErrorCode::REBALANCE_IN_PROGRESS } else { ErrorCode::NONE }
     }
@@ -172,13 +181,16 @@ impl ConsumerState {
         let mut changed = false;
         for identity in identities {
             let code = match identity.resolve(&self.static_members) {
-                Ok(id) if self.remove_member(&id) => ErrorCode::NONE,
-                Ok(_) => ErrorCode::UNKNOWN_MEMBER_ID,
+                Ok(id) => {
+                    let was_member = self.remove_member(&id);
+                    if was_member { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
+                }
                 Err(code) => code,
             };
             changed |= code == ErrorCode::NONE;
             results.push((identity, code));
         }
+
         if changed {
             self.bump_epoch();
         }
@@ -193,6 +205,7 @@ impl ConsumerState {
         if self.members.values().any(|member| member.classic.is_none() || member.epoch == LEAVING_STATIC) {
             return None;
         }
+
         let mut state = ClassicState::new(limits.clone());
         state.generation = Generation::new(self.epoch);
         state.protocol_type = Some(CONSUMER.to_owned());
@@ -207,6 +220,7 @@ impl ConsumerState {
             state.dirty.insert(member.id.clone());
             state.members.insert(member.id.clone(), member);
         }
+
         let shared = |name: &str| {
             let offers = |member: &Member| member.info.protocols.iter().any(|offer| offer.name == name);
             state.members.values().all(offers)
@@ -215,6 +229,7 @@ impl ConsumerState {
         if !first.info.protocols.iter().any(|offered| shared(&offered.name)) {
             return None;
         }
+
         state.dirty.extend(self.members.dirty.iter().cloned());
         state.begin_rebalance(now, &mut Vec::new());
         Some(state)
@@ -236,6 +251,7 @@ impl ConsumerState {
             let mut current =
                 ConsumerMember::new(member.id.clone(), profile(&member.info, &subscription), now);
             let assignment = consumer_protocol::assignment(&member.assignment).unwrap_or_default();
+
             // A classic leader may have assigned a partition twice; here it gets one owner.
             current.assigned = by_topic_id(&assignment, &group.topics)
                 .into_iter()
@@ -245,21 +261,26 @@ impl ConsumerState {
             current.previous_epoch = group.epoch;
             let protocols = member.info.protocols.clone();
             current.classic = Some(ClassicSide { protocols, sync_deadline: None });
+
             let target = current.assigned.clone();
             group.members.dirty.insert(current.id.clone());
             group.insert_member(current, target);
         }
+
         group.members.dirty.extend(state.dirty.iter().cloned());
         group.members.is_head_dirty = true;
         // The classic assignments may be incomplete, and a static member that only changes its protocol
         // begins no epoch.
         group.refresh_target();
-        let parked: Vec<(Option<RequestId>, Option<RequestId>)> =
-            state.members.values_mut().map(|member| (member.joining.take(), member.syncing.take())).collect();
-        for (joining, syncing) in parked {
-            let code = ErrorCode::REBALANCE_IN_PROGRESS;
-            actions.extend(joining.map(|request| Action::Reply(request, Reply::NotJoined(code, None))));
-            actions.extend(syncing.map(|request| Action::Reply(request, Reply::NotSynced(code))));
+
+        let code = ErrorCode::REBALANCE_IN_PROGRESS;
+        for member in state.members.values_mut() {
+            if let Some(request) = member.joining.take() {
+                actions.push(Action::Reply(request, Reply::NotJoined(code, None)));
+            }
+            if let Some(request) = member.syncing.take() {
+                actions.push(Action::Reply(request, Reply::NotSynced(code)));
+            }
         }
         Some(group)
     }

@@ -42,17 +42,17 @@ pub struct Protocol {
 /// A member's details, in any kind of group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its `group.instance.id`, if it is a static member (KIP-345).
+    /// The member's `group.instance.id`, if it is a static member (KIP-345).
     pub instance: Option<String>,
     pub since: Timestamp,
-    /// Its `client.id`.
+    /// The member's `client.id`.
     pub client_id: String,
-    /// Its address, as Kafka shows it: `/127.0.0.1`.
+    /// The member's address, as Kafka shows it: `/127.0.0.1`.
     pub client_host: String,
     pub session_timeout: Duration,
     /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout: Duration,
-    /// Its assignment strategies, preferred first.
+    /// The member's assignment strategies, preferred first.
     pub protocols: Vec<Protocol>,
 }
 
@@ -112,7 +112,7 @@ pub struct Join {
     pub member: Option<MemberId>,
     /// The id to assign if it has none. It is random, so the caller generates it.
     pub new_member_id: MemberId,
-    /// Its details.
+    /// The member's details.
     pub info: MemberInfo,
     /// `consumer` for consumers, `connect` for Connect.
     pub protocol_type: String,
@@ -135,7 +135,7 @@ pub struct Sync {
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub member: MemberId,
-    /// Its instance id, if it is static.
+    /// The member's instance id, if it is static.
     pub instance: Option<String>,
     pub generation: Generation,
 }
@@ -143,7 +143,7 @@ pub struct Caller {
 /// A member in a LeaveGroup request. A static member may be named by its instance id alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberIdentity {
-    /// Its member id; empty if only the instance id is known.
+    /// The member id; empty if only the instance id is known.
     pub member: String,
     pub instance: Option<String>,
 }
@@ -250,11 +250,11 @@ impl std::fmt::Debug for TopicFilter {
 #[derive(Clone, Debug)]
 pub struct ConsumerHeartbeat {
     pub member: MemberId,
-    /// Its current member epoch, or the one for joining or leaving.
+    /// The member's current epoch, or the one for joining or leaving.
     pub epoch: i32,
-    /// Its instance id.
+    /// The member's instance id.
     pub instance: Option<String>,
-    /// Its rack; `None` if unchanged.
+    /// The member's rack; `None` if unchanged.
     pub rack: Option<String>,
     /// How long it may take to revoke partitions; `None` if unchanged.
     pub rebalance_timeout: Option<Duration>,
@@ -264,11 +264,11 @@ pub struct ConsumerHeartbeat {
     pub regex: Option<String>,
     /// The topics that its pattern may match, if not all.
     pub authorized: Option<TopicFilter>,
-    /// Its preferred assignor; `None` if unchanged.
+    /// The member's preferred assignor; `None` if unchanged.
     pub assignor: Option<String>,
     /// The partitions that it owns, if it lists them.
     pub owned: Option<PartitionSet>,
-    /// Its `client.id`.
+    /// The member's `client.id`.
     pub client_id: String,
     pub client_host: String,
     /// When the request arrived.
@@ -291,7 +291,7 @@ pub struct HeartbeatReply {
     pub member: MemberId,
     pub epoch: i32,
     pub interval: Duration,
-    /// Its assignment, if that changed or the request was a full one.
+    /// The member's assignment, if that changed or the request was a full one.
     pub assignment: Option<PartitionSet>,
 }
 

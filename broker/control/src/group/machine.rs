@@ -52,12 +52,15 @@ impl Machine {
 
     /// Handles one event, and appends the resulting actions.
     pub fn step(&mut self, now: Instant, config: &GroupConfig, event: Event, actions: &mut Vec<Action>) {
-        if let (Self::Classic(state), Event::ConsumerHeartbeat(beat, request)) = (&*self, &event)
+        if let Self::Classic(state) = &*self
+            && let Event::ConsumerHeartbeat(beat, request) = &event
             && beat.epoch == JOINING
             && let Err(error) = check_upgrade(state, config.migration)
         {
-            return actions.push(Action::Reply(*request, Reply::NotUpgraded(error)));
+            actions.push(Action::Reply(*request, Reply::NotUpgraded(error)));
+            return;
         }
+
         self.convert(now, config, &event, actions);
         match self {
             Self::Streams(state) => state.step(now, config, event, actions),
@@ -68,16 +71,17 @@ impl Machine {
                 state.limits.clone_from(&config.consumer);
                 state.assignment_interval = config.assignment_interval;
                 consumer_step(state, now, config, event, &mut replies);
+
                 if config.migration.downgrade
-                    && let Some(classic) = state.downgraded(now, &config.classic)
+                    && let Some(mut classic) = state.downgraded(now, &config.classic)
                 {
-                    let mut classic = classic;
                     state.reject_new_members(&mut replies);
                     actions.push(Action::Persist(classic.change()));
                     *self = Self::Classic(classic);
                 } else if state.members.has_changes() {
                     actions.push(Action::Persist(consumer::record::change(state)));
                 }
+
                 // Replies follow the write to the registry.
                 actions.extend(replies);
             }
@@ -258,8 +262,10 @@ impl Machine {
             Self::Streams(state) => return state.has_held(caller, &(topic.clone(), *partition)),
             _ => return false,
         };
-        let found = state.members.get(&caller.member).zip(state.topics.id(topic));
-        found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
+
+        let Some(member) = state.members.get(&caller.member) else { return false };
+        let Some(topic) = state.topics.id(topic) else { return false };
+        member.has_held(&(topic, *partition), caller.generation.raw())
     }
 
     /// Validates the member that an OffsetFetch names. As in Kafka, a classic group does not check.

@@ -27,6 +27,7 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
     let mut head = HeadRecord::new(Kind::Classic, Generation::new(0));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(STRATEGY.to_owned());
+
     let members = stored.members.iter().map(|(id, bytes)| {
         // An owner is a stream of a member: the member's id and the stream's number.
         let is_member = |owner: &[u8]| {
@@ -37,6 +38,7 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
         for ((topic, partition), _) in stored.owners.iter().filter(|(_, owner)| is_member(owner)) {
             owned.entry(topic.clone()).or_default().push(*partition);
         }
+
         // Clients name these nodes, and an assignment can't hold a name of any length.
         owned.retain(|topic, _| TopicName::is_valid(topic.as_str()));
         member(id, bytes, &owned)

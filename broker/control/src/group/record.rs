@@ -77,7 +77,7 @@ pub struct MemberRecord {
     pub id: MemberId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// Its `client.id`.
+    /// The member's `client.id`.
     pub client_id: String,
     pub client_host: String,
     pub session_timeout_ms: u64,
@@ -85,13 +85,13 @@ pub struct MemberRecord {
     /// Strategies and subscriptions of the classic protocol, as base64.
     #[serde(default)]
     pub protocols: Vec<(String, Text)>,
-    /// Its assignment in the classic protocol, as base64.
+    /// The member's assignment in the classic protocol, as base64.
     #[serde(default, with = "text_bytes")]
     pub assignment: Bytes,
-    /// Its reconciliation state in a consumer group.
+    /// The member's reconciliation state in a consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconciling: Option<ConsumerPart>,
-    /// Its tasks in a streams group.
+    /// The member's tasks in a streams group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streams: Option<super::streams::StreamsPart>,
 }
@@ -121,7 +121,7 @@ pub struct ConsumerPart {
     pub(super) assigned: StoredPartitions,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) revoking: StoredPartitions,
-    /// Its target assignment in the group's epoch.
+    /// The member's target assignment in the group's epoch.
     #[serde(default)]
     pub(super) target: StoredPartitions,
 }

@@ -13,7 +13,7 @@ pub trait Expiring {
     fn first_deadline(&self) -> Instant;
 }
 
-/// It reads like a map. Members leave only through it, so that no removal goes unwritten.
+/// A group's members, readable as a map. They leave only through `remove`, so that no removal goes unwritten.
 #[derive(Clone, Debug)]
 pub struct Roster<M> {
     members: BTreeMap<MemberId, M>,

@@ -21,11 +21,14 @@ impl ClassicState {
     pub fn join(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
         let timeout = join.info.session_timeout;
         if timeout < self.limits.session_min || timeout > self.limits.session_max {
-            return reject(request, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
+            reject(request, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
+            return;
         }
         if !self.supports_protocols(&join) {
-            return reject(request, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.member, actions);
+            reject(request, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.member, actions);
+            return;
         }
+
         match join.member.clone() {
             None => self.join_new(now, join, request, actions),
             Some(id) => self.join_known(now, id, join, request, actions),
@@ -37,16 +40,22 @@ impl ClassicState {
         let current_id =
             join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
         if let Some(old) = current_id {
-            return self.replace_static(now, old, join, request, actions);
+            self.replace_static(now, old, join, request, actions);
+            return;
         }
+
         if self.members.len() + self.pending.len() >= self.limits.members {
-            return reject(request, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
+            reject(request, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
+            return;
         }
+
         if join.require_known_member_id && join.info.instance.is_none() {
             self.pending.insert(join.new_member_id.clone(), now + join.info.session_timeout);
             self.pending_deadline = Some(now + PENDING_WAIT);
-            return reject(request, ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id), actions);
+            reject(request, ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id), actions);
+            return;
         }
+
         self.add_member(now, join.new_member_id.clone(), join, request, actions);
     }
 
@@ -59,13 +68,18 @@ impl ClassicState {
         actions: &mut Vec<Action>,
     ) {
         // Only dynamic members get a pending id. With an instance id, one could take a static member's.
-        if join.info.instance.is_none() && self.pending.remove(&id).is_some() {
-            return self.add_member(now, id, join, request, actions);
+        if join.info.instance.is_none() && self.pending.contains_key(&id) {
+            self.pending.remove(&id);
+            self.add_member(now, id, join, request, actions);
+            return;
         }
+
         let code = self.check_member(&id, join.info.instance.as_deref());
         if code != ErrorCode::NONE {
-            return reject(request, code, Some(id), actions);
+            reject(request, code, Some(id), actions);
+            return;
         }
+
         let unchanged = self.members.get(&id).is_some_and(|member| same_protocols(&member.info, &join.info));
         let is_leader = self.leader.as_ref() == Some(&id);
         // A lost response is repeated if the member's protocols are unchanged. A leader that rejoins wants a
@@ -94,6 +108,7 @@ impl ClassicState {
         self.members.insert(id, member);
         // It equals the other members' type, or the group was empty and may have had another.
         self.protocol_type = Some(join.protocol_type);
+
         self.begin_rebalance(now, actions);
         self.complete_join_if_ready(now, actions);
     }
@@ -119,6 +134,7 @@ impl ClassicState {
             member.info = MemberInfo { instance: member.info.instance.take(), ..join.info };
             member.touch(now);
         }
+
         self.begin_rebalance(now, actions);
         self.complete_join_if_ready(now, actions);
     }
@@ -143,16 +159,19 @@ impl ClassicState {
         if let Some(earlier) = member.syncing.take() {
             actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::FENCED_INSTANCE_ID)));
         }
+
         let id = join.new_member_id.clone();
         let unchanged = self.protocol.as_ref().is_some_and(|protocol| {
             let offered_now = join.info.protocols.iter().find(|offered| &offered.name == protocol);
             offered_now
                 .is_some_and(|offered| !self.topics_differ(&member.metadata(protocol), &offered.metadata))
         });
+
         let was_leader = self.leader.as_ref() == Some(&old);
         if was_leader {
             self.leader = Some(id.clone());
         }
+
         member.id = id.clone();
         member.info = join.info.clone();
         member.touch(now);
@@ -161,17 +180,15 @@ impl ClassicState {
         }
         self.members.insert(id.clone(), member);
         self.dirty.extend([old.clone(), id.clone()]);
+
         if self.phase == Phase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
             actions.push(Action::Persist(self.change()));
             // A client that can't skip the assignment must not see itself as the leader.
-            return self.repeat_join(
-                now,
-                &id,
-                request,
-                was_leader && join.supports_skipping_assignment,
-                actions,
-            );
+            let skip_assignment = was_leader && join.supports_skipping_assignment;
+            self.repeat_join(now, &id, request, skip_assignment, actions);
+            return;
         }
+
         self.rejoin(now, &id, join, request, actions);
     }
 
@@ -200,6 +217,7 @@ impl ClassicState {
             joined.leader = MemberId::from("");
             joined.members.clear();
         }
+
         joined.skip_assignment = skip_assignment;
         actions.push(Action::Reply(request, Reply::Joined(joined)));
     }
@@ -213,17 +231,22 @@ impl ClassicState {
             }
             return;
         }
+
         for member in self.members.values_mut() {
             member.synced = false;
             if let Some(request) = member.syncing.take() {
                 actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
             }
         }
+
         let timeout = self.rebalance_timeout();
-        let first = self.phase == Phase::Empty && !self.limits.initial_delay.is_zero();
-        self.initial_limit = first.then(|| now + timeout);
-        self.phase_deadline =
-            Some(now + if first { self.limits.initial_delay.min(timeout) } else { timeout });
+        if self.phase == Phase::Empty && !self.limits.initial_delay.is_zero() {
+            self.initial_limit = Some(now + timeout);
+            self.phase_deadline = Some(now + self.limits.initial_delay.min(timeout));
+        } else {
+            self.initial_limit = None;
+            self.phase_deadline = Some(now + timeout);
+        }
         self.phase = Phase::PreparingRebalance;
     }
 
@@ -252,6 +275,7 @@ impl ClassicState {
                 for id in &absent {
                     self.remove(id, actions);
                 }
+
                 if self.members.values().any(|member| member.joining.is_some()) || self.members.is_empty() {
                     self.complete_join(now, actions);
                 } else {
@@ -266,6 +290,7 @@ impl ClassicState {
                 for id in &unsynced {
                     self.remove(id, actions);
                 }
+
                 self.phase_deadline = None;
                 self.after_removal(now, actions);
             }
@@ -282,6 +307,7 @@ impl ClassicState {
             self.become_empty(actions);
             return;
         }
+
         let leader_stays = self
             .leader
             .as_ref()
@@ -291,11 +317,14 @@ impl ClassicState {
             self.leader =
                 self.members.values().find(|member| member.joining.is_some()).map(|member| member.id.clone());
         }
+
         self.protocol = Some(self.choose_protocol());
         self.phase = Phase::CompletingRebalance;
         self.phase_deadline = Some(now + self.rebalance_timeout());
+
         // Persisted first, so that the next coordinator never reuses the generation's number.
         actions.push(Action::Persist(Change { head: self.head(), members: BTreeMap::new() }));
+
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
             let joined = self.joined(&id);
@@ -333,11 +362,13 @@ impl ClassicState {
         if join.protocol_type.is_empty() || offered.is_empty() {
             return false;
         }
+
         let others: Vec<&Member> =
             self.members.values().filter(|member| Some(&member.id) != join.member.as_ref()).collect();
         if others.is_empty() {
             return true;
         }
+
         let same_type = self.protocol_type.as_deref().is_none_or(|kind| kind == join.protocol_type);
         same_type
             && offered.iter().any(|mine| {
@@ -358,6 +389,7 @@ impl ClassicState {
                 .values()
                 .all(|member| member.info.protocols.iter().any(|offered| &offered.name == name))
         });
+
         let votes =
             |name: &String| self.members.values().filter(|member| member.vote(&shared) == Some(name)).count();
         let best = shared.iter().max_by(|a, b| votes(a).cmp(&votes(b)).then(b.cmp(a)));
@@ -375,6 +407,7 @@ impl ClassicState {
         } else {
             Vec::new()
         };
+
         Joined {
             generation: self.generation,
             member: id.clone(),
@@ -397,6 +430,7 @@ impl ClassicState {
             actions.push(Action::Reply(request, Reply::NotSynced(code)));
             return;
         }
+
         let id = sync.caller.member.clone();
         self.touch(now, &id);
         if self.phase == Phase::Stable {
@@ -407,12 +441,14 @@ impl ClassicState {
             actions.push(Action::Reply(request, reply));
             return;
         }
+
         if let Some(member) = self.members.get_mut(&id) {
             member.synced = true;
             if let Some(earlier) = member.syncing.replace(request) {
                 actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
             }
         }
+
         if self.leader.as_ref() == Some(&id) {
             self.assign(now, sync, actions);
         }
@@ -429,18 +465,18 @@ impl ClassicState {
                 member.assignment = assignment;
             }
         }
+
         self.phase = Phase::Stable;
         self.phase_deadline = None;
         actions.push(Action::Persist(self.change()));
-        let syncing: Vec<(MemberId, RequestId)> = self
-            .members
-            .values_mut()
-            .filter_map(|member| {
-                let request = member.syncing.take()?;
+
+        let mut syncing: Vec<(MemberId, RequestId)> = Vec::new();
+        for member in self.members.values_mut() {
+            if let Some(request) = member.syncing.take() {
                 member.touch(now);
-                Some((member.id.clone(), request))
-            })
-            .collect();
+                syncing.push((member.id.clone(), request));
+            }
+        }
         for (id, request) in syncing {
             let reply = self.synced(&id);
             actions.push(Action::Reply(request, reply));

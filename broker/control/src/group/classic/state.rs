@@ -54,7 +54,7 @@ pub struct ClassicState {
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// Member ids that were assigned but haven't joined yet (KIP-394), and when they expire.
     pub pending: BTreeMap<MemberId, Instant>,
-    /// Until when a rebalance waits for them.
+    /// Until when a rebalance waits for the pending members.
     pub(crate) pending_deadline: Option<Instant>,
     /// When the current phase times out.
     pub(crate) phase_deadline: Option<Instant>,
@@ -91,6 +91,7 @@ impl ClassicState {
         state.protocol_type = Some(head.protocol_type).filter(|kind| !kind.is_empty());
         state.protocol = head.protocol;
         state.leader = head.leader;
+
         for record in members {
             if record.reconciling.is_some() || record.streams.is_some() {
                 // Left by a conversion that was too large for one write and didn't complete. The member never
@@ -98,6 +99,7 @@ impl ClassicState {
                 state.dirty.insert(record.id);
                 continue;
             }
+
             let assignment = record.assignment.clone();
             let mut member = Member::new(record.id.clone(), MemberInfo::from_record(record), now);
             member.assignment = assignment;
@@ -107,6 +109,7 @@ impl ClassicState {
             }
             state.members.insert(member.id.clone(), member);
         }
+
         state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
         state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
             (true, _) => Phase::Empty,
@@ -137,6 +140,7 @@ impl ClassicState {
             }
             event => actions.extend(event.rejected("classic")),
         }
+
         self.assert_invariants();
     }
 
@@ -179,6 +183,7 @@ impl ClassicState {
         if caller.generation.raw() < 0 && self.phase == Phase::Empty {
             return ErrorCode::NONE;
         }
+
         match self.check(caller) {
             ErrorCode::NONE if self.phase == Phase::CompletingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
             ErrorCode::NONE => {
@@ -287,6 +292,7 @@ impl ClassicState {
             changed |= code == ErrorCode::NONE;
             results.push((identity, code));
         }
+
         actions.push(Action::Reply(request, Reply::Left(results)));
         if changed {
             self.after_removal(now, actions);
@@ -298,6 +304,7 @@ impl ClassicState {
             Ok(id) => id,
             Err(code) => return code,
         };
+
         if self.pending.remove(&id).is_some() {
             return ErrorCode::NONE;
         }
@@ -307,6 +314,7 @@ impl ClassicState {
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.pending.retain(|_, deadline| *deadline > now);
         self.pending_deadline.take_if(|deadline| *deadline <= now);
+
         let expired: Vec<MemberId> = self
             .members
             .values()
@@ -319,6 +327,7 @@ impl ClassicState {
         if !expired.is_empty() {
             self.after_removal(now, actions);
         }
+
         if self.phase_deadline.is_some_and(|deadline| deadline <= now) {
             self.end_phase(now, actions);
         }
@@ -332,12 +341,14 @@ impl ClassicState {
         if let Some(instance) = &member.info.instance {
             self.static_members.remove(instance);
         }
+
         if let Some(request) = member.joining {
             actions.push(Action::Reply(request, Reply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
         }
         if let Some(request) = member.syncing {
             actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
         }
+
         if self.leader.as_ref() == Some(id) {
             self.leader = None;
         }

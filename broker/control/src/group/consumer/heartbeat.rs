@@ -37,12 +37,14 @@ impl ConsumerState {
                     if !may_be_stored {
                         self.members.dirty.remove(&beat.member);
                     }
-                    return self.delay_response(now, beat.member, request, replies);
+                    self.delay_response(now, beat.member, request, replies);
+                    return;
                 }
                 Ok(false) => Ok(self.respond(now, &beat.member, beat.owned.as_ref(), beat.is_full())),
                 Err(error) => Err(error),
             }
         };
+
         replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
     }
 
@@ -60,9 +62,11 @@ impl ConsumerState {
         let Some(new_members) = self.new_members.take_due(now) else { return };
         let present = Vec::from_iter(new_members.keys().filter(|id| self.members.contains_key(*id)).cloned());
         self.members.dirty.extend(present);
+
         // Each join counts as an epoch, as in Kafka, though only the last gets an assignment.
         self.epoch = (1..new_members.len()).fold(self.epoch, |epoch, _| next_epoch(epoch));
         self.bump_epoch();
+
         for (id, request) in new_members {
             let is_active = self.members.contains_key(&id);
             let outcome = if is_active {
@@ -96,10 +100,14 @@ impl ConsumerState {
         if let Some(pattern) = beat.regex.as_deref().filter(|pattern| !pattern.is_empty()) {
             self.compile_pattern(pattern)?;
         }
+
         let id = &beat.member;
         let was_member = self.members.contains_key(&beat.member);
         self.identify(now, beat)?;
-        let is_resubscribed = self.update_profile(id, beat, assignor) | self.update_authorized(id, beat);
+        let has_new_profile = self.update_profile(id, beat, assignor);
+        let has_new_authorization = self.update_authorized(id, beat);
+        let is_resubscribed = has_new_profile || has_new_authorization;
+
         // A static member that rejoins with its assignment continues at once.
         let owns_nothing = self.members.get(id).is_some_and(|member| member.assigned.is_empty());
         let is_new = self.new_members.contains(id) || (!was_member && is_resubscribed && owns_nothing);
@@ -120,14 +128,17 @@ impl ConsumerState {
     ) -> HeartbeatReply {
         let before = self.members.get(id).map(|member| member.assigned.clone()).unwrap_or_default();
         self.reconcile(now, id, owned);
+
         let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
         let sends_assignment = is_full || member.assigned != before;
+
         // An owner would otherwise learn of a delayed revocation a whole heartbeat interval later.
         let mut interval = self.limits.interval;
         if self.assignment_epoch != self.epoch && !member.assigned.is_empty() {
             interval = interval.min(self.assignment_interval);
         }
+
         HeartbeatReply {
             member: id.clone(),
             epoch: member.epoch,
@@ -149,12 +160,14 @@ impl ConsumerState {
                 let message = format!("Member {old} is still there under that instance id.");
                 return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
             }
+
             // The sender may be a member already. By joining, it has released that member's partitions.
             if self.remove_member(&beat.member) {
                 self.bump_epoch();
             }
             self.replace(now, &old, &beat.member);
         }
+
         let Some(member) = self.members.get_mut(&beat.member) else {
             if !joins {
                 return Err(unknown(&beat.member));
@@ -163,11 +176,13 @@ impl ConsumerState {
                 let message = format!("The group has {} members already.", self.members.len());
                 return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
             }
+
             let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
             self.insert_member(member, PartitionSet::new());
             self.members.dirty.insert(beat.member.clone());
             return Ok(());
         };
+
         if joins {
             // A member that rejoins under its old id has released all its partitions.
             if member.epoch != JOINING && member.epoch != LEAVING_STATIC {
@@ -184,6 +199,7 @@ impl ConsumerState {
             }
             return Ok(());
         }
+
         let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
         let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
         if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
@@ -216,10 +232,12 @@ impl ConsumerState {
         let Some(mut member) = self.members.get(old).cloned() else { return };
         let target = self.target.get(old).cloned().unwrap_or_default();
         self.remove_member(old);
+
         member.id = new.clone();
         member.epoch = JOINING;
         member.stop_revoking();
         member.touch(now);
+
         self.insert_member(member, target);
         self.members.dirty.insert(new.clone());
     }
@@ -233,6 +251,7 @@ impl ConsumerState {
     ) -> bool {
         let Some(member) = self.members.get_mut(id) else { return false };
         let before = member.profile.clone();
+
         let profile = &mut member.profile;
         if let Some(names) = &beat.names {
             profile.names.clone_from(names);
@@ -251,9 +270,11 @@ impl ConsumerState {
         }
         let was_classic = member.classic.take().is_some();
         profile.info.session_timeout = self.limits.session;
+
         if *profile == before && !was_classic {
             return false;
         }
+
         let matched = |profile: &Profile| {
             self.patterns.get(profile.regex.as_ref()?).filter(|topics| !topics.is_empty())
         };
@@ -271,7 +292,9 @@ impl ConsumerState {
         let authorized = matched.zip(beat.authorized.as_ref()).map(|(matched, filter)| {
             matched.iter().copied().filter(|topic| self.topics.name(*topic).is_some_and(&*filter.0)).collect()
         });
+
         let before = std::mem::replace(&mut member.authorized, authorized);
+        // Without ACLs, the member subscribes to all that its pattern matches.
         before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
@@ -279,6 +302,7 @@ impl ConsumerState {
         let id = beat.member.clone();
         self.check_instance(&id, beat.instance.as_deref())?;
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
+
         if beat.epoch == LEAVING_STATIC && beat.instance.is_some() {
             member.epoch = LEAVING_STATIC;
             for topic_partition in member.stop_revoking() {
@@ -290,6 +314,7 @@ impl ConsumerState {
             self.remove_member(&id);
             self.bump_epoch();
         }
+
         Ok(HeartbeatReply { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
     }
 

@@ -49,7 +49,7 @@ impl Profile {
         Self { info, rack, names, regex: None, assignor: None }
     }
 
-    /// The same member in terms of the classic protocol.
+    /// This member's details in terms of the classic protocol.
     pub fn info_with(&self, protocols: Vec<Protocol>) -> MemberInfo {
         MemberInfo { protocols, ..self.info.clone() }
     }
@@ -106,7 +106,7 @@ impl ConsumerMember {
         }
     }
 
-    /// Renews its session.
+    /// Renews the member's session.
     pub fn touch(&mut self, now: Instant) {
         self.deadline = now + self.profile.info.session_timeout;
     }
@@ -150,10 +150,12 @@ impl ConsumerMember {
             }
             _ => {}
         }
+
         let before = (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone());
         let revoke: PartitionSet = self.assigned.difference(target).copied().collect();
         self.assigned.retain(|topic_partition| target.contains(topic_partition));
         self.revoking.clear();
+
         if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
             self.revoking = revoke;
             self.owned_since.retain(|topic_partition, _| {
@@ -162,14 +164,21 @@ impl ConsumerMember {
             self.progress = Progress::Revoking;
             self.revoke_deadline.get_or_insert(now + self.profile.info.rebalance_timeout);
         } else {
-            let others = |topic_partition: &TopicIdPartition| {
+            let is_owned_by_other = |topic_partition: &TopicIdPartition| {
                 owners.get(topic_partition).is_some_and(|owner| *owner != self.id)
             };
-            let (busy, free): (PartitionSet, PartitionSet) = target.iter().copied().partition(others);
+            let (busy, free): (PartitionSet, PartitionSet) =
+                target.iter().copied().partition(is_owned_by_other);
+
             let since = |topic_partition: &TopicIdPartition| {
                 (*topic_partition, self.owned_since.get(topic_partition).copied().unwrap_or(self.epoch))
             };
-            self.owned_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
+            self.owned_since = if self.epoch > JOINING {
+                self.assigned.iter().map(since).collect()
+            } else {
+                BTreeMap::new()
+            };
+
             self.assigned = free;
             self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Unreleased };
             if self.epoch != epoch {
@@ -178,6 +187,7 @@ impl ConsumerMember {
             }
             self.revoke_deadline = None;
         }
+
         before != (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone())
     }
 }

@@ -32,9 +32,12 @@ impl NewMembers {
         self.due.map(|(due, _)| due)
     }
 
-    /// Takes all of them, if their responses are due.
+    /// Takes all waiting members, if their responses are due.
     pub fn take_due(&mut self, now: Instant) -> Option<BTreeMap<MemberId, RequestId>> {
-        (self.due()? <= now).then(|| self.take_all())
+        if self.due()? > now {
+            return None;
+        }
+        Some(self.take_all())
     }
 
     pub fn take_all(&mut self) -> BTreeMap<MemberId, RequestId> {

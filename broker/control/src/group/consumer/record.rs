@@ -35,6 +35,7 @@ fn record(member: &ConsumerMember, target: Option<&PartitionSet>) -> MemberRecor
     let pattern = if profile.regex.is_some() { "white_list" } else { "static" };
     let classic = member.classic.as_ref();
     let protocols = classic.map(|classic| classic.protocols.clone()).unwrap_or_default();
+
     MemberRecord {
         reconciling: Some(ConsumerPart {
             epoch: member.epoch,
@@ -60,6 +61,7 @@ pub(crate) fn restore(
 ) -> ConsumerState {
     let epoch = head.generation.raw();
     let mut state = ConsumerState::new(config.consumer.clone(), epoch, Arc::clone(&config.topics));
+
     let mut taken: BTreeSet<_> = BTreeSet::new();
     for stored in members {
         let Some(part) = stored.reconciling.clone() else { continue };
@@ -68,9 +70,11 @@ pub(crate) fn restore(
         let info = MemberInfo::from_record(stored);
         let assignor = part.assignor.as_deref().and_then(Assignor::from_name);
         let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
+
         let mut member = ConsumerMember::new(id, profile, now);
         member.epoch = part.epoch;
         member.previous_epoch = part.previous_epoch;
+
         // A change that took several writes and didn't complete may name two owners: the second waits.
         member.assigned = from_stored(&part.assigned)
             .into_iter()
@@ -80,6 +84,7 @@ pub(crate) fn restore(
             .into_iter()
             .filter(|topic_partition| taken.insert(*topic_partition))
             .collect();
+
         let target = from_stored(&part.target);
         member.progress = match (member.revoking.is_empty(), member.assigned == target) {
             (false, _) => Progress::Revoking,
@@ -92,8 +97,10 @@ pub(crate) fn restore(
         if part.classic {
             member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });
         }
+
         state.insert_member(member, target);
     }
+
     // A topic may have grown while the group had no coordinator, and no event will report that.
     state.refresh_target();
     state

@@ -72,6 +72,7 @@ impl ConsumerState {
         {
             self.patterns.insert(pattern.clone(), found);
         }
+
         self.target.insert(member.id.clone(), target);
         self.members.insert(member.id.clone(), member);
     }
@@ -100,6 +101,7 @@ impl ConsumerState {
                 *votes.entry(preferred).or_default() += 1;
             }
         }
+
         let most = votes.iter().max_by_key(|(assignor, count)| (**count, std::cmp::Reverse(**assignor)));
         most.map(|(assignor, _)| *assignor).unwrap_or_default()
     }
@@ -116,6 +118,7 @@ impl ConsumerState {
         {
             self.static_members.remove(instance);
         }
+
         for topic_partition in member.holds() {
             if self.owners.get(topic_partition) == Some(id) {
                 self.owners.remove(topic_partition);
@@ -129,7 +132,10 @@ impl ConsumerState {
     pub(crate) fn bump_epoch(&mut self) {
         self.epoch = next_epoch(self.epoch);
         self.members.is_head_dirty = true;
-        self.assigned_at = self.assigned_at.filter(|_| self.is_target_complete());
+        if self.assigned_at.is_some() && !self.is_target_complete() {
+            // An unassigned partition must not wait for the assignment interval.
+            self.assigned_at = None;
+        }
     }
 
     /// Whether each subscribed partition is assigned to a subscriber, so that only the balance can improve.
@@ -146,6 +152,7 @@ impl ConsumerState {
             }
             subscribed.extend(topics);
         }
+
         assigned > 0 && assigned == subscribed.iter().map(|topic| self.topics.partitions(*topic)).sum::<i32>()
     }
 
@@ -200,6 +207,7 @@ impl ConsumerState {
         if changed.is_empty() {
             return;
         }
+
         self.topics = topics;
         let used: BTreeSet<&String> =
             self.members.values().filter_map(|member| member.profile.regex.as_ref()).collect();
@@ -208,6 +216,7 @@ impl ConsumerState {
             .into_iter()
             .filter_map(|pattern| matching(&pattern, &self.topics).ok().map(|found| (pattern, found)))
             .collect();
+
         let mut profiles = self.members.values().map(|member| &member.profile);
         if profiles.any(|profile| profile.regex.is_some() || !profile.names.is_disjoint(&changed)) {
             self.refresh_target();
@@ -226,6 +235,7 @@ impl ConsumerState {
     /// Moves a member towards its target assignment.
     pub fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&PartitionSet>) {
         self.assign_if_due(now);
+
         let empty = PartitionSet::new();
         let target = self.target.get(id).unwrap_or(&empty);
         let Some(member) = self.members.get_mut(id) else { return };
@@ -233,6 +243,7 @@ impl ConsumerState {
         if !member.reconcile(now, self.assignment_epoch, target, owned, &self.owners) {
             return;
         }
+
         for topic_partition in owned_before {
             self.owners.remove(&topic_partition);
         }
@@ -263,11 +274,13 @@ impl ConsumerState {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
         }
+
         let Some(member) = self.members.get_mut(&caller.member) else { return ErrorCode::UNKNOWN_MEMBER_ID };
         let is_current = |instance: &String| self.static_members.get(instance) == Some(&caller.member);
         if caller.instance.as_ref().is_some_and(|instance| !is_current(instance)) {
             return ErrorCode::FENCED_INSTANCE_ID;
         }
+
         if caller.generation.raw() == member.epoch {
             member.touch(now);
             return ErrorCode::NONE;

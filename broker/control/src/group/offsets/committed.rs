@@ -44,7 +44,10 @@ struct Cache {
 
 impl Cache {
     fn latest(&self, partition: &TopicNamePartition) -> Option<&OffsetRecord> {
-        self.accepted.get(partition).map_or_else(|| self.offsets.get(partition), Option::as_ref)
+        match self.accepted.get(partition) {
+            Some(accepted) => accepted.as_ref(),
+            None => self.offsets.get(partition),
+        }
     }
 }
 
@@ -64,6 +67,7 @@ impl Cache {
         let offset = new.offset;
         let timestamp = new.timestamp;
         let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
+
         let first = (Commit::new(old.offset, old.timestamp), Pace::default());
         let (commit, pace) = self.progress.entry(partition.clone()).or_insert(first);
         let before = *commit;
@@ -125,7 +129,9 @@ impl Committed {
 
     /// Visits all durable records.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&TopicNamePartition, &OffsetRecord)) {
-        self.cache.lock().offsets.iter().for_each(|(partition, record)| visit(partition, record));
+        for (partition, record) in &self.cache.lock().offsets {
+            visit(partition, record);
+        }
     }
 
     /// The committed offsets that pass `filter`, with their progress.
@@ -214,6 +220,7 @@ impl Committed {
         {
             accepted.remove();
         }
+
         match value {
             Some(value) => {
                 cache.topics.insert(partition.0.clone());
@@ -227,6 +234,7 @@ impl Committed {
                 if cache.offsets.remove(partition).is_some() {
                     self.offset_count.fetch_sub(1, Ordering::Relaxed);
                 }
+
                 let first = (partition.0.clone(), PartitionId::new(i32::MIN));
                 cache.offsets.range(first..).next().is_none_or(|((topic, _), _)| *topic != partition.0)
             }

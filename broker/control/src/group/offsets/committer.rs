@@ -63,13 +63,16 @@ impl Committer {
             let _ = sender.send(Ok(()));
             return Ok(receiver);
         }
+
         let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
         let mut commits = self.commits.lock();
+        // Lazy, so that the cache accepts nothing if the queue is full.
         let changes =
             changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
         commits.submit(ticket, group, &InFlightGuard::new(committed), changes)?;
         self.responders.lock().insert(ticket, sender);
         drop(commits);
+
         self.wake.notify_one();
         Ok(receiver)
     }
@@ -97,6 +100,7 @@ impl Committer {
                 if round.is_empty() {
                     break;
                 }
+
                 let parts = round.len() as u64;
                 GROUP_COMMIT_ROUNDS_TOTAL.increment(1);
                 GROUP_OFFSETS_WRITTEN_TOTAL.increment(parts);
@@ -107,6 +111,10 @@ impl Committer {
     }
 
     /// Writes a round; where a part of it fails, the rest is written without it.
+    ///
+    /// An offset is acknowledged only after the registry has written it, on the condition that its group's
+    /// node has our version. Another broker's claim raises that version, so it loads every acknowledged
+    /// offset.
     async fn write(&self, round: Vec<InFlight>) {
         let mut work = vec![round];
         let mut frozen = BTreeMap::new();
@@ -115,6 +123,7 @@ impl Committer {
             if parts.is_empty() {
                 continue;
             }
+
             let written = wire_parts(&parts);
             match self.store.commit_round(&written).await {
                 Ok(()) => self.on_written(parts).await,
@@ -127,6 +136,7 @@ impl Committer {
                     {
                         frozen.insert(group.clone(), Arc::clone(&part.committed.changing).lock_owned().await);
                     }
+
                     let is_ours =
                         |part: &InFlight| part.group != group || part.committed.fence.version() != version;
                     let (retried, fenced): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
@@ -158,6 +168,7 @@ impl Committer {
         let is_valid =
             |part: &InFlight| !part.committed.is_invalid() && part.committed.fence.version().is_some();
         self.fail(parts.extract_if(.., |part| !is_valid(part)).collect(), ErrorCode::NOT_COORDINATOR);
+
         // An absent offset needs no deletion.
         let is_noop = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.partition);
         for part in parts.extract_if(.., |part| is_noop(part)) {
@@ -181,6 +192,7 @@ impl Committer {
             }
             written.extend(tickets);
         }
+
         // Only now, so that a client's next request doesn't find its group busy.
         self.respond(&written, Ok(()));
     }
@@ -206,7 +218,7 @@ impl Committer {
 
 /// The parts in the registry's form, each with whether its nodes exist.
 fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
-    let mut made = BTreeSet::new();
+    let mut created_topics = BTreeSet::new();
     // One version for each group, though it may move meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
@@ -214,13 +226,16 @@ fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
         let topic = &part.partition.0;
         let committed = &part.committed;
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
+        let exists = committed.contains(&part.partition);
+        let first_of_topic =
+            !committed.has_topic(topic) && created_topics.insert((group.clone(), topic.clone()));
         CommitPart {
             group: group.clone(),
             version,
             place: part.partition.clone(),
             data: part.value.as_ref().map(Record::to_bytes),
-            exists: committed.contains(&part.partition),
-            first_of_topic: !committed.has_topic(topic) && made.insert((group.clone(), topic.clone())),
+            exists,
+            first_of_topic,
         }
     });
     wire.collect()

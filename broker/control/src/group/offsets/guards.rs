@@ -56,7 +56,10 @@ impl CommitGuards {
         connection: &ClientConnection,
         epoch_per_transaction: bool,
     ) -> bool {
-        self.connections.get(&producer).map_or(!epoch_per_transaction, |latest| latest != connection)
+        match self.connections.get(&producer) {
+            Some(latest) => latest != connection,
+            None => !epoch_per_transaction,
+        }
     }
 
     /// Records the connection of an accepted commit.

@@ -93,6 +93,7 @@ impl Groups {
             }
             entered => check_version(entered?, caller, has_member_epochs)?,
         };
+
         let (mut group, mut changed) = check_commit(group, caller, offsets, &mut rejected)?;
         if group.committed.would_rewind(&changed) {
             drop(group);
@@ -102,6 +103,7 @@ impl Groups {
             }
             (group, changed) = check_commit(self.lock_group(id).await?, caller, changed, &mut rejected)?;
         }
+
         if let Err(code) = self.reserve_new(id, &group, &changed).await {
             let new = changed.extract_if(.., |partition, _| !group.committed.contains(partition));
             rejected.extend(new.map(|(partition, _)| (partition, code)));
@@ -109,6 +111,7 @@ impl Groups {
         if changed.is_empty() {
             return Ok(AcceptedCommit { rejected, written: None });
         }
+
         self.ensure_node(&mut group).await?;
         let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
         let receiver = self.committer.submit(id, &group.committed, changes.collect())?;
@@ -126,6 +129,7 @@ impl Groups {
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
+
         let changes = offsets.into_iter().map(|(partition, record)| (partition, Some(record.to_bytes())));
         let written = self.store.change_member_run_offsets(id, changes.collect()).await;
         written.map_err(|error| member_run_code(&error, ErrorCode::UNKNOWN_MEMBER_ID))
@@ -192,6 +196,7 @@ impl Groups {
         if let Some((member, epoch)) = caller {
             group.machine.may_fetch(&member, epoch).ok()?;
         }
+
         let committed = Arc::clone(&group.committed);
         drop(group);
         // A partition's new owner must see the last owner's commit, even if that is still in flight.
@@ -219,20 +224,24 @@ impl Groups {
     ) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
         let stored = self.store.group_version(id).await.map_err(|error| code_of(&error))?;
+
         // A group without a node has no offsets at any coordinator, and may be evicted at any moment.
         if before.is_none() && stored.is_none() {
             return Ok(());
         }
+
         // Our own rebalances may have raised the version meanwhile.
         if !committed.is_invalid() && stored >= before && stored <= committed.fence.version() {
             return Ok(());
         }
+
         // Or one of their writes is in flight; it has completed once the group's lock is free.
         let group = self.lock_group(id).await?;
         let is_same = Arc::ptr_eq(&group.committed, committed);
         if is_same && stored >= before && stored <= committed.fence.version() {
             return Ok(());
         }
+
         committed.invalidate();
         Err(ErrorCode::NOT_COORDINATOR)
     }
@@ -250,6 +259,7 @@ impl Groups {
         if id.as_str().is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
+
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let changes = partitions.iter().map(|partition| (partition.clone(), None));
@@ -259,6 +269,7 @@ impl Groups {
             }
             entered => entered?,
         };
+
         if !group.nodes.exist() || group.machine.kind() == Kind::Share {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
@@ -269,8 +280,10 @@ impl Groups {
                 _ => Err(ErrorCode::NON_EMPTY_GROUP),
             };
         };
+
         let deletable = partitions.iter().filter(|(topic, _)| !subscribed.contains(topic));
         self.remove_offsets(id, &group.committed, BTreeSet::from_iter(deletable.cloned())).await?;
+
         let outcomes = partitions.iter().map(|(topic, _)| match subscribed.contains(topic) {
             true => Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC),
             false => Ok(()),
@@ -298,6 +311,9 @@ impl Groups {
     }
 
     /// Deletes an empty broker-run group, provided that `condition` holds once its commits are written.
+    ///
+    /// The group stays locked from the checks to the deletion, so no member joins and no commit is accepted
+    /// in between.
     #[boxed]
     pub async fn remove(&self, id: &GroupId, condition: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
         let group = self.lock_group(id).await?;
@@ -307,11 +323,13 @@ impl Groups {
         if !group.machine.is_empty() {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
+
         let committed = Arc::clone(&group.committed);
         self.await_accepted(&committed).await?;
         if !condition(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
+
         self.delete_locked(id, group).await
     }
 
@@ -325,6 +343,7 @@ impl Groups {
         if deletable.is_empty() {
             return Ok(());
         }
+
         let changes = deletable.into_iter().map(|partition| (partition, None)).collect();
         let written = self.committer.submit(id, committed, changes)?;
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
@@ -339,9 +358,13 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
     } else {
         group.machine.phase() == Phase::Stable.name()
     };
-    let Some(subscribed) = group.machine.subscribed_topics().filter(|_| is_due) else {
+    if !is_due {
+        return BTreeSet::new();
+    }
+    let Some(subscribed) = group.machine.subscribed_topics() else {
         return BTreeSet::new();
     };
+
     let is_old = |record: OffsetRecord| record.timestamp <= oldest && record.pending().is_empty();
     let partitions = group.committed.offsets().into_keys();
     partitions
@@ -361,6 +384,7 @@ fn check_commit(
     if is_member_of_missing(&group, caller) {
         return Err(ErrorCode::ILLEGAL_GENERATION);
     }
+
     match group.machine.may_commit(Instant::now(), caller) {
         ErrorCode::STALE_MEMBER_EPOCH => {
             let reassigned =
@@ -369,10 +393,12 @@ fn check_commit(
         }
         code => code.ok()?,
     }
+
     // A first commit may be the only one of a job with a random group id.
     if group.machine.is_empty() && group.nodes.exist() {
         group.mark_in_use();
     }
+
     let changed = without_unchanged(&group.committed, offsets);
     Ok((group, changed))
 }

@@ -71,6 +71,7 @@ impl<S: Clone> Commits<S> {
         if self.waiting.len() + changes.len() > WAITING_PARTS.max(changes.len()) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
+
         self.remaining.insert(ticket, changes.len());
         for (partition, value) in changes {
             let end = self.queued();
@@ -109,8 +110,10 @@ impl<S: Clone> Commits<S> {
             is_first || bytes <= ROUND_BYTES
         };
         let count = self.waiting.iter().take(ROUND_PARTS).take_while(fits).count();
+
         let round: Vec<_> = self.waiting.drain(..count).collect();
         self.taken += count as u64;
+
         if self.waiting.is_empty() {
             self.positions.clear();
             self.waiting.shrink_to(ROUND_PARTS);

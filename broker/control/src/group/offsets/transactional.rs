@@ -48,6 +48,7 @@ impl Groups {
         if group.machine.kind() == Kind::Share {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
+
         // With a node, another broker can take a marker only by fencing us.
         self.ensure_node(&mut group).await?;
         // The guards exist only while the group is loaded.
@@ -66,6 +67,7 @@ impl Groups {
             connection,
             epoch_per_transaction,
         } = commit;
+
         let mut group = self.lock_group(id).await?;
         if group.guards.may_be_late(key.producer, &connection, epoch_per_transaction)
             || group.committed.would_rewind(&offsets)
@@ -77,11 +79,13 @@ impl Groups {
             }
             group = self.lock_group(id).await?;
         }
+
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
         self.reserve_new(id, &group, &offsets).await?;
+
         let mut changes = Vec::with_capacity(offsets.len());
         for (partition, offset) in offsets {
             let latest = group.committed.latest(&partition);
@@ -91,6 +95,7 @@ impl Groups {
             let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
             changes.push((partition, Some(OffsetRecord::with_pending(latest, pending))));
         }
+
         let written = self.committer.submit(id, &group.committed, changes)?;
         group.guards.accepted(key.producer, connection);
         drop(group);
@@ -111,12 +116,14 @@ impl Groups {
             entered => entered?,
         };
         group.guards.cancel(key.producer, outcome);
+
         let committed = Arc::clone(&group.committed);
         let partitions = committed.pending_of(key);
         if partitions.is_empty() {
             drop(group);
             return self.verify_claim(id, &committed).await;
         }
+
         let changes = partitions.into_iter().map(|partition| {
             let ended = committed.latest(&partition).and_then(|record| record.end_transaction(key, outcome));
             (partition, ended)
@@ -147,6 +154,7 @@ fn check_member(group: &mut LockedGroup, caller: &Caller, offsets: &Offsets) -> 
     if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
         return Ok(());
     }
+
     match group.machine.may_commit(Instant::now(), caller) {
         ErrorCode::REBALANCE_IN_PROGRESS => Ok(()),
         ErrorCode::STALE_MEMBER_EPOCH

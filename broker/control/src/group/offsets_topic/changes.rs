@@ -38,10 +38,11 @@ pub struct Written(BTreeMap<Key, Option<u64>>);
 impl Written {
     /// Adds the topic's next record. Those of other writers, from before the name was reserved, don't count.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
-        match (Key::decode(key), value) {
-            (Some(key), Some(value)) => drop(self.0.insert(key, Some(hash(value)))),
-            (Some(key), None) => drop(self.0.remove(&key)),
-            (None, _) => {}
+        let Some(key) = Key::decode(key) else { return };
+        if let Some(value) = value {
+            self.0.insert(key, Some(hash(value)));
+        } else {
+            self.0.remove(&key);
         }
     }
 }
@@ -93,19 +94,23 @@ impl Changes {
             // A session gets the events of earlier writes before this response.
             self.registry.session().sync().await?;
         }
+
         while !self.is_lost && !self.watch.is_polling() {
             let Some(path) = tokio::task::coop::unconstrained(self.watch.changed()).now_or_never() else {
                 break;
             };
             self.note(path);
         }
+
         if self.is_lost {
             self.watch = self.registry.session().watch_tree(path::GROUPS).await?;
         }
-        if self.is_lost || self.watch.is_polling() && (is_exact || self.listed_at.elapsed() >= POLL_INTERVAL)
+        if self.is_lost
+            || (self.watch.is_polling() && (is_exact || self.listed_at.elapsed() >= POLL_INTERVAL))
         {
             self.list().await?;
         }
+
         let before = std::mem::replace(&mut self.view, view);
         if before.version != self.view.version && before.names != self.view.names {
             // A deleted topic's offsets get tombstones before their nodes are removed.
@@ -126,6 +131,7 @@ impl Changes {
             Key::Group(_) => None,
         });
         let paths: Vec<String> = offsets.collect();
+
         let found = match self.stale.first().cloned() {
             None => return Ok(None),
             Some(Key::Group(group)) => vec![read_group(&self.registry, &self.view, &group).await?],
@@ -137,11 +143,13 @@ impl Changes {
                 found.collect()
             }
         };
-        let records = found.into_iter().filter_map(|found| {
-            let key = self.stale.pop_first()?;
-            self.apply(key, found)
-        });
-        Ok(Some(records.collect()))
+
+        let mut records = Vec::new();
+        for found in found {
+            let Some(key) = self.stale.pop_first() else { break };
+            records.extend(self.apply(key, found));
+        }
+        Ok(Some(records))
     }
 
     fn apply(&mut self, key: Key, found: Found) -> Option<Change> {
@@ -167,6 +175,7 @@ impl Changes {
     async fn list(&mut self) -> Result<(), RegistryError> {
         let session = self.registry.session();
         session.sync().await?;
+
         self.stale.extend(self.written.0.keys().cloned());
         for group in self.registry.group_ids().await? {
             for topic in session.children(&path::offsets(&group)).await? {
@@ -176,6 +185,7 @@ impl Changes {
             }
             self.stale.insert(Key::Group(group));
         }
+
         self.is_lost = false;
         self.listed_at = Instant::now();
         Ok(())
@@ -197,6 +207,7 @@ fn key_of(node: &str) -> Option<Key> {
         Some("shares") => return None,
         _ => return Some(Key::Group(group)),
     }
+
     let topic = TopicName::new(names.next()?);
     Some(Key::Offset(group, topic, PartitionId::new(names.next()?.parse().ok()?)))
 }
@@ -217,12 +228,13 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
         _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
             member_run::records(&registry.see_group(group).await?)
         }
-        // It has no committed offsets, and a lag monitor would take it for a stalled consumer group.
+        // A share group has no committed offsets, and a lag monitor would take it for a stalled one.
         Ok(head) if head.kind == Kind::Share => return Ok(Found::Hidden),
         Ok(head) if head.rebalancing => return Ok(Found::Rebalancing),
         Ok(head) if !head.protocol_type.is_empty() => (head, read_members(registry, group).await?),
         _ => return Ok(Found::Hidden),
     };
+
     for member in &mut members {
         let Some(part) = &member.reconciling else { continue };
         let named = part.assigned.iter().filter_map(|(id, partitions)| {
@@ -230,6 +242,7 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
         });
         member.assignment = write_assignment(&named.collect());
     }
+
     Ok(layout::group_value(&head, &members).map_or(Found::Hidden, Found::Value))
 }
 

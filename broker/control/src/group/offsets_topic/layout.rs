@@ -49,6 +49,7 @@ impl Key {
             GROUP_KEY => Self::Group(group),
             _ => return None,
         };
+
         let (Self::Offset(group, ..) | Self::Group(group)) = &key;
         (bytes.is_empty() && !group.as_str().is_empty()).then_some(key)
     }
@@ -76,6 +77,7 @@ pub(super) fn group_value(head: &HeadRecord, members: &[MemberRecord]) -> Option
     put_text(&mut out, head.protocol.as_deref())?;
     put_text(&mut out, head.leader.as_ref().map(|leader| leader.as_str()))?;
     out.put_i64(head.empty_since.map_or(-1, |time| time.raw()));
+
     out.put_i32(members.len().try_into().ok()?);
     for member in members {
         put_text(&mut out, Some(member.id.as_str()))?;
@@ -85,6 +87,7 @@ pub(super) fn group_value(head: &HeadRecord, members: &[MemberRecord]) -> Option
         for timeout in [member.rebalance_timeout_ms, member.session_timeout_ms] {
             out.put_i32(timeout.try_into().unwrap_or(i32::MAX));
         }
+
         let chosen = member.protocols.iter().find(|(name, _)| Some(name) == head.protocol.as_ref());
         let subscription = chosen.map_or(&[][..], |(_, subscription)| &subscription.0[..]);
         for bytes in [subscription, &member.assignment[..]] {

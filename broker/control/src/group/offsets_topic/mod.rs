@@ -41,6 +41,7 @@ pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
     if view.topics.contains_key(&*NAME) {
         return None;
     }
+
     let leader = coordinator_of(view.brokers.keys().copied(), TOPIC)?;
     let partition = PartitionView { replicas: vec![leader], leader, isr: vec![leader], ..Default::default() };
     Some(Arc::new(TopicView {
@@ -55,10 +56,18 @@ pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
 
 /// The topic of that name, which may be the placeholder.
 pub fn listed(view: &View, name: &TopicName) -> Option<Arc<TopicView>> {
-    view.topics.get(name).cloned().or_else(|| (name.as_str() == TOPIC).then(|| placeholder(view))?)
+    match view.topics.get(name) {
+        Some(topic) => Some(Arc::clone(topic)),
+        None if name.as_str() == TOPIC => placeholder(view),
+        None => None,
+    }
 }
 
-/// The same by id.
+/// The topic with that id, which may be the placeholder.
 pub fn listed_by_id(view: &View, id: TopicId) -> Option<Arc<TopicView>> {
-    view.topic_by_id(id).cloned().or_else(|| (id == ID).then(|| placeholder(view))?)
+    match view.topic_by_id(id) {
+        Some(topic) => Some(Arc::clone(topic)),
+        None if id == ID => placeholder(view),
+        None => None,
+    }
 }

@@ -26,9 +26,13 @@ fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
 }
 
 impl Group {
-    /// Its position in the order of eviction, if it is stored and empty.
+    /// The group's position in the order of eviction, if it is stored and empty.
     pub(super) fn usage(&self, id: &GroupId) -> Option<Usage> {
-        let since = self.head.empty_since.filter(|_| self.nodes.exist() && self.machine.is_empty())?;
+        let since = self.head.empty_since?;
+        if !self.nodes.exist() || !self.machine.is_empty() {
+            return None;
+        }
+
         let mut last_used = (!self.is_empty_since_assumed).then_some(since);
         let mut has_pending = false;
         self.committed.for_each(|_, record| {
@@ -36,8 +40,9 @@ impl Group {
             has_pending |= !record.pending().is_empty();
         });
         let last_used = rank(id, last_used.unwrap_or(since));
+
         let is_needed = self.in_use_until > Instant::now() || id.as_str().starts_with(internal::GROUP_PREFIX);
-        let must_stay = has_pending || is_needed && !id.as_str().starts_with(COPIED_PREFIX);
+        let must_stay = has_pending || (is_needed && !id.as_str().starts_with(COPIED_PREFIX));
         // A share group has no committed offsets, so it is never evicted.
         Some(Usage { last_used, evictable: if must_stay { 0 } else { self.committed.len() } })
     }
@@ -65,6 +70,7 @@ impl Groups {
         if added == 0 {
             return Ok(());
         }
+
         let (count, limit) = self.offset_usage();
         if count + added > limit {
             if id.as_str().starts_with(COPIED_PREFIX) {
@@ -73,12 +79,14 @@ impl Groups {
             // Boxed, so that the future of every commit doesn't carry its state.
             Box::pin(self.evict_for(id, added.min(count + added - limit))).await?;
         }
+
         // The next request may need this before the timer has seen the group.
         let usage = Usage { last_used: rank(id, clock::now()), evictable: group.committed.len() + added };
         self.inventory.lock().by_usage.set(id, group.machine.is_empty().then_some(usage));
         Ok(())
     }
 
+    /// Evicts other groups until `needed` offsets are free.
     async fn evict_for(&self, id: &GroupId, mut needed: usize) -> Result<(), ErrorCode> {
         let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         let mut skipped = BTreeSet::from([id.clone()]);
@@ -92,6 +100,7 @@ impl Groups {
                 let code = if skipped.len() > 1 { retry } else { ErrorCode::INVALID_COMMIT_OFFSET_SIZE };
                 inventory.victim(needed, &skipped).ok_or(code)?
             };
+
             // The holder of its lock may be about to evict our group, so we must not wait for it.
             let group = match self.try_lock_group(&victim).await {
                 Some(Ok(group)) if !group.is_busy() => group,
@@ -101,6 +110,9 @@ impl Groups {
                     continue;
                 }
             };
+
+            // The inventory may be stale, so decide again under the victim's lock. It is deleted only if it
+            // is still empty, has no pending offsets, and wasn't used since it was ranked.
             match group.usage(&victim) {
                 Some(Usage { last_used, evictable }) if evictable > 0 && last_used <= expected.last_used => {
                     self.evict(&victim, group, last_used).await.or(Err(retry))?;

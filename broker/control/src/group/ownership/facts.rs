@@ -19,11 +19,14 @@ impl Groups {
         if let Some(facts) = self.with_summary(id, |summary| self.summary_facts(summary)) {
             return self.coordinates(id).then_some(facts);
         }
+
         let slot = self.slots.lock().get(id).cloned()?;
         let guard = slot.lock().await;
         let group = guard.as_ref().filter(|group| self.coordinates(id) && !group.committed.is_invalid())?;
+
         let mut facts = group.activity.facts(&group.machine, Instant::now(), clock::now());
         facts.empty_since = group.head.empty_since;
+
         let view = self.metadata.view();
         for ((topic, partition), commit) in
             group.committed.commits(|partition, record| is_current(&view, partition, record))

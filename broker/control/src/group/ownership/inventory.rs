@@ -37,9 +37,12 @@ impl Summary {
 
     /// When the retention of its oldest offset began. A group without offsets expires at once.
     fn retained_since(&self) -> Option<Timestamp> {
+        if self.kind == Kind::Share {
+            return None;
+        }
+
         let oldest = self.topics.iter().flat_map(|(_, commits)| commits).map(|(.., at)| *at).min();
-        let since = oldest.map_or(Timestamp::new(i64::MIN), |oldest| oldest.max(self.empty_since));
-        (self.kind != Kind::Share).then_some(since)
+        Some(oldest.map_or(Timestamp::new(i64::MIN), |oldest| oldest.max(self.empty_since)))
     }
 }
 
@@ -82,7 +85,7 @@ impl Inventory {
         self.unloaded.keys()
     }
 
-    /// Their offsets.
+    /// The number of committed offsets of the unloaded groups.
     pub const fn offsets(&self) -> usize {
         self.offsets
     }
@@ -94,13 +97,17 @@ impl Inventory {
             topic.clone_from(entry.key());
             *entry.or_default() += 1;
         }
+
         *self.count_of(summary.kind) += summary.offsets;
-        self.share_groups.extend((summary.kind == Kind::Share).then(|| id.clone()));
-        self.by_retention.extend(summary.retained_since().map(|since| (since, id.clone())));
-        assert!(
-            self.unloaded.insert(id.clone(), Box::new(summary)).is_none(),
-            "a loaded group has no summary"
-        );
+        if summary.kind == Kind::Share {
+            self.share_groups.insert(id.clone());
+        }
+        if let Some(since) = summary.retained_since() {
+            self.by_retention.insert((since, id.clone()));
+        }
+
+        let replaced = self.unloaded.insert(id.clone(), Box::new(summary));
+        assert!(replaced.is_none(), "a loaded group has no summary");
     }
 
     /// Removes the summary of a group that is loaded again.
@@ -113,6 +120,7 @@ impl Inventory {
                 self.topics.remove(topic);
             }
         }
+
         *self.count_of(summary.kind) -= summary.offsets;
         self.share_groups.remove(id);
         if let Some(since) = summary.retained_since() {
@@ -146,13 +154,16 @@ impl Inventory {
         let candidates =
             self.by_usage.iter().filter(|(usage, id)| usage.evictable > 0 && !skipped.contains(id));
         let mut candidates = candidates.peekable();
-        let mut freed = 0;
         let first = *candidates.peek()?;
-        let is_enough = candidates.any(|(usage, _)| {
+
+        let mut freed = 0;
+        for (usage, _) in candidates {
             freed += usage.evictable;
-            freed >= needed
-        });
-        is_enough.then(|| first.clone())
+            if freed >= needed {
+                return Some(first.clone());
+            }
+        }
+        None
     }
 }
 

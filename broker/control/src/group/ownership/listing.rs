@@ -41,6 +41,7 @@ impl Groups {
     #[boxed]
     pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
         self.check_coordinator(id).await?;
+
         // A summary lacks the topology of a streams group.
         if let Some(head) =
             self.with_summary(id, |summary| summary.head()).filter(|head| head.kind != Kind::Streams)
@@ -48,6 +49,7 @@ impl Groups {
             let machine = Machine::restore(&self.config(id), head, Vec::new(), Instant::now());
             return Ok(GroupSnapshot { exists: true, machine });
         }
+
         let group = match self.lock_group(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
@@ -75,6 +77,7 @@ impl Groups {
                 protocol_type: head.protocol_type,
             });
         }
+
         let machine = self.describe(id).await.ok().filter(|found| found.exists)?.machine;
         let protocol_type = machine.protocol_type().unwrap_or_default().to_owned();
         Some(GroupListing { kind: machine.kind(), state: machine.phase(), protocol_type })
@@ -99,10 +102,12 @@ impl Groups {
             let others = ids.filter(|id| self.inventory.lock().get(id).is_none()).collect();
             *self.listed.lock() = (Instant::now(), others);
         }
+
         let mut ids = BTreeSet::from_iter(self.listed.lock().1.iter().cloned());
         ids.extend(self.slots.lock().keys().cloned());
         let inventory = self.inventory.lock();
         ids.retain(|id| inventory.get(id).is_none());
+
         let recent = inventory.by_usage.iter().rev().take(SAMPLED_EMPTY_MAX).map(|(_, id)| id.clone());
         let (streams, others): (Vec<GroupId>, Vec<GroupId>) =
             recent.partition(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Streams));

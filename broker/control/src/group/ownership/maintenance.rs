@@ -47,12 +47,14 @@ impl Groups {
             if brokers != last_brokers {
                 last_brokers = if self.adopt().await { brokers } else { None };
             }
+
             let topics = self.topics();
             let is_current = Arc::ptr_eq(&topics, &last_topics)
                 || self.refresh(self.affected(&topics, &last_topics)).await;
             if is_current {
                 last_topics = topics;
             }
+
             self.set_gauges();
             if !is_current || last_brokers.is_none() {
                 tokio::time::sleep(RETRY_BACKOFF).await;
@@ -66,15 +68,20 @@ impl Groups {
     async fn adopt(&self) -> bool {
         for (id, slot) in self.slots.lock().iter().filter(|(id, _)| !self.coordinates(id)) {
             // Its offsets stop counting now; the timer removes the slot, or waits for its lock.
-            drop(slot.try_lock().map(|mut group| group.take()));
+            let unloaded = slot.try_lock().map(|mut group| group.take());
+            drop(unloaded);
             self.timers.schedule(id, Duration::ZERO);
         }
+
         {
             let mut inventory = self.inventory.lock();
             inventory.is_complete = false;
             let moved = Vec::from_iter(inventory.ids().filter(|id| !self.coordinates(id)).cloned());
-            moved.iter().for_each(|id| inventory.remove(id));
+            for id in &moved {
+                inventory.remove(id);
+            }
         }
+
         let Ok(mut ids) = self.ids().await else { return false };
         ids.retain(|id| self.with_summary(id, |_| ()).is_none());
         let is_complete = self.refresh(ids).await;
@@ -91,16 +98,18 @@ impl Groups {
                 && (topics.is_empty() || group.committed.is_idle())
                 && !topics.iter().any(|topic| group.committed.has_topic(topic))
         };
+
         // Under this lock, no group is missed while it is loaded or unloaded.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_spared)));
+
         let inventory = self.inventory.lock();
         // A share group also follows a topic that has grown.
-        let mut queues = inventory.readers(&(&now.changed_since(before) - topics));
-        queues.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
-        loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(queues).collect()
+        let mut share_groups = inventory.readers(&(&now.changed_since(before) - topics));
+        share_groups.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
+        loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(share_groups).collect()
     }
 
     /// Loads groups and brings them in line with the topics. Returns false if it must be retried.
@@ -141,11 +150,13 @@ impl Groups {
                     _ => continue,
                 }
             }
+
             let old = offsets
                 .iter()
                 .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record));
             obsolete.extend(old.map(|(partition, _)| partition.clone()));
         }
+
         if !obsolete.is_empty() {
             tracing::info!(group = %id, offsets = obsolete.len(), "offsets of deleted topics are removed");
         }
@@ -163,6 +174,7 @@ impl Groups {
         loop {
             tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             let Some(oldest) = self.retention_start() else { continue };
+
             let mut ids = self.inventory.lock().expired(oldest);
             ids.extend(self.slots.lock().keys().cloned());
             let expire = |id| async move {
@@ -179,6 +191,7 @@ impl Groups {
         if group.machine.kind() == Kind::Share {
             return;
         }
+
         let obsolete = expired(&group, oldest);
         if !obsolete.is_empty() {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
@@ -188,7 +201,8 @@ impl Groups {
                 return;
             }
         }
-        // Its first commit may be in flight.
+
+        // The group's first commit may be in flight, so `remove` waits for it and checks again.
         let has_no_offsets = |committed: &Committed| committed.len() == 0;
         let is_unused = group.head.empty_since.is_some() && has_no_offsets(&group.committed);
         drop(group);

@@ -31,7 +31,9 @@ impl Unconfirmed<'_> {
 
 impl Drop for Unconfirmed<'_> {
     fn drop(&mut self) {
-        self.0.inspect(|committed| committed.invalidate());
+        if let Some(committed) = self.0 {
+            committed.invalidate();
+        }
     }
 }
 
@@ -45,6 +47,7 @@ impl Groups {
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
+
         if let Machine::Streams(state) = &mut group.machine {
             if let Some(topology) = state.take_new_topology() {
                 group.nodes.stage_topology(Some(topology.to_vec()));
@@ -52,6 +55,7 @@ impl Groups {
         } else if group.head.kind == Kind::Streams {
             group.nodes.stage_topology(None);
         }
+
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
         let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
@@ -67,6 +71,7 @@ impl Groups {
             written => written?,
         }
         unconfirmed.confirm();
+
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
         }
@@ -91,6 +96,7 @@ impl Groups {
         {
             return Ok(true);
         }
+
         let supported = match &self.admin {
             Some(admin) => admin.require(Feature::LargeMembers).await,
             None => Ok(()),
@@ -111,14 +117,14 @@ impl Groups {
 fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
     let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
     let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
-    match group.nodes.held_by(change.members.keys()).filter(|_| stays_consumer) {
-        Some(before) => {
+    match group.nodes.held_by(change.members.keys()) {
+        Some(before) if stays_consumer => {
             owners.extend(before.map(|partition| (partition.clone(), None)));
             let now = group.machine.owners_among(change.members.keys());
             owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
         }
         // Clear all stored owners, then set the current ones.
-        None => {
+        _ => {
             owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
             owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));
         }

@@ -12,7 +12,7 @@ use crate::group::machine::Machine;
 use crate::group::record::Kind;
 
 impl Groups {
-    /// They have a budget of their own, so that they can't keep consumer groups from committing.
+    /// Share partitions have a budget of their own, so that they can't keep consumer groups from committing.
     pub fn share_partition_count(&self) -> usize {
         let inventory = self.inventory.lock();
         inventory.share_partitions + self.share_count.load(Ordering::Relaxed)
@@ -37,6 +37,7 @@ impl Groups {
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_other)));
         let mut ids = BTreeSet::from_iter(loaded.map(|(id, _)| id.clone()));
+
         let inventory = self.inventory.lock();
         ids.extend(inventory.share_groups.iter().cloned());
         inventory.is_complete.then(|| Vec::from_iter(ids))
@@ -54,6 +55,7 @@ impl Groups {
         let is_old = |kind, since| kind == Kind::Share && since <= oldest;
         let mut ids = self
             .select_loaded(&|Group { head, .. }| head.empty_since.is_some_and(|at| is_old(head.kind, at)));
+
         let inventory = self.inventory.lock();
         let is_due = |id: &&GroupId| inventory.get(id).is_some_and(|one| is_old(one.kind, one.empty_since));
         ids.extend(inventory.share_groups.iter().filter(is_due).cloned());

@@ -61,7 +61,7 @@ pub struct Group {
     pub(crate) guards: CommitGuards,
     /// The group's stored record, with the time when it became empty.
     pub(crate) head: HeadRecord,
-    /// Whether that time is only the time of the claim, as after an import or a restore.
+    /// Whether `head.empty_since` is only the time of the claim, as after an import or a restore.
     pub(super) is_empty_since_assumed: bool,
     /// When the members that delay a rebalance are logged next.
     pub report_at: Option<Instant>,
@@ -282,13 +282,19 @@ impl Groups {
     }
 
     async fn load(&self, id: &GroupId, mut guard: SlotGuard<Group>) -> Result<LockedGroup, ErrorCode> {
-        if guard.as_mut().is_none_or(|group| !std::mem::replace(&mut group.is_visit_due, true)) {
+        let was_visit_due = match guard.as_mut() {
+            Some(group) => std::mem::replace(&mut group.is_visit_due, true),
+            None => false,
+        };
+        if !was_visit_due {
             self.timers.schedule(id, VISIT_DELAY);
         }
+
         let session = self.session();
         if guard.as_ref().is_some_and(|group| group.committed.is_invalid() || group.session != session) {
             *guard = None;
         }
+
         if guard.is_none() {
             if self.quarantine.contains(&Subject::Group(id.clone()), Instant::now()) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
@@ -303,6 +309,7 @@ impl Groups {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
         }
+
         // The group may have moved while we waited.
         if !self.coordinates(id) {
             *guard = None;
@@ -318,6 +325,7 @@ impl Groups {
             _ => self.store.claim_group(id).await,
         };
         let claim = claim.map_err(|error| code_of(&error))?;
+
         let config = self.config(id);
         let summary = self.inventory.lock().take(id);
         let is_takeover = summary.is_none();
@@ -336,6 +344,7 @@ impl Groups {
         };
         let committed =
             Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.offset_count)));
+
         let mut is_empty_since_assumed = false;
         let (machine, head) = if head.is_empty() {
             let machine = Machine::new(&config);
@@ -351,6 +360,7 @@ impl Groups {
             }
             (self.restore(id, &config, &head, &mut nodes).await?, head)
         };
+
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
         let may_be_in_use = is_takeover && has_recent_standalone_commit(&head, &committed);
         Ok(Group {
@@ -407,11 +417,13 @@ impl Groups {
         if id.as_str().is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
+
         let mut group = self.lock_group(id).await?;
         let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         group.responders.insert(request, sender);
         self.quarantine.catch_async(self.perform(id, group, event(request))).await?;
+
         match tokio::time::timeout(MAX_WAIT, receiver).await {
             Ok(Ok(reply)) => reply,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -423,13 +435,15 @@ impl Groups {
     pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
         let mut actions = Vec::new();
         let config = self.config(id);
-        let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
+        let Group { machine, activity, .. } = &mut *group;
+        let now = Instant::now();
         activity.before(machine, &event, now, clock::now());
         machine.step(now, &config, event, &mut actions);
         self.quarantine.fail_point("group-step");
         if let Some(soon) = group.machine.new_members_due() {
             self.timers.schedule(id, soon - now);
         }
+
         for action in actions {
             match action {
                 Action::Persist(change) => {

@@ -60,7 +60,9 @@ impl Groups {
                 };
                 // After a panic, the next visit loads the group again.
                 let delay = self.quarantine.catch_async(work).await.unwrap_or(Some(RETRY_BACKOFF));
-                delay.inspect(|delay| self.timers.schedule(&id, *delay));
+                if let Some(delay) = delay {
+                    self.timers.schedule(&id, delay);
+                }
                 tokio::task::consume_budget().await;
             };
             futures::stream::iter(self.timers.due().await)
@@ -71,7 +73,9 @@ impl Groups {
     }
 
     pub(super) fn set_gauges(&self) {
-        let ((offsets, limit), loaded) = (self.offset_usage(), self.slots.lock().len());
+        let (offsets, limit) = self.offset_usage();
+        let loaded = self.slots.lock().len();
+
         GROUP_OFFSETS.set(offsets as f64);
         SHARE_PARTITIONS.set(self.share_partition_count() as f64);
         GROUP_OFFSETS_MAX.set(limit as f64);
@@ -87,9 +91,11 @@ impl Groups {
             *guard = None;
             return Next::Wait(self.release(id, &mut guard));
         }
+
         let Some(group) = guard.as_mut() else { return Next::Tick };
         group.is_visit_due = false;
         report_delays(id, group, &mut lines.lock());
+
         let deadline = group.machine.next_deadline();
         let now = Instant::now();
         if group.committed.is_invalid() || lacks_shares(group) || deadline.is_some_and(|at| at <= now) {
@@ -99,11 +105,13 @@ impl Groups {
             // The write may fail, and it changes the gauges.
             return Next::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
         }
+
         let usage = group.usage(id);
         self.inventory.lock().by_usage.set(id, usage);
         if deadline.is_some() || !group.machine.is_empty() {
             return Next::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
         }
+
         let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
         let ends = [Some(group.in_use_until), is_kept.then(|| group.in_use_until + KEEP_LOADED)];
         Next::Wait(match ends.into_iter().flatten().find(|end| *end > now) {
@@ -151,9 +159,10 @@ impl Groups {
         if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {
             return Some(VISIT_DELAY);
         }
+
         slots.remove(id);
         let mut inventory = self.inventory.lock();
-        // Under that lock, so that its offsets count once at all times.
+        // Under the inventory's lock, so that the group's offsets count once at all times.
         **group = None;
         match summary {
             Some(summary) => inventory.insert(id, summary),
@@ -172,13 +181,17 @@ fn summarize(group: &Group) -> Option<Summary> {
     let mut topics = BTreeMap::<TopicName, Vec<_>>::new();
     let mut offsets = group.committed.len();
     group.committed.for_each(|(topic, partition), record| {
-        let commit = record.is_committed().then_some((*partition, record.offset, record.timestamp));
-        topics.entry(topic.clone()).or_default().extend(commit);
+        let commits = topics.entry(topic.clone()).or_default();
+        if record.is_committed() {
+            commits.push((*partition, record.offset, record.timestamp));
+        }
     });
+
     for (topic, partitions) in group.shares.iter().flat_map(|shares| shares.counts()) {
         topics.entry(topic.clone()).or_default();
         offsets += partitions;
     }
+
     let topics = Vec::from_iter(topics.into_iter().map(|(topic, commits)| (topic, commits[..].into())));
     Some(Summary {
         kind: group.machine.kind(),
@@ -202,6 +215,7 @@ fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
         group.report_at = None;
         return;
     };
+
     let (what, members) = if first.until <= now {
         ("goes on without", delays.iter().filter(|delay| delay.until <= now).count())
     } else if *group.report_at.get_or_insert(now + REPORT_AFTER) <= now {
@@ -210,6 +224,7 @@ fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
     } else {
         return;
     };
+
     if lines.take(now) {
         tracing::warn!(
             group = id.as_str(),

@@ -18,13 +18,17 @@ pub type Backlogs = BTreeMap<TopicIdPartition, i64>;
 pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSet> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
-        member.topics.iter().for_each(|topic| subscribers.entry(*topic).or_default().push(index));
+        for topic in &member.topics {
+            subscribers.entry(*topic).or_default().push(index);
+        }
     }
+
     let mut pools: BTreeMap<Vec<usize>, PartitionSet> = BTreeMap::new();
     for (topic, indexes) in subscribers {
         let partitions = (0..topics.partitions(topic)).map(|partition| (topic, PartitionId::new(partition)));
         pools.entry(indexes).or_default().extend(partitions);
     }
+
     let mut assignments = vec![PartitionSet::new(); members.len()];
     for (indexes, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
         let mut held: Vec<PartitionSet> =
@@ -32,7 +36,9 @@ pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSe
         let sharers = held.len().div_ceil(partitions.len()).max(SHARERS_MIN).min(held.len());
         share(&mut held, partitions, sharers);
         balance(&mut held, sharers * partitions.len());
-        indexes.iter().zip(held).for_each(|(index, held)| assignments[*index].extend(held));
+        for (index, held) in indexes.iter().zip(held) {
+            assignments[*index].extend(held);
+        }
     }
     assignments
 }
@@ -50,19 +56,23 @@ pub(super) fn lend(
         *sharers.entry(*partition).or_default() += 1;
     }
     sharers.retain(|partition, count| backlogs[partition] > *count);
+
     for ((member, own), borrowed) in members.iter().zip(assignments).zip(borrowed) {
         if own.iter().any(|partition| sharers.contains_key(partition)) {
             *borrowed = None;
             continue;
         }
+
         let candidates = sharers
             .iter_mut()
             .filter(|(one, count)| member.topics.contains(&one.0) && backlogs[one] > **count);
         let best = candidates.max_by_key(|(one, count)| (Some(**one) == *borrowed, backlogs[one] / **count));
-        *borrowed = best.map(|(partition, count)| {
+        if let Some((partition, count)) = best {
             *count += 1;
-            *partition
-        });
+            *borrowed = Some(*partition);
+        } else {
+            *borrowed = None;
+        }
     }
 }
 
@@ -70,7 +80,10 @@ pub(super) fn lend(
 fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
     let mut counts: BTreeMap<TopicIdPartition, usize> =
         partitions.iter().map(|partition| (*partition, 0)).collect();
-    held.iter().flatten().for_each(|partition| *counts.entry(*partition).or_default() += 1);
+    for partition in held.iter().flatten() {
+        *counts.entry(*partition).or_default() += 1;
+    }
+
     let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(PartitionSet::len).zip(0..).collect();
     for (partition, count) in counts {
         for _ in 0..count.abs_diff(sharers) {
@@ -81,7 +94,10 @@ fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
                 by_load.iter().find(|entry| !has_it(entry))
             };
             let (load, index) = *chosen.expect("a partition has no more sharers than there are members");
-            if !held[index].remove(&partition) {
+
+            if count > sharers {
+                held[index].remove(&partition);
+            } else {
                 held[index].insert(partition);
             }
             by_load.remove(&(load, index));
@@ -96,10 +112,12 @@ fn balance(held: &mut [PartitionSet], total: usize) {
     let high = total.div_ceil(held.len());
     loop {
         let loads = || held.iter().map(PartitionSet::len).zip(0_usize..);
-        let Some(((least, to), (most, from))) = loads().min().zip(loads().max()) else { return };
+        let Some((least, to)) = loads().min() else { return };
+        let Some((most, from)) = loads().max() else { return };
         if most <= least + 1 {
             return;
         }
+
         let count = (most - high).min(low - least).max(1);
         let moved: Vec<TopicIdPartition> = held[from].difference(&held[to]).take(count).copied().collect();
         for partition in moved {

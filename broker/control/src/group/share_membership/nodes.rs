@@ -82,6 +82,7 @@ impl ShareNodes {
             synced_with: None,
             is_blocked: false,
         };
+
         for node in store.session().children(&path::shares(group)).await? {
             let Some(id) = path::share_topic_of(&node) else { continue };
             let path = path::share_topic(group, &node);
@@ -90,6 +91,7 @@ impl ShareNodes {
             let record = ShareTopicRecord::from_bytes(&stored.ok_or(RegistryError::Absent)?.data)?;
             let partitions: BTreeSet<PartitionId> =
                 names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new).collect();
+
             nodes.share_count.fetch_add(partitions.len(), Ordering::Relaxed);
             nodes.topics.insert(id, ShareTopic { node, record, partitions });
         }
@@ -171,9 +173,12 @@ impl ShareNodes {
         let is_absent = |name: &&TopicName| self.topics.values().all(|known| known.record.topic != **name);
         let mut deleted = Vec::from_iter(self.deleted.iter().filter(is_absent).cloned().chain(added));
         deleted.drain(..deleted.len().saturating_sub(DELETED_MAX));
-        if !std::mem::take(&mut self.lacks_record) && deleted == self.deleted {
+
+        let lacked_record = std::mem::take(&mut self.lacks_record);
+        if !lacked_record && deleted == self.deleted {
             return Ok(());
         }
+
         self.deleted.clone_from(&deleted);
         let data = SharesRecord { version: 1, deleted }.to_bytes();
         store.write_fenced(claimed, &[Op::Set { path: path::shares(&self.group), data, version: None }]).await
@@ -191,6 +196,7 @@ impl ShareNodes {
         if new.is_empty() {
             return Ok(());
         }
+
         let mut ops = Vec::new();
         if self.topics.is_empty() && store.session().get(&path::shares(&self.group)).await?.is_none() {
             ops.push(Op::create(
@@ -198,6 +204,7 @@ impl ShareNodes {
                 SharesRecord { version: 1, deleted: Vec::new() }.to_bytes(),
             ));
         }
+
         for ((id, partition), value) in new {
             let Some(topic) = topics.name(id) else { continue };
             let known = self.topics.entry(id).or_insert_with(|| {
@@ -211,6 +218,7 @@ impl ShareNodes {
             self.share_count.fetch_add(1, Ordering::Relaxed);
             ops.push(Op::create(path::share_partition(&self.group, &known.node, partition), value));
         }
+
         store.write_fenced(claimed, &ops).await
     }
 
@@ -237,6 +245,7 @@ impl ShareNodes {
         let unknown = self.topics.iter().filter(|(id, _)| topics.name(**id).is_none());
         let unknown: Vec<(TopicId, TopicName)> =
             unknown.map(|(id, known)| (*id, known.record.topic.clone())).collect();
+
         for (id, name) in unknown {
             let node = store.session().get(&path::topic(&name)).await?;
             let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());

@@ -53,13 +53,15 @@ impl Groups {
         let mut group = self.lock_share_group(id, beat.epoch == JOINING).await?;
         let config = self.config(id);
         let mut nodes = self.take_nodes(id, &mut group).await?;
-        let missing = match beat.names.as_ref().filter(|_| beat.epoch != LEAVING) {
-            Some(names) => {
+
+        let missing = match &beat.names {
+            Some(names) if beat.epoch != LEAVING => {
                 let new = names - &group.machine.subscribed_topics().unwrap_or_default();
                 nodes.missing(&new, &config.topics, false, &at_zero())
             }
-            None => NewNodes::new(),
+            _ => NewNodes::new(),
         };
+
         let mut admitted = match &group.machine {
             Machine::Share(state) => state.check(&config.share, &beat),
             _ => Ok(()),
@@ -71,12 +73,14 @@ impl Groups {
             group.shares = Some(nodes);
             return Err(rejection);
         }
+
         self.create_nodes(&mut group, &mut nodes, missing, &config.topics).await?;
         let Group { machine, activity, .. } = &mut *group;
         if beat.epoch == LEAVING {
             activity.depart(machine, &beat.member, "", beat.at);
         }
         let reply = state_of(&mut group).heartbeat(Instant::now(), &config.share, beat);
+
         self.persist_share_group(&mut group).await?;
         group.shares = Some(nodes);
         reply
@@ -84,7 +88,8 @@ impl Groups {
 
     /// Brings a share group in line with the topics.
     pub(crate) async fn follow_topics(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
-        group.shares = Some(self.take_nodes(id, &mut group).await.map_err(|(code, _)| code)?);
+        let nodes = self.take_nodes(id, &mut group).await.map_err(|(code, _)| code)?;
+        group.shares = Some(nodes);
         Ok(())
     }
 
@@ -112,6 +117,9 @@ impl Groups {
 
     /// Replaces a share group with a tombstone of its `states`, if it has been empty since `oldest` and still
     /// has just the nodes `paths`. Returns whether it did.
+    ///
+    /// The tombstone is durable before the group is deleted, so members that return resume at their start
+    /// offsets. The group's lock keeps them from joining in between.
     #[boxed]
     pub async fn expire_share_group(
         &self,
@@ -123,10 +131,14 @@ impl Groups {
         let mut group = require_empty(self.lock_share_group(id, false).await?)?;
         let nodes = self.take_nodes(id, &mut group).await?;
         let is_due = group.head.empty_since.is_some_and(|since| since <= oldest) && nodes.paths() == paths;
-        let Some(topics) = nodes.synced_with.clone().filter(|_| is_due) else {
-            group.shares = Some(nodes);
-            return Ok(false);
+        let topics = match &nodes.synced_with {
+            Some(topics) if is_due => Arc::clone(topics),
+            _ => {
+                group.shares = Some(nodes);
+                return Ok(false);
+            }
         };
+
         let names = Vec::from_iter(nodes.counts().map(|(name, _)| name.clone()));
         if let Some(tombstone) = Tombstone::new(names, &states, &topics) {
             let parent = self.store.session().create_if_absent(path::EXPIRED_SHARE_GROUPS, b"").await;
@@ -134,6 +146,7 @@ impl Groups {
             let ops = [Op::create(path::expired_share_group(id), tombstone.to_bytes())];
             self.store.write_fenced(&group.nodes, &ops).await.map_err(|error| failed(&group, &error))?;
         }
+
         Ok(self.delete_locked(id, group).await.is_ok())
     }
 
@@ -153,21 +166,27 @@ impl Groups {
     ) -> Result<(), Rejection> {
         let mut group = require_empty(self.lock_share_group(id, true).await?)?;
         let mut nodes = self.take_nodes(id, &mut group).await?;
+
         let mut missing = NewNodes::new();
         let mut existing = Vec::new();
         for (partition, start) in starts {
             let value = start.map(starting_at).unwrap_or_default();
             match nodes.path(partition) {
                 Some(path) => existing.push((path, value)),
-                None => drop(missing.insert(partition, value)),
+                None => {
+                    missing.insert(partition, value);
+                }
             }
         }
+
         if let Err(rejection) = self.reserve_shares(&missing) {
             group.shares = Some(nodes);
             return Err(rejection);
         }
+
         self.create_nodes(&mut group, &mut nodes, missing, &self.config(id).topics).await?;
         self.postpone_expiry(&mut group).await?;
+
         let claimed = &group.nodes;
         let resets = futures::stream::iter(existing).map(|(path, value)| self.reset(claimed, path, value));
         resets.buffer_unordered(RESETS).try_collect::<()>().await.map_err(|error| failed(&group, &error))?;
@@ -184,11 +203,13 @@ impl Groups {
     ) -> Result<Vec<bool>, Rejection> {
         let mut group = require_empty(self.lock_share_group(id, false).await?)?;
         let mut nodes = self.take_nodes(id, &mut group).await?;
+
         let mut deleted = Vec::with_capacity(topics.len());
         for topic in topics {
             let had_state = nodes.delete(&self.store, &group.nodes, *topic).await;
             deleted.push(had_state.map_err(|error| failed(&group, &error))?);
         }
+
         state_of(&mut group).set_topics(&Arc::new(nodes.assignable(&self.config(id).topics)));
         group.shares = Some(nodes);
         Ok(deleted)
@@ -201,6 +222,7 @@ impl Groups {
         if id.as_str().is_empty() {
             return Err((ErrorCode::INVALID_GROUP_ID, "The group id must not be empty.".to_owned()));
         }
+
         let group = self.lock_group(id).await.map_err(|code| match code {
             ErrorCode::INCONSISTENT_GROUP_PROTOCOL => other_type(),
             ErrorCode::NOT_COORDINATOR => (code, "Another broker coordinates this group.".to_owned()),
@@ -224,11 +246,13 @@ impl Groups {
         if group.machine.kind() != Kind::Share || nodes.synced_with.as_ref() == Some(&topics) {
             return Ok(nodes);
         }
+
         if nodes.lacks_record {
             // The time before an upgrade doesn't count.
             self.postpone_expiry(group).await?;
         }
         nodes.purge(&self.store, &group.nodes, &topics).await.map_err(|error| failed(group, &error))?;
+
         // A subscription is stored after its nodes, so a partition without one is younger.
         let mut missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
         missing.append(&mut nodes.gained(&topics, &at_zero()));
@@ -246,6 +270,7 @@ impl Groups {
                 tracing::warn!(group = %id, reason, "a share group's new partitions are not assigned")
             }
         }
+
         state_of(group).set_topics(&Arc::new(nodes.assignable(&topics)));
         self.persist_share_group(group).await?;
         nodes.synced_with = (!nodes.is_blocked).then_some(topics);
@@ -267,12 +292,14 @@ impl Groups {
         );
         let (mut nodes, tombstone) = loaded.map_err(|error| failed(group, &error))?;
         let Some(tombstone) = tombstone else { return Ok(nodes) };
+
         let tombstone =
             Tombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
         let mut missing = tombstone.nodes(topics);
         missing.retain(|partition, _| nodes.path(*partition).is_none());
         self.reserve_shares(&missing)?;
         self.create_nodes(group, &mut nodes, missing, topics).await?;
+
         let ops = [Op::Delete { path, version: None }];
         self.store.write_fenced(&group.nodes, &ops).await.map_err(|error| failed(group, &error))?;
         tracing::info!(group = %id, "an expired share group resumes at its start offsets");
@@ -294,6 +321,7 @@ impl Groups {
         } else if missing.is_empty() {
             return Ok(());
         }
+
         let created = nodes.create(&self.store, &group.nodes, missing, topics, false).await;
         created.map_err(|error| failed(group, &error))?;
         state_of(group).set_topics(&Arc::new(nodes.assignable(topics)));
@@ -301,7 +329,9 @@ impl Groups {
     }
 
     async fn postpone_expiry(&self, group: &mut Group) -> Result<(), Rejection> {
-        group.head.empty_since = group.head.empty_since.map(|_| clock::now());
+        if group.head.empty_since.is_some() {
+            group.head.empty_since = Some(clock::now());
+        }
         state_of(group).members.is_head_dirty = true;
         self.persist_share_group(group).await
     }
@@ -315,6 +345,7 @@ impl Groups {
         if missing.is_empty() || self.share_partition_count() + missing.len() <= self.offset_usage().1 {
             return Ok(());
         }
+
         let message = format!(
             "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",
             missing.len()
@@ -332,6 +363,7 @@ impl Groups {
             if session.get(&base).await?.is_some() {
                 ops.push(Op::Delete { path: base.clone(), version: None });
             }
+
             match self.store.write_fenced(claimed, &ops).await {
                 Err(RegistryError::Refused { part: 1.., .. }) => {}
                 done => return done,

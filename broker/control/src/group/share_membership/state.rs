@@ -25,9 +25,9 @@ pub const SHARE: &str = "share";
 #[derive(Clone, Debug)]
 pub struct ShareHeartbeat {
     pub member: MemberId,
-    /// Its current member epoch, or the one for joining or leaving.
+    /// The member's current epoch, or the one for joining or leaving.
     pub epoch: i32,
-    /// Its rack; `None` if unchanged.
+    /// The member's rack; `None` if unchanged.
     pub rack: Option<String>,
     /// The subscribed topic names; `None` if unchanged.
     pub names: Option<BTreeSet<TopicName>>,
@@ -73,9 +73,11 @@ impl ShareState {
                 record.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
             let id = record.id.clone();
             let info = MemberInfo::from_record(record);
+
             // A change that took several writes may have ended before the group's own node. A new target
             // still needs a new epoch, by which a lost response is noticed.
             state.epoch = state.epoch.max(part.epoch.saturating_add(i32::from(part.assigned != part.target)));
+
             let member = ShareMember {
                 id: id.clone(),
                 profile: Profile::new(&info, part.rack, names),
@@ -100,7 +102,10 @@ impl ShareState {
 
     /// Takes the changes that must be durable before a member hears of them.
     pub fn take_change(&mut self) -> Option<Change> {
-        self.members.has_changes().then(|| self.members.take_change(self.head(), |_, member| member.record()))
+        if !self.members.has_changes() {
+            return None;
+        }
+        Some(self.members.take_change(self.head(), |_, member| member.record()))
     }
 
     /// The state's name as Kafka's tools show it.
@@ -120,14 +125,17 @@ impl ShareState {
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         // New topics count only once they have nodes: see `set_topics`.
         if !matches!(event, Event::Tick) {
-            return actions.extend(event.rejected(SHARE));
+            actions.extend(event.rejected(SHARE));
+            return;
         }
+
         for id in self.members.expired(now) {
             self.members.remove(&id);
         }
         if self.members.has_departures() {
             self.bump_epoch();
         }
+
         actions.extend(self.take_change().map(Action::Persist));
     }
 
@@ -135,7 +143,12 @@ impl ShareState {
     pub fn set_topics(&mut self, topics: &Arc<Topics>) {
         let is_same = self.topics.as_ref() == Some(topics);
         self.topics = Some(Arc::clone(topics));
-        if !is_same && self.reassign() {
+        if is_same {
+            return;
+        }
+
+        let has_new_targets = self.reassign();
+        if has_new_targets {
             self.bump_epoch();
         }
     }
@@ -147,7 +160,13 @@ impl ShareState {
     }
 
     pub fn set_backlogs(&mut self, backlogs: Backlogs) {
-        if std::mem::replace(&mut self.backlogs, backlogs) != self.backlogs && self.reassign() {
+        if backlogs == self.backlogs {
+            return;
+        }
+        self.backlogs = backlogs;
+
+        let has_new_targets = self.reassign();
+        if has_new_targets {
             self.bump_epoch();
         }
     }
@@ -189,10 +208,12 @@ impl ShareState {
                 assignment: None,
             });
         }
+
         let is_full = beat.epoch == JOINING || beat.names.is_some();
         if !self.members.contains_key(&id) {
             self.members.insert(id.clone(), ShareMember::new(&beat, now));
         }
+
         let profile = &mut self.members.get_mut(&id).expect("it is a member by now").profile;
         let names = beat.names.filter(|names| *names != profile.names);
         let rack = beat.rack.filter(|rack| profile.rack.as_ref() != Some(rack));
@@ -204,6 +225,7 @@ impl ShareState {
             profile.names = names;
             self.bump_epoch();
         }
+
         let member = self.members.get_mut(&id).expect("it is a member by now");
         member.deadline = now + limits.session;
         let sends_assignment = is_full || beat.epoch != member.epoch || member.assigned != member.target;
@@ -213,8 +235,11 @@ impl ShareState {
             member.assigned.clone_from(&member.target);
             has_changed = true;
         }
+
         let assignment = sends_assignment.then(|| member.assigned.clone());
-        self.members.dirty.extend(has_changed.then(|| id.clone()));
+        if has_changed {
+            self.members.dirty.insert(id.clone());
+        }
         Ok(HeartbeatReply { member: id, epoch: self.epoch, interval: limits.interval, assignment })
     }
 
@@ -233,16 +258,21 @@ impl ShareState {
             previous: member.target.iter().copied().filter(|one| Some(*one) != member.borrowed).collect(),
         });
         let subscribers = Vec::from_iter(subscribers);
+
         let targets = assign(&subscribers, topics);
         let mut borrowed = Vec::from_iter(self.members.values().map(|member| member.borrowed));
         lend(&subscribers, &targets, &self.backlogs, &mut borrowed);
+
         let mut changed = Vec::new();
         for ((member, mut target), borrowed) in self.members.values_mut().zip(targets).zip(borrowed) {
             target.extend(borrowed);
-            changed.extend((member.target != target).then(|| member.id.clone()));
+            if member.target != target {
+                changed.push(member.id.clone());
+            }
             member.target = target;
             member.borrowed = borrowed;
         }
+
         let has_changed = !changed.is_empty();
         self.members.dirty.extend(changed);
         has_changed

@@ -34,7 +34,7 @@ impl Record for Tombstone {
 }
 
 impl Tombstone {
-    /// That of a group that follows the topics `names`; `None` if it has no start in any of them.
+    /// The tombstone of a group that follows the topics `names`; `None` if it has no start in any of them.
     pub(super) fn new(
         names: Vec<TopicName>,
         states: &BTreeMap<TopicIdPartition, Stored>,
@@ -42,6 +42,10 @@ impl Tombstone {
     ) -> Option<Self> {
         assert!(states.values().all(|state| state.runs.is_empty()), "a group with open records stays");
         let has_start = !states.is_empty() || names.iter().any(|name| topics.id(name).is_none());
+        if !has_start {
+            return None;
+        }
+
         let all = names.into_iter().map(|name| {
             let id = topics.id(&name).unwrap_or(TopicId::NONE);
             let start =
@@ -51,7 +55,7 @@ impl Tombstone {
                 TopicStarts { id: id.to_string(), starts: (0..topics.partitions(id)).map(start).collect() },
             )
         });
-        has_start.then(|| Self { version: 1, topics: all.collect() })
+        Some(Self { version: 1, topics: all.collect() })
     }
 
     /// The group's nodes. A partition that was added or created again starts at offset 0.
@@ -60,7 +64,8 @@ impl Tombstone {
         for (id, known) in self.topics.iter().filter_map(|(name, known)| Some((topics.id(name)?, known))) {
             let is_same = known.id == id.to_string();
             for index in 0..topics.partitions(id) {
-                let value = match known.starts.get(index as usize).filter(|_| is_same) {
+                let start = if is_same { known.starts.get(index as usize) } else { None };
+                let value = match start {
                     Some(&Some((end, end_epoch))) => {
                         Stored { end_epoch, ..Stored::starting_at(end) }.encode()
                     }
@@ -80,6 +85,7 @@ pub(super) async fn prune(session: &dyn GroupSession, limit: usize) -> Result<()
     if names.len() <= limit {
         return Ok(());
     }
+
     let groups = Vec::from_iter(names.iter().filter_map(|name| path::group_of(name)));
     let mut by_age = Vec::new();
     for chunk in groups.chunks(READS) {
@@ -87,6 +93,7 @@ pub(super) async fn prune(session: &dyn GroupSession, limit: usize) -> Result<()
         let nodes = futures::future::try_join_all(paths.iter().map(|path| session.get(path))).await?;
         by_age.extend(nodes.into_iter().zip(chunk).filter_map(|(node, group)| Some((node?.created, group))));
     }
+
     by_age.sort_unstable();
     by_age.truncate(by_age.len().saturating_sub(limit));
     for (_, group) in by_age {

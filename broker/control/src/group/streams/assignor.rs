@@ -87,7 +87,8 @@ impl Plan<'_> {
     /// Moves standbys to members with fewer tasks, until no move helps.
     fn balance_standbys(&mut self, stateful: &[TaskId]) {
         let mut has_moved = true;
-        while std::mem::take(&mut has_moved) {
+        while has_moved {
+            has_moved = false;
             for &task in stateful {
                 // The first holder has the active task.
                 for from in self.holders(task).to_vec().into_iter().skip(1) {
@@ -110,6 +111,7 @@ pub(super) fn assign(
     if members.is_empty() {
         return Vec::new();
     }
+
     let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
     let ranks: Vec<usize> = members
         .iter()
@@ -118,6 +120,7 @@ pub(super) fn assign(
     let by_load = ranks.iter().enumerate().map(|(member, rank)| (0, *rank, member)).collect();
     let assigned = vec![Tasks::new(); members.len()];
     let mut plan = Plan { members, assigned, ranks, by_load, holders: BTreeMap::new() };
+
     // By partition, so that a member over its quota keeps some tasks of each subtopology.
     let previous = |wanted: Role| {
         let mut found: Vec<(TaskId, usize)> = Vec::new();
@@ -131,14 +134,18 @@ pub(super) fn assign(
     let were_active = previous(Role::Active);
     let were_standby = previous(Role::Standby);
 
+    // Active tasks stay where their state is, up to a member's quota. `extra` members get one more.
     let quota = tasks.len() / members.len();
     let mut extra = tasks.len() % members.len();
     for &(task, member) in were_active.iter().chain(&were_standby) {
         if plan.holders(task).is_empty() && plan.load(member) < quota + extra.min(1) {
-            extra -= usize::from(plan.load(member) == quota);
+            if plan.load(member) == quota {
+                extra -= 1;
+            }
             plan.set(member, task, Some(Role::Active));
         }
     }
+
     let (stateful, stateless): (Vec<TaskId>, Vec<TaskId>) =
         tasks.keys().copied().partition(|task| tasks[task]);
     for &task in stateful.iter().chain(&stateless) {
@@ -147,6 +154,7 @@ pub(super) fn assign(
         }
     }
 
+    // A process has at most one copy of a task.
     let copies = 1 + standbys.min(threads.len() - 1);
     for &(task, member) in were_standby.iter().chain(&were_active) {
         if tasks[&task] && plan.holders(task).len() < copies && plan.is_eligible(member, task) {
@@ -158,6 +166,7 @@ pub(super) fn assign(
             plan.set(plan.least_loaded(task).expect("there are enough processes"), task, Some(Role::Standby));
         }
     }
+
     plan.balance_standbys(&stateful);
     plan.assigned
 }

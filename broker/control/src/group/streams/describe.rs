@@ -21,6 +21,7 @@ impl StreamsState {
             let count = |topic: &TopicInfo| self.partitions(topic.name.as_str()).unwrap_or(topic.partitions);
             topics.iter().map(|topic| topic.clone().with_partitions(count(topic))).collect()
         };
+
         let subtopologies = self.topology.subtopologies.iter().map(|one| {
             DescribedSubtopology::default()
                 .with_subtopology_id(one.subtopology_id.clone())
@@ -32,6 +33,7 @@ impl StreamsState {
         let topology = DescribedTopology::default()
             .with_epoch(self.topology.epoch)
             .with_subtopologies(Some(subtopologies.collect()));
+
         DescribedGroup::default()
             .with_group_state(text(self.phase()))
             .with_group_epoch(self.epoch)
@@ -46,6 +48,7 @@ impl StreamsState {
             .tags
             .iter()
             .map(|(key, value)| KeyValue::default().with_key(text(key)).with_value(text(value)));
+
         Member::default()
             .with_member_id(text(id.as_str()))
             .with_member_epoch(stored.epoch)
@@ -92,6 +95,7 @@ impl StreamsState {
                     by_endpoint.entry(address).or_default().extend(member.assigned());
                 }
             }
+
             let mut checksum = crc32fast::Hasher::new();
             let mut all = Vec::new();
             for (address, tasks) in by_endpoint {
@@ -116,6 +120,7 @@ impl StreamsState {
                 }
             }
         }
+
         let each = found.into_iter().map(|(topic, partitions)| {
             TopicPartition::default()
                 .with_topic(text(topic).into())

@@ -72,6 +72,7 @@ fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
     let tags = request.client_tags.iter().flatten().flat_map(|tag| [&tag.key, &tag.value]);
     let texts = tags.chain(&request.rack_id).chain(&request.process_id).chain([&request.member_id]);
     let texts = texts.chain(request.user_endpoint.iter().map(|endpoint| &endpoint.host));
+
     let rules = [
         (request.member_id.trim().is_empty(), "MemberId can't be empty."),
         (request.group_id.trim().is_empty(), "GroupId can't be empty."),
@@ -107,6 +108,7 @@ impl StreamsState {
         let request = &beat.request;
         let mut response = Box::new(StreamsGroupHeartbeatResponse::default());
         response.member_id = request.member_id.clone();
+
         if request.member_epoch == LEAVING {
             if !self.remove_member(id) {
                 return Err(unknown(id));
@@ -115,23 +117,29 @@ impl StreamsState {
             response.member_epoch = LEAVING;
             return Ok(StreamsReply { response, missing_topics: Vec::new() });
         }
+
         let owned = self.owned(request)?;
         match &beat.topology {
             Some(topology) => self.join(now, config, &beat, topology)?,
             None => self.check_epoch(id, request.member_epoch, owned.as_ref())?,
         }
         self.note_shutdown(&beat);
+
         let member = self.members.get_mut(id).expect("the sender is a member");
-        let before = (member.info.clone(), member.stored.clone());
+        let info_before = member.info.clone();
+        let stored_before = member.stored.clone();
         let assigned_before = member.assigned();
         update_profile(member, now, config, &beat);
         self.reconcile(now, id, owned.as_ref());
 
         let member = &self.members[id];
-        if member.info != before.0 || member.stored != before.1 {
-            self.endpoints.take_if(|_| member.stored.endpoint.is_some());
+        if member.info != info_before || member.stored != stored_before {
+            if member.stored.endpoint.is_some() {
+                self.endpoints = None;
+            }
             self.members.dirty.insert(id.clone());
         }
+
         let member = &self.members[id];
         let assigned = member.assigned();
         // A member that reports other tasks may have missed a response.
@@ -144,6 +152,7 @@ impl StreamsState {
             response.standby_tasks = Some(assignment.standby_tasks);
             response.warmup_tasks = Some(Vec::new());
         }
+
         let wait = match self.delayed_until {
             // Java gives up on missing source topics after two intervals.
             _ if matches!(self.layout, Err(NotReady::MissingSources(_))) => Duration::MAX,
@@ -153,12 +162,15 @@ impl StreamsState {
         };
         response.heartbeat_interval_ms =
             wait.min(config.streams.interval).as_millis().try_into().unwrap_or(i32::MAX);
+
         response.member_epoch = member.stored.epoch;
         response.status = Some(self.statuses(member));
+
         let (epoch, endpoints) = self.endpoints();
         response.endpoint_information_epoch = *epoch;
         response.partitions_by_user_endpoint =
             (*epoch != request.endpoint_information_epoch).then(|| endpoints.clone());
+
         let missing_topics = match &self.layout {
             Err(NotReady::MissingInternal(topics)) => topics.clone(),
             _ => Vec::new(),
@@ -212,16 +224,20 @@ impl StreamsState {
                 return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
             }
         }
+
         let process = beat.request.process_id.as_deref().unwrap_or(id.as_str()).to_owned();
         match self.members.get(id) {
             Some(member) if member.stored.process == process => return Ok(()),
-            Some(_) => drop(self.remove_member(id)),
+            Some(_) => {
+                self.remove_member(id);
+            }
             None if self.members.len() >= config.streams.members => {
                 let message = format!("The group has {} members already.", self.members.len());
                 return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
             }
             None => {}
         }
+
         if self.members.is_empty() && !config.streams.initial_delay.is_zero() {
             self.delayed_until = Some(now + config.streams.initial_delay);
         }
@@ -265,6 +281,7 @@ impl StreamsState {
         let shutdown = self.shutdown_by.as_ref().map(|id| {
             (SHUTDOWN_APPLICATION, format!("Member {id} has requested a shutdown of the entire application."))
         });
+
         let status = |(code, detail): (i8, String)| {
             Status::default().with_status_code(code).with_status_detail(StrBytes::from_string(detail))
         };
@@ -274,9 +291,11 @@ impl StreamsState {
 
 /// Applies the fields that a heartbeat has, and renews the session.
 fn update_profile(member: &mut StreamsMember, now: Instant, config: &GroupConfig, beat: &StreamsHeartbeat) {
-    let (StreamsMember { info, stored, deadline, .. }, request) = (member, &beat.request);
+    let StreamsMember { info, stored, deadline, .. } = member;
+    let request = &beat.request;
     info.session_timeout = config.streams.session;
     *deadline = now + info.session_timeout;
+
     if let Ok(ms) = u64::try_from(request.rebalance_timeout_ms) {
         info.rebalance_timeout = Duration::from_millis(ms);
     }

@@ -43,6 +43,7 @@ impl Layout {
         if !missing.is_empty() {
             return Err(NotReady::MissingSources(summary(missing.into_iter())));
         }
+
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
         // In Kafka, a count that the application gives any repartition topic also sizes the joins of others.
         let repartitions = topology.subtopologies.iter().flat_map(|one| &one.repartition_source_topics);
@@ -50,6 +51,7 @@ impl Layout {
         for subtopology in &topology.subtopologies {
             copartition(subtopology, &mut counts, given, &existing)?;
         }
+
         let sizes: Vec<i32> = topology
             .subtopologies
             .iter()
@@ -59,6 +61,7 @@ impl Layout {
             let message = format!("The topics have so many partitions that tasks exceed {TASKS_MAX}.");
             return Err(NotReady::IncorrectlyPartitioned(message));
         }
+
         let mut missing = BTreeMap::new();
         let mut tasks = BTreeMap::new();
         for (index, (subtopology, size)) in topology.subtopologies.iter().zip(sizes).enumerate() {
@@ -68,7 +71,9 @@ impl Layout {
                 let name = topic.name.as_str();
                 let expected = *counts.entry(name).or_insert(size);
                 match existing(name) {
-                    None => drop(missing.insert(name, topic.clone().with_partitions(expected))),
+                    None => {
+                        missing.insert(name, topic.clone().with_partitions(expected));
+                    }
                     Some(found) if found == expected => {}
                     Some(found) => {
                         return Err(NotReady::IncorrectlyPartitioned(format!(
@@ -81,6 +86,7 @@ impl Layout {
         if !missing.is_empty() {
             return Err(NotReady::MissingInternal(missing.into_values().collect()));
         }
+
         let partitions = counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
         Ok(Self { partitions, tasks })
     }
@@ -95,8 +101,11 @@ fn copartition<'a>(
     existing: &dyn Fn(&str) -> Option<i32>,
 ) -> Result<(), NotReady> {
     for topic in subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
-        counts.extend(existing(topic.name.as_str()).map(|found| (topic.name.as_str(), found)));
+        if let Some(found) = existing(topic.name.as_str()) {
+            counts.insert(topic.name.as_str(), found);
+        }
     }
+
     for group in &subtopology.copartition_groups {
         let sources =
             group.source_topics.iter().map(|at| (subtopology.source_topics[*at as usize].as_str(), true));
@@ -106,8 +115,9 @@ fn copartition<'a>(
         });
         let topics: Vec<(bool, i32, &str)> =
             sources.chain(repartitions).map(|(name, is_fixed)| (is_fixed, counts[name], name)).collect();
+
         let Some(&(has_fixed, size, model)) = topics.iter().max() else { continue };
-        let size = given.filter(|_| !has_fixed).unwrap_or(size);
+        let size = if has_fixed { size } else { given.unwrap_or(size) };
         for (is_fixed, count, name) in topics {
             if is_fixed && count != size {
                 return Err(NotReady::IncorrectlyPartitioned(format!(

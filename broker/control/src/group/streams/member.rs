@@ -85,12 +85,18 @@ impl StreamsMember {
             let is_standby = held.role == Role::Standby;
             held.revoking |= !self.target.get(task).is_some_and(|role| *role == Role::Active || is_standby);
             let is_released = held.revoking && owned.is_some_and(|owned| !owned.contains_key(task));
-            released.extend(is_released.then_some(*task));
+            if is_released {
+                released.push(*task);
+            }
             !is_released
         });
-        let running = self.revoke_deadline.filter(|_| released.is_empty());
-        self.revoke_deadline =
-            self.is_revoking().then(|| running.unwrap_or(now + self.info.rebalance_timeout));
+
+        if !self.is_revoking() {
+            self.revoke_deadline = None;
+        } else if self.revoke_deadline.is_none() || !released.is_empty() {
+            // A member that has released some tasks gets a new timeout for the rest.
+            self.revoke_deadline = Some(now + self.info.rebalance_timeout);
+        }
         released
     }
 

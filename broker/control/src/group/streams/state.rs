@@ -71,6 +71,7 @@ impl StreamsState {
     ) -> Self {
         let mut state = Self::new(config, head.generation.raw(), Arc::new(topology));
         state.is_topology_dirty = false;
+
         for mut record in members {
             let id = record.id.clone();
             let mut stored = record.streams.take().unwrap_or_default();
@@ -78,10 +79,12 @@ impl StreamsState {
             for task in stored.held.keys() {
                 state.holders.entry(*task).or_default().insert(id.clone());
             }
+
             // A change that is too large for one write stores the group's own record last.
             state.epoch = state.epoch.max(stored.epoch);
             state.members.insert(id, StreamsMember::new(MemberInfo::from_record(record), stored, now));
         }
+
         state.assign();
         if !state.members.values().all(StreamsMember::is_reconciled) {
             state.bump_epoch();
@@ -97,7 +100,8 @@ impl StreamsState {
 
     /// The topology's stored form, if the next write must include it.
     pub fn take_new_topology(&mut self) -> Option<Bytes> {
-        std::mem::take(&mut self.is_topology_dirty).then(|| self.topology.stored.clone())
+        let was_dirty = std::mem::take(&mut self.is_topology_dirty);
+        was_dirty.then(|| self.topology.stored.clone())
     }
 
     /// Handles one event, and appends the resulting actions.
@@ -109,6 +113,7 @@ impl StreamsState {
         actions: &mut Vec<Action>,
     ) {
         self.refresh(now, config);
+
         let reply = match event {
             Event::StreamsHeartbeat(beat, request) => {
                 Some(Action::Reply(request, Reply::StreamsHeartbeat(self.heartbeat(now, config, *beat))))
@@ -129,6 +134,7 @@ impl StreamsState {
             }
             event => event.rejected(STREAMS),
         };
+
         if self.members.has_departures() {
             self.bump_epoch();
         }
@@ -144,7 +150,9 @@ impl StreamsState {
     /// Assigns again if the initial delay has ended, or the topics or the number of standbys have changed.
     fn refresh(&mut self, now: Instant, config: &GroupConfig) {
         let mut is_stale = self.delayed_until.take_if(|until| *until <= now).is_some();
-        is_stale |= std::mem::replace(&mut self.standbys, config.streams.standbys) != config.streams.standbys;
+        is_stale |= self.standbys != config.streams.standbys;
+        self.standbys = config.streams.standbys;
+
         if !Arc::ptr_eq(&self.topics, &config.topics) {
             self.topics = Arc::clone(&config.topics);
             let layout = Layout::new(&self.topology, &self.topics);
@@ -152,6 +160,7 @@ impl StreamsState {
             self.layout = layout;
             self.endpoints = None;
         }
+
         if is_stale && !self.members.is_empty() {
             self.bump_epoch();
         }
@@ -166,7 +175,9 @@ impl StreamsState {
 
     fn assign(&mut self) {
         let mut targets = Vec::new();
-        if let (Ok(layout), None) = (&self.layout, self.delayed_until) {
+        if self.delayed_until.is_none()
+            && let Ok(layout) = &self.layout
+        {
             // The member that is revoking a task still has its state, like a standby.
             let role = |held: &Held| if held.revoking { Role::Standby } else { held.role };
             let candidates = self.members.values().map(|StreamsMember { stored, .. }| -> Candidate<'_> {
@@ -177,8 +188,11 @@ impl StreamsState {
             });
             targets = assign(&candidates.collect::<Vec<_>>(), &layout.tasks, self.standbys);
         }
+
         let mut targets = targets.into_iter();
-        self.members.values_mut().for_each(|member| member.target = targets.next().unwrap_or_default());
+        for member in self.members.values_mut() {
+            member.target = targets.next().unwrap_or_default();
+        }
     }
 
     /// Removes a member and releases its tasks. The step then bumps the epoch, once for all that it removed.
@@ -204,10 +218,12 @@ impl StreamsState {
         let Some(member) = self.members.get_mut(id) else { return };
         let released = member.revoke(now, owned);
         self.release(id, released);
+
         let member = &self.members[id];
         if member.revoke_deadline.is_some() {
             return;
         }
+
         let is_granted = |&(task, role): &(TaskId, Role)| {
             let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
             member.stored.held.get(&task).is_none_or(|held| held.role != role)
@@ -215,6 +231,7 @@ impl StreamsState {
         };
         let granted: Vec<_> =
             member.target.iter().map(|(task, role)| (*task, *role)).filter(is_granted).collect();
+
         let stored = &mut self.members.get_mut(id).expect("it is a member").stored;
         if stored.epoch != self.epoch {
             stored.previous_epoch = stored.epoch;
@@ -244,7 +261,10 @@ impl StreamsState {
 
     /// The topics that the members read; none in an empty group, so that its offsets can expire.
     pub(crate) fn subscribed_topics(&self) -> BTreeSet<TopicName> {
-        self.topology.inputs().filter(|_| !self.members.is_empty()).map(TopicName::new).collect()
+        if self.members.is_empty() {
+            return BTreeSet::new();
+        }
+        self.topology.inputs().map(TopicName::new).collect()
     }
 
     /// Validates a commit's member epoch. One below 0 is a tool's, which may commit while the group is empty.

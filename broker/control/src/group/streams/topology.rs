@@ -12,7 +12,7 @@ use crate::group::event::Rejection;
 
 const WHAT: &str = "a topology";
 const VERSION: i16 = 0;
-/// It must fit into one write to the registry, together with the first member.
+/// A topology must fit into one write to the registry, together with the first member.
 const BYTES_MAX: usize = 384 << 10;
 /// Sizing takes up to one pass for each subtopology.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
@@ -43,6 +43,7 @@ impl Topology {
             stored.strip_prefix(&VERSION.to_be_bytes()[..]).ok_or_else(|| invalid("Unknown version."))?;
         let wire::Topology { epoch, subtopologies, .. } =
             decode_body(WHAT, &stored.slice_ref(body), VERSION, true).map_err(invalid)?;
+
         if stored.len() > BYTES_MAX || subtopologies.len() > SUBTOPOLOGIES_MAX {
             return Err(invalid(format!(
                 "A topology may have at most {SUBTOPOLOGIES_MAX} subtopologies and {BYTES_MAX} bytes."
@@ -52,6 +53,7 @@ impl Topology {
             return Err(invalid("Two subtopologies have the same id."));
         }
         subtopologies.iter().try_for_each(check)?;
+
         let topology = Self { epoch, subtopologies, stored };
         let counts = count_partitions(&topology, |_| 1);
         if let Some(name) = topology.inputs().find(|name| !counts.contains_key(name)) {
@@ -98,9 +100,11 @@ pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> 
         counts.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
         counts.extend(subtopology.source_topics.iter().map(|name| (name.as_str(), of_source(name.as_str()))));
     }
+
     let writers = in_kafkas_order(&topology.subtopologies);
     let mut has_grown = true;
-    while std::mem::take(&mut has_grown) {
+    while has_grown {
+        has_grown = false;
         for writer in &writers {
             let Some(size) = largest_input(writer, &counts) else { continue };
             for sink in writer.repartition_sink_topics.iter().map(|name| name.as_str()) {
@@ -136,6 +140,7 @@ fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
         let message = "Regular expressions for source topics are not supported yet.";
         return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
+
     let are_below = |indexes: &[i16], len: usize| {
         indexes.iter().all(|index| usize::try_from(*index).is_ok_and(|index| index < len))
     };
@@ -143,7 +148,8 @@ fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
         are_below(&group.source_topics, source_topics.len())
             && are_below(&group.repartition_source_topics, repartition_source_topics.len())
     });
-    Err(invalid(if let Some(name) = topics_in(subtopology).find(|name| !TopicName::is_valid(name)) {
+
+    let problem = if let Some(name) = topics_in(subtopology).find(|name| !TopicName::is_valid(name)) {
         format!("{name:.300} is not a valid topic name.")
     } else if let Some(topic) = subtopology.state_changelog_topics.iter().find(|topic| topic.partitions != 0)
     {
@@ -156,7 +162,8 @@ fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
         format!("A copartition group of subtopology {id} refers to a topic that it doesn't read.")
     } else {
         return Ok(());
-    }))
+    };
+    Err(invalid(problem))
 }
 
 fn invalid(message: impl ToString) -> Rejection {
