@@ -53,6 +53,7 @@ impl Transactions {
         let (Destination::Leader(broker) | Destination::GroupCoordinator(broker)) = to else {
             return self.confirm_deleted(deliveries).await.unwrap_or_default();
         };
+
         let request = request(deliveries);
         let response = if broker == self.me {
             // As on another broker, a panic of the handler fails only this request.
@@ -64,6 +65,7 @@ impl Transactions {
         } else {
             self.peers.call(broker, &request, VERSION).await.unwrap_or_default()
         };
+
         let results =
             response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
         // A partition that fences a marker has seen a later transaction, which began only after this one was
@@ -77,6 +79,7 @@ impl Transactions {
     async fn confirm_deleted(&self, deliveries: &[Delivery]) -> Result<Vec<bool>, RegistryError> {
         let connection = self.registry.session().connection();
         self.registry.session().sync().await?;
+
         let mut existing = BTreeMap::new();
         let mut deleted = Vec::new();
         for delivery in deliveries {
@@ -88,6 +91,8 @@ impl Transactions {
             }
             deleted.push(!existing[topic].contains(partition));
         }
+
+        // After a reconnection, the reads may have gone to a server that the sync didn't cover.
         if self.registry.session().connection() == connection {
             Ok(deleted)
         } else {
@@ -118,12 +123,14 @@ impl Transactions {
             Participant::Group(group) if is_valid_name(group.as_str()) => group,
             _ => return Err(ErrorCode::INVALID_REQUEST),
         };
+
         let key = TransactionKey {
             producer: ProducerId::new(marker.producer_id.0),
             number: marker.coordinator_epoch,
         };
         let groups = Arc::clone(&self.groups);
         let outcome = Outcome::of(marker.transaction_result);
+
         // A task of its own, so that the deadline doesn't interrupt the loading of a large group.
         let ending = tokio::spawn(async move { groups.end_transaction(&group, key, outcome).await });
         match tokio::time::timeout(GROUP_DEADLINE, ending).await {

@@ -90,16 +90,21 @@ impl Driver {
                 Some(result) = self.in_flight.join_next() => self.on_result(result),
                 () = tokio::time::sleep_until(wake_at.into()) => {}
             }
-            std::iter::from_fn(|| queue.try_recv().ok())
-                .take(QUEUE)
-                .for_each(|command| self.on_command(command));
+
+            for command in std::iter::from_fn(|| queue.try_recv().ok()).take(QUEUE) {
+                self.on_command(command);
+            }
             while let Some(result) = self.in_flight.try_join_next() {
                 self.on_result(result);
             }
+
             let now = now();
             let view = self.shared.metadata.view();
             self.machine.poll(now, &|participant| routing::destination(&view, participant), &mut actions);
-            actions.drain(..).for_each(|action| self.perform(action));
+            for action in actions.drain(..) {
+                self.perform(action);
+            }
+
             if gauges_at <= now.instant {
                 gauges_at = now.instant + GAUGES_EVERY;
                 self.set_gauges(now);
@@ -138,7 +143,10 @@ impl Driver {
                 }
                 return;
             }
-            Action::Report(id, report) => return self.report(&id, report),
+            Action::Report(id, report) => {
+                self.report(&id, report);
+                return;
+            }
             Action::Read(ids) => read(shared, ids).boxed(),
             Action::Write(writes) => write(shared, writes).boxed(),
             Action::AllocateProducerId(id) => {
@@ -154,12 +162,15 @@ impl Driver {
 
     fn report(&mut self, id: &TransactionalId, report: Report) {
         match &report {
-            Report::Created => drop(self.shared.ids.fetch_add(1, Ordering::Relaxed)),
+            Report::Created => {
+                self.shared.ids.fetch_add(1, Ordering::Relaxed);
+            }
             Report::Decided(Outcome::Commit) => TRANSACTIONS_COMMITTED_TOTAL.increment(1),
             Report::Decided(Outcome::Abort) => TRANSACTIONS_ABORTED_TOTAL.increment(1),
             Report::TimedOut(_) => TRANSACTIONS_TIMED_OUT_TOTAL.increment(1),
             Report::Stuck(_) => {}
         }
+
         let transactional_id = id.as_str();
         match report {
             Report::TimedOut(timeout_ms) if self.lines.take(Instant::now()) => tracing::warn!(
@@ -195,6 +206,7 @@ async fn read(shared: Arc<Transactions>, ids: Vec<TransactionalId>) -> Event {
         Ok(found) => found,
         Err(code) => return Event::Read(ids.into_iter().map(|id| (id, Err(code))).collect()),
     };
+
     let results = ids.into_iter().zip(found).map(|(id, read)| {
         let read = read.map_err(|error| {
             let node = loggos_protocol::registry::path::transaction(&id);
@@ -209,6 +221,7 @@ async fn read(shared: Arc<Transactions>, ids: Vec<TransactionalId>) -> Event {
 async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Event {
     TRANSACTION_WRITE_ROUNDS_TOTAL.increment(1);
     TRANSACTION_WRITES_TOTAL.increment(writes.len() as u64);
+
     let result = match shared.registry.write_transactions(&writes).await.as_ref().map_err(RegistryError::root)
     {
         Ok(()) => WriteResult::Durable,
@@ -218,6 +231,7 @@ async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Even
             WriteResult::Unknown
         }
     };
+
     shared.needs_scan.store(true, Ordering::Relaxed);
     Event::Written(writes.into_iter().map(|write| write.id).collect(), result)
 }

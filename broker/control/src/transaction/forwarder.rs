@@ -61,6 +61,7 @@ impl Forwarder {
             queues.retain(|_, queue| !queue.is_closed());
             queues.entry(broker).or_insert_with(start).clone()
         };
+
         let (reply, response) = oneshot::channel();
         queue.send((enlistment, reply)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         response.await.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
@@ -75,6 +76,7 @@ async fn forward(peers: Arc<Peers>, broker: BrokerId, mut queue: mpsc::Receiver<
         tokio::task::yield_now().await;
         batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - batch.len()));
         batch.retain(|(_, reply)| !reply.is_closed());
+
         let response = peers.call(broker, &request(&batch), VERSION).await.unwrap_or_default();
         let topics = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
         for ((_, reply), result) in batch.drain(..).zip(topics.flat_map(|topic| &topic.results_by_partition))

@@ -60,6 +60,7 @@ impl OpenTransaction {
         if record.previous == Some(self.producer) && record.state.outcome().is_some() {
             return record.state.outcome();
         }
+
         // Otherwise it is one of those after the last marker. A restored registry may lack it, but is then
         // older than it.
         let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
@@ -86,11 +87,16 @@ impl Transactions {
                 interval =
                     interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
+
             let has_changed = brokers != scanned_for;
             let is_routine = !has_changed && interval == SCAN_EVERY;
-            if (has_changed || scanned_at.elapsed() >= interval)
-                && (self.needs_scan.swap(false, Ordering::Relaxed) || !is_routine)
-            {
+            let mut must_scan = false;
+            if has_changed || scanned_at.elapsed() >= interval {
+                let was_requested = self.needs_scan.swap(false, Ordering::Relaxed);
+                must_scan = was_requested || !is_routine;
+            }
+
+            if must_scan {
                 let is_scanned = self.admin.require(Feature::Transactions).await.is_ok()
                     && self.take_inventory().await.is_ok();
                 self.needs_scan.fetch_or(!is_scanned || !is_routine, Ordering::Relaxed);
@@ -100,6 +106,7 @@ impl Transactions {
                     scanned_at = Instant::now();
                 }
             }
+
             self.metadata.wait_for(CHECK_EVERY, |view| broker_epochs(view) != brokers).await;
         }
     }
@@ -120,6 +127,7 @@ impl Transactions {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
         let idle_before =
             clock::confirmed().map_or(i64::MIN, |now| now.raw().saturating_sub(min_idle.as_millis() as i64));
+
         let mut count = 0_usize;
         let mut unfinished = Vec::new();
         let mut idle = Vec::new();
@@ -133,23 +141,29 @@ impl Transactions {
             }
         };
         self.scan(Buckets::Own, &mut visit).await?;
+
         // Keeps the ids that were created during the scan.
         self.ids.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+
         self.needs_scan.fetch_or(!unfinished.is_empty(), Ordering::Relaxed);
         for id in unfinished {
             self.commands.send(Command::Adopt(id)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         }
+
         idle.sort_unstable();
         let excess = idle.into_iter().take(count.saturating_sub(self.share_of_ids()));
         self.evict(&excess.map(|(_, id, version)| (id, version)).collect::<Vec<_>>()).await
     }
 
+    /// Deletes ids that a scan found without an unfinished transaction. Each deletion is conditional on the
+    /// version that the scan read, so an id that was used since then stays.
     async fn evict(&self, ids: &[(TransactionalId, i32)]) -> Result<(), ErrorCode> {
         for chunk in ids.chunks(DELETES_AT_ONCE) {
             self.registry.delete_transactions(chunk).await.map_err(|error| unavailable(&error))?;
             self.ids.fetch_sub(chunk.len(), Ordering::Relaxed);
             TRANSACTIONAL_IDS_EVICTED_TOTAL.increment(chunk.len() as u64);
         }
+
         if !ids.is_empty() {
             tracing::info!(
                 ids = ids.len(),
@@ -166,12 +180,14 @@ impl Transactions {
         visit: &mut (dyn FnMut(&TransactionalId, &TransactionRecord) + Send),
     ) -> Result<(), ErrorCode> {
         self.groups.liveness.ensure().await?;
+
         let mut decided = Vec::new();
         let mut sort = |id, stored: StoredTransaction| match stored.record.state {
             TransactionState::Prepare(_) => decided.push((id, stored.record)),
             _ => visit(&id, &stored.record),
         };
         self.scan(Buckets::Own, &mut sort).await?;
+
         // Completion is written late, so the driver may know more than the registry.
         let current =
             futures::future::join_all(decided.iter().map(|(id, _)| self.describe(id.clone()))).await;
@@ -199,11 +215,13 @@ impl Transactions {
             owners.entry(writer.id).and_modify(|records| records.push(record));
         };
         self.scan(Buckets::All, &mut visit).await?;
+
         let verdicts = open.iter().map(|open| {
             let records = &owners[&open.producer.id];
-            let outcome =
-                records.iter().find_map(|record| open.lost_outcome(record)).unwrap_or(Outcome::Abort);
-            records.iter().all(|record| !record.participants.contains(&open.participant)).then_some(outcome)
+            if records.iter().any(|record| record.participants.contains(&open.participant)) {
+                return None;
+            }
+            Some(records.iter().find_map(|record| open.lost_outcome(record)).unwrap_or(Outcome::Abort))
         });
         Ok(verdicts.collect())
     }
@@ -220,6 +238,7 @@ impl Transactions {
         buckets.retain(|bucket| {
             which == Buckets::All || routing::coordinator_of_bucket(&view, bucket) == Some(self.me)
         });
+
         let reads = buckets.into_iter().map(|bucket| async move {
             let ids = self.registry.transactional_ids(&bucket).await?;
             let records = self.registry.transactions(&ids).await?;
@@ -227,10 +246,13 @@ impl Transactions {
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(BUCKETS_AT_ONCE);
         while let Some(bucket) = reads.try_next().await.map_err(|error| unavailable(&error))? {
-            bucket
-                .filter_map(|(id, read)| Some((id, read.ok()??)))
-                .for_each(|(id, stored)| visit(id, stored));
+            for (id, read) in bucket {
+                if let Ok(Some(stored)) = read {
+                    visit(id, stored);
+                }
+            }
         }
+
         if self.registry.session().connection() == connection {
             Ok(())
         } else {

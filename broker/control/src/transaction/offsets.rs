@@ -71,10 +71,12 @@ impl Transactions {
         if !is_valid_name(id.as_str()) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+
         let participant = Participant::Group(group.clone());
         if mode == Enlist::Add {
             self.enlist(&id, producer, participant.clone(), mode).await?;
         }
+
         // The guard comes before the read: a marker that passes in between would leave the offsets pending
         // for ever.
         let guard = self.groups.guard_commit(&group, &caller, producer.id).await?;
@@ -86,6 +88,7 @@ impl Transactions {
         let stored =
             read.into_iter().flatten().flatten().next().ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
         verify(&stored.record, producer, &participant)?;
+
         let key = TransactionKey { producer: producer.id, number: stored.record.number };
         let epoch_per_transaction = mode == Enlist::Add;
         self.groups
@@ -115,6 +118,7 @@ impl Transactions {
         must_be_stable: impl Fn(&TopicNamePartition) -> bool,
     ) -> Result<FetchedOffsets, ErrorCode> {
         let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
+
         let mut awaited = Vec::new();
         let now = clock::now().raw();
         let mut age_ms = 0;
@@ -127,6 +131,7 @@ impl Transactions {
                 age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
             }
         }
+
         let has_changed = self.end_decided(group, &offsets).await?;
         if !awaited.is_empty() {
             let max_wait = Duration::from_millis(u64::try_from(STABLE_WAIT_MS - age_ms).unwrap_or(0));
@@ -135,6 +140,7 @@ impl Transactions {
         if has_changed || !awaited.is_empty() {
             offsets = self.groups.stored_offsets(group, caller).await?;
         }
+
         awaited.retain(|(partition, key)| {
             offsets.get(partition).is_some_and(|record| record.pending().iter().any(|one| one.key == *key))
         });
@@ -154,6 +160,7 @@ impl Transactions {
         if pending.is_empty() {
             return Ok(false);
         }
+
         let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
         let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
         let endings = keys.into_iter().zip(records).filter_map(|(key, read)| {

@@ -71,6 +71,7 @@ impl Peers {
         let leader = topic.partitions.get(&partition).ok_or(PeerError::NoResponse)?.leader;
         let target = TopicPartition::new(topic.name.clone(), partition);
         let request = produce::request([(&target, batch)], timeout);
+
         let response = self.call_within(leader, &request, PRODUCE_VERSION, timeout + PRODUCE_MARGIN).await?;
         let result = produce::only_result(response).ok_or(PeerError::NoResponse)?;
         ErrorCode::new(result.error_code).ok().map_err(PeerError::Rejected)
@@ -85,6 +86,7 @@ impl Peers {
     ) -> Result<T::Response, PeerError> {
         let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
         let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
+
         let call = async {
             let idle = self.idle.lock().get_mut(&broker).and_then(Vec::pop);
             let connection = match idle.filter(|connection| !connection.is_broken()) {
@@ -99,7 +101,11 @@ impl Peers {
             result = call => result,
             _ = self.metadata.wait_for(timeout, |view| epoch_in(view) != Some(epoch)) => Err(PeerError::NoResponse),
         };
-        result.inspect_err(|_| drop(self.idle.lock().remove(&broker)))
+
+        if result.is_err() {
+            self.idle.lock().remove(&broker);
+        }
+        result
     }
 }
 

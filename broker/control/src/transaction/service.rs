@@ -105,7 +105,10 @@ impl Transactions {
     }
 
     pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {
-        routing::coordinator_of_bucket(view, &path::transaction_bucket(id)).filter(|_| self.is_enabled())
+        if !self.is_enabled() {
+            return None;
+        }
+        routing::coordinator_of_bucket(view, &path::transaction_bucket(id))
     }
 
     /// Serves a request for an id that this broker coordinates.
@@ -114,13 +117,16 @@ impl Transactions {
         if !is_valid_name(request.id.as_str()) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+
         // Safety doesn't need the lease, but without it the client is better served elsewhere.
         self.groups.liveness.ensure().await?;
-        if self.coordinator(&self.metadata.view(), &request.id).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?
-            != self.me
-        {
+        let coordinator = self
+            .coordinator(&self.metadata.view(), &request.id)
+            .ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        if coordinator != self.me {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
+
         let response = tokio::time::timeout(REQUEST_DEADLINE, async {
             let (reply, receiver) = oneshot::channel();
             self.commands.send(Command::Request(request, reply)).await.ok()?;
@@ -172,6 +178,7 @@ impl Transactions {
         if let Some(other) = coordinator.filter(|broker| *broker != self.me) {
             return self.forwarder.send(other, enlistment).await;
         }
+
         let Enlistment { id, producer, participant, mode } = enlistment;
         let operation = match mode {
             Enlist::Add => Operation::Add(producer, vec![participant]),

@@ -54,7 +54,7 @@ struct Waiter {
     deadline: Instant,
     /// Whether an access to the registry has begun since it arrived.
     is_covered: bool,
-    /// Its response, if the write in flight succeeds.
+    /// The request's response, if the write in flight succeeds.
     reply: Option<Reply>,
 }
 
@@ -118,6 +118,7 @@ impl Entry {
             out.actions.push(Action::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
             return;
         }
+
         let deadline = now + request.max_wait;
         self.waiters.push(Waiter { ticket, request, arrived: now, deadline, is_covered: false, reply: None });
     }
@@ -129,6 +130,7 @@ impl Entry {
     pub(super) fn on_read(&mut self, now: Now, result: ReadResult, out: &mut Outbox) {
         let pending = self.pending.take();
         assert!(matches!(pending, Some(Pending::Read)), "{}: a result without a read in flight", self.id);
+
         // A node that was deleted and created again may repeat a version, but has another producer id.
         let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
         match result {
@@ -146,6 +148,7 @@ impl Entry {
         let Some(Pending::Write { record, timed_out }) = self.pending.take() else {
             unreachable!("{}: a result without a write in flight", self.id)
         };
+
         match result {
             WriteResult::Durable => {
                 self.report(&record, timed_out, out);
@@ -180,8 +183,10 @@ impl Entry {
             return;
         }
         if self.must_read {
-            return self.read(out);
+            self.read(out);
+            return;
         }
+
         self.check_markers(now.instant, out);
         let mut draft = self.record().cloned();
         let is_ongoing = draft.as_ref().is_some_and(|record| record.state == Ongoing);
@@ -191,19 +196,23 @@ impl Entry {
             "{}: only an ongoing transaction has a timeout",
             self.id
         );
+
         let timed_out = self.ongoing.as_ref().is_some_and(|ongoing| ongoing.expires <= now.instant);
         let needs_producer_id = self.evaluate(now, &mut draft, timed_out);
         let is_changed =
             draft.as_ref() != self.record() || self.complete_at.is_some_and(|at| at <= now.instant);
-        if let Some(mut record) = draft.filter(|_| is_changed) {
+        if is_changed && let Some(mut record) = draft {
             record.updated = now.wall;
-            return self.write(record, timed_out, out);
+            self.write(record, timed_out, out);
+            return;
         }
+
         self.send_replies(out);
         if needs_producer_id {
             self.pending = Some(Pending::ProducerId);
             out.actions.push(Action::AllocateProducerId(self.id.clone()));
         } else if self.waiters.iter().any(|waiter| waiter.reply.is_some()) {
+            // A response from the cache waits for a read, because the cache may be stale.
             self.read(out);
         }
     }
@@ -236,10 +245,18 @@ impl Entry {
     /// id.
     fn evaluate(&mut self, now: Now, draft: &mut Option<TransactionRecord>, timed_out: bool) -> bool {
         let mut transition = Transition { now: now.wall, spare: &mut self.spare };
-        self.waiters.iter_mut().for_each(|waiter| waiter.reply = None);
-        if timed_out && draft.as_mut().is_some_and(|record| transition.time_out(record).is_err()) {
-            return true;
+        for waiter in &mut self.waiters {
+            waiter.reply = None;
         }
+
+        if timed_out && let Some(record) = draft.as_mut() {
+            // The abort bumps the epoch, which fails only for want of a new producer id.
+            let aborted = transition.time_out(record);
+            if aborted.is_err() {
+                return true;
+            }
+        }
+
         let mut needs_producer_id = false;
         for waiter in &mut self.waiters {
             let ongoing = self.ongoing.as_ref();
@@ -254,6 +271,7 @@ impl Entry {
                     continue;
                 }
             };
+
             needs_producer_id |= result == Err(Denied::AwaitsProducerId);
             waiter.reply = match result {
                 Ok(granted) => Some(Ok(granted)),
@@ -277,18 +295,21 @@ impl Entry {
             self.stuck_at = None;
             return;
         };
+
         if self.stuck_at.take_if(|at| *at <= now).is_some() {
             out.actions.push(Action::Report(self.id.clone(), Report::Stuck(unmarked)));
         }
     }
 
-    /// Caches a durable record, and starts its timeout or the delivery of its markers.
+    /// Caches a durable record, and starts its timeout or the delivery of its markers. Markers begin only
+    /// here, so none is sent for a decision that could still be lost.
     fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
         let known = self.ongoing.take();
         let before = std::mem::replace(&mut self.stored, stored);
         self.complete_at = None;
         self.stuck_at = None;
         self.evict_at = now.instant + CACHED_FOR;
+
         let Some(StoredTransaction { record, .. }) = &self.stored else { return };
         if record.state == Ongoing {
             let new = || OngoingTransaction::new(now, before.as_ref().map(|stored| &stored.record), record);
@@ -324,6 +345,7 @@ impl Entry {
             "{}: a decision is overwritten before all its markers are delivered",
             self.id
         );
+
         let expected = self.stored.as_ref().map(|stored| stored.version);
         out.writes.push(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
         self.begin(Pending::Write { record: Box::new(record), timed_out });
@@ -332,7 +354,9 @@ impl Entry {
     fn begin(&mut self, access: Pending) {
         assert!(self.pending.is_none(), "{}: two registry accesses in flight", self.id);
         self.pending = Some(access);
-        self.waiters.iter_mut().for_each(|waiter| waiter.is_covered = true);
+        for waiter in &mut self.waiters {
+            waiter.is_covered = true;
+        }
     }
 
     fn send_replies(&mut self, out: &mut Outbox) {
@@ -341,7 +365,8 @@ impl Entry {
             let is_current_producer =
                 matches!(waiter.reply, Some(Ok(_) | Err(ErrorCode::CONCURRENT_TRANSACTIONS)));
             if is_current_producer
-                && let Some((ongoing, connection)) = self.ongoing.as_mut().zip(waiter.request.connection)
+                && let Some(ongoing) = &mut self.ongoing
+                && let Some(connection) = waiter.request.connection
             {
                 ongoing.note_response(connection);
             }

@@ -40,6 +40,7 @@ impl MarkerQueues {
     pub(super) fn on_delivered(&mut self, destination: Destination, acknowledged: &[bool]) -> Vec<Delivery> {
         let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
         assert!(!in_flight.is_empty(), "a result without markers in flight to {destination:?}");
+
         let mut flags = acknowledged.iter();
         self.failed.extend(in_flight.extract_if(.., |_| flags.next() != Some(&true)));
         // Leaders may have moved while these waited.
@@ -52,16 +53,19 @@ impl MarkerQueues {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.unrouted.append(&mut self.failed);
         }
+
         for delivery in self.unrouted.drain(..) {
             match route(&delivery.participant) {
                 Some(destination) => self.queues.entry(destination).or_default().waiting.push_back(delivery),
                 None => self.failed.push(delivery),
             }
         }
+
         for (destination, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.in_flight.is_empty()) {
             queue.in_flight = queue.waiting.drain(..queue.waiting.len().min(REQUEST_MARKERS)).collect();
             actions.push(Action::SendMarkers(*destination, queue.in_flight.clone()));
         }
+
         if !self.failed.is_empty() {
             self.retry_at.get_or_insert(now + RETRY_BACKOFF);
         }

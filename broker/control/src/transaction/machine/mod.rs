@@ -86,9 +86,15 @@ impl Coordinator {
     pub fn poll(&mut self, now: Now, route: Route<'_>, actions: &mut Vec<Action>) {
         let outbox = self.entries.advance(now);
         actions.extend(outbox.actions);
-        outbox.reads.into_iter().for_each(|id| self.rounds.read(id));
-        outbox.writes.into_iter().for_each(|write| self.rounds.write(write));
-        outbox.markers.into_iter().for_each(|delivery| self.markers.push(delivery));
+        for id in outbox.reads {
+            self.rounds.read(id);
+        }
+        for write in outbox.writes {
+            self.rounds.write(write);
+        }
+        for delivery in outbox.markers {
+            self.markers.push(delivery);
+        }
 
         self.rounds.poll(actions);
         self.markers.poll(now.instant, route, actions);

@@ -39,13 +39,16 @@ impl OngoingTransaction {
     /// The transaction of `record`. `before` is the record that this coordinator saw last.
     pub(super) fn new(now: Now, before: Option<&TransactionRecord>, record: &TransactionRecord) -> Self {
         let is_first = before.is_some_and(|before| {
-            (before.state, before.producer, before.number.wrapping_add(1))
-                == (TransactionState::Empty, record.producer, record.number)
+            before.state == TransactionState::Empty
+                && before.producer == record.producer
+                && before.number.wrapping_add(1) == record.number
         });
+
         // The clock of the broker that began it may be ahead of ours.
         let age = now.wall.raw().saturating_sub(record.started.raw()).max(0);
         let left = u64::try_from(i64::from(record.timeout_ms).saturating_sub(age)).unwrap_or(0);
         let expires = now.instant + Duration::from_millis(left);
+
         Self {
             producer: record.producer,
             number: record.number,
@@ -76,26 +79,26 @@ impl OngoingTransaction {
         arrived: Instant,
         now: Instant,
     ) -> Admission {
-        let (Operation::End(producer, _, Protocol::V1), Some(connection)) =
-            (&request.operation, &request.connection)
-        else {
-            return Admission::Accept;
-        };
+        let Operation::End(producer, _, Protocol::V1) = &request.operation else { return Admission::Accept };
+        let Some(connection) = &request.connection else { return Admission::Accept };
         if !draft
             .is_some_and(|record| record.state == TransactionState::Ongoing && record.producer == *producer)
         {
             return Admission::Accept;
         }
+
         let Some(known) = known else { return Admission::Reject };
         if known.is_first || known.connections.contains(connection) {
             return Admission::Accept;
         }
+
         // A client that still waits by then was waiting when this transaction had begun, so it means this
         // one.
         let until = arrived.max(known.seen) + ClientConnection::HOLD;
         if connection.is_open() && now < until {
             return Admission::HoldUntil(until);
         }
+
         // A proxy may keep an abandoned connection open. It is suspect while the producer has another.
         let is_only_connection =
             connection.is_open() && !known.connections.iter().any(ClientConnection::is_open);

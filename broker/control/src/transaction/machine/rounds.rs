@@ -51,9 +51,12 @@ impl Rounds {
             self.is_reading = true;
             actions.push(Action::Read(self.reads.drain(..self.reads.len().min(ROUND_IDS)).collect()));
         }
-        while self.writing < WRITE_ROUNDS
-            && self.writes.len() >= if self.writing == 0 { 1 } else { ROUND_IDS }
-        {
+
+        while self.writing < WRITE_ROUNDS {
+            let min_ids = if self.writing == 0 { 1 } else { ROUND_IDS };
+            if self.writes.len() < min_ids {
+                break;
+            }
             self.writing += 1;
             actions.push(Action::Write(self.take_writes()));
         }

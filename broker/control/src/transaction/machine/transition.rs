@@ -50,6 +50,7 @@ impl Transition<'_> {
             let producer = record.insert(self.create(operation)?).producer;
             return Ok(Granted { producer, record: None });
         };
+
         match operation {
             Operation::Init(init) => self.init(known, init)?,
             Operation::Add(producer, participants) => self.add(known, *producer, participants)?,
@@ -88,6 +89,7 @@ impl Transition<'_> {
         if !is_retry && init.expected.is_some_and(|expected| expected != record.producer) {
             return Err(ErrorCode::PRODUCER_FENCED.into());
         }
+
         match record.state {
             Prepare(_) => return Err(Denied::AwaitsMarkers),
             Ongoing => {
@@ -102,6 +104,7 @@ impl Transition<'_> {
                 record.started = Timestamp::NONE;
             }
         }
+
         record.timeout_ms = init.timeout_ms;
         Ok(())
     }
@@ -116,12 +119,18 @@ impl Transition<'_> {
         if matches!(record.state, Prepare(_)) {
             return Err(Denied::AwaitsMarkers);
         }
+
         let new: Vec<_> = added.iter().filter(|one| !record.participants.contains(one)).collect();
-        new.iter().for_each(|&one| record.participants.insert(one.clone()));
+        for &participant in &new {
+            record.participants.insert(participant.clone());
+        }
         if record.participants.weight() > PARTICIPANTS_BYTES_MAX {
-            new.iter().for_each(|one| record.participants.remove(one));
+            for &participant in &new {
+                record.participants.remove(participant);
+            }
             return Err(ErrorCode::POLICY_VIOLATION.into());
         }
+
         if record.state != Ongoing && !new.is_empty() {
             record.number = record.number.wrapping_add(1) & i32::MAX;
             record.state = Ongoing;
@@ -142,6 +151,7 @@ impl Transition<'_> {
             return Ok(end_after_bump(record, outcome, protocol)?);
         }
         check_producer(record, producer)?;
+
         match (protocol, record.state) {
             (Protocol::V1, Ongoing) => decide(record, producer, outcome),
             (Protocol::V1, state) if state.outcome() == Some(outcome) => {}
@@ -176,6 +186,7 @@ impl Transition<'_> {
             next != record.producer && next.epoch.raw() < i16::MAX,
             "{next:?} is no fresh, fenceable epoch"
         );
+
         record.producer = next;
         record.previous = previous;
         record.timed_out = false;
