@@ -45,6 +45,7 @@ impl Acknowledgements {
         may_renew: bool,
     ) -> Result<Self, AcknowledgeError> {
         use AcknowledgeType::{Accept, Gap, Reject, Release, Renew};
+
         let mut ranges: Vec<(Offsets, AcknowledgeType)> = Vec::new();
         for (first, last, types) in batches {
             if first < ranges.last().map_or(0, |(before, _)| before.end.raw())
@@ -53,7 +54,8 @@ impl Acknowledgements {
             {
                 return Err(AcknowledgeError::Order);
             }
-            let each = match types.len() as i64 {
+
+            let offsets_per_type = match types.len() as i64 {
                 1 => last - first + 1,
                 count if count == last - first + 1 => 1,
                 _ => return Err(AcknowledgeError::TypeCount),
@@ -68,15 +70,17 @@ impl Acknowledgements {
                     4 => return Err(AcknowledgeError::UnannouncedRenewal),
                     _ => return Err(AcknowledgeError::UnknownType(*code)),
                 };
+
                 let start = Offset::new(first + at);
                 match ranges.last_mut() {
-                    Some((before, same)) if (before.end, *same) == (start, kind) => {
-                        before.end = start.plus(each)
+                    Some((previous, previous_kind)) if previous.end == start && *previous_kind == kind => {
+                        previous.end = start.plus(offsets_per_type)
                     }
-                    _ => ranges.push((start..start.plus(each), kind)),
+                    _ => ranges.push((start..start.plus(offsets_per_type), kind)),
                 }
             }
         }
+
         Ok(Self(ranges))
     }
 

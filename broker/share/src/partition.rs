@@ -91,7 +91,7 @@ pub struct SharePartition {
     end: Offset,
     end_epoch: LeaderEpoch,
     runs: Runs,
-    /// All its records are archiving.
+    /// The batch of dead letters that its target may have already. All its records are archiving.
     pending: Option<PendingLetters>,
     stores_pending: bool,
     writer: Writer,
@@ -117,6 +117,7 @@ impl SharePartition {
             };
             runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
         }
+
         let writer = Writer::new(stored.sequence, node);
         let tally = Tally::default();
         // A truncation may have removed some of its records.
@@ -139,6 +140,7 @@ impl SharePartition {
         if self.is_window_full() {
             return None;
         }
+
         let retry = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
         let new = (self.end >= from && !self.is_waiting_full()).then_some(self.end);
         retry.map(|run| run.offsets.start.max(from)).or(new)
@@ -157,6 +159,7 @@ impl SharePartition {
         if portion.is_full() {
             return false;
         }
+
         let mut next = self.next_offset(batch.offsets.start);
         while let Some(start) = next.filter(|start| *start < batch.offsets.end) {
             let free = self.policy.max_locks - self.runs.acquired;
@@ -164,6 +167,8 @@ impl SharePartition {
                 if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
             let retry = self.runs.overlapping(start..start.next()).next();
             let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
+
+            // An attempt beyond the delivery limit waits for this broker's turn.
             if let Some(run) = retry.filter(|run| run.count >= self.policy.delivery_limit)
                 && let Some(due) = self.policy.next_turn(portion, run.since, now)
             {
@@ -171,6 +176,8 @@ impl SharePartition {
                 next = self.next_offset(end);
                 continue;
             }
+
+            // Records that have failed often get a fetch of their own.
             let suspects = retry.and_then(|run| self.policy.suspects(run.count, len(&(start..end))));
             if let Some(suspects) = suspects {
                 if !portion.is_empty {
@@ -179,16 +186,19 @@ impl SharePartition {
                 most = most.min(suspects);
                 portion.left = 0;
             }
+
             let offsets = start..start.plus(most.min(len(&(start..end))));
             let count = self.deliver(offsets.clone(), batch.leader_epoch, member, now);
             Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
             portion.left -= len(&offsets);
             portion.is_empty = false;
-            if suspects.is_some() || portion.is_strict && portion.is_full() {
+
+            if suspects.is_some() || (portion.is_strict && portion.is_full()) {
                 return false;
             }
             next = self.next_offset(offsets.end);
         }
+
         next.is_some() && !portion.is_full()
     }
 
@@ -204,6 +214,7 @@ impl SharePartition {
             self.advance_end(offsets.end, epoch);
             (1, now.wall)
         };
+
         self.runs.insert(Run { offsets, count, state: self.lock(member, now), sequence: 0, since });
         assert!(self.runs.acquired <= 2 * self.policy.max_locks, "locks are bounded");
         count
@@ -233,7 +244,9 @@ impl SharePartition {
 
     /// Finishes what retention has deleted. A holder may still acknowledge, and dead letters are still sent.
     pub fn retain_from(&mut self, log_start: Offset) {
-        self.tally.expired += self.finish_available(Offset::ZERO..log_start) as u64;
+        let expired = self.finish_available(Offset::ZERO..log_start);
+        self.tally.expired += expired as u64;
+
         if self.end < log_start {
             self.tally.expired += len(&(self.end..log_start)) as u64;
             self.writer.change(self.end..log_start);
@@ -244,11 +257,16 @@ impl SharePartition {
 
     fn finish_available(&mut self, offsets: Offsets) -> i64 {
         let finished = self.runs.take(offsets, Run::is_available);
-        finished.iter().for_each(|run| _ = self.writer.change(run.offsets.clone()));
+        for run in &finished {
+            self.writer.change(run.offsets.clone());
+        }
         finished.iter().map(|run| len(&run.offsets)).sum()
     }
 
     /// Applies all acknowledgements or none. Those before the start offset are ignored.
+    ///
+    /// All ranges are checked before the first is applied, so a member finishes only records that it holds.
+    /// The caller may confirm them once the returned sequence is durable: a new leader starts from there.
     pub fn acknowledge(
         &mut self,
         member: &MemberId,
@@ -258,17 +276,20 @@ impl SharePartition {
         let start = self.start();
         let ranges = ranges.iter().filter(|(offsets, _)| offsets.end > start);
         let ranges = ranges.map(|(offsets, kind)| (offsets.start.max(start)..offsets.end, *kind));
+
         for (offsets, kind) in ranges.clone() {
             self.check_held(member, offsets)?;
             if kind == AcknowledgeType::Renew && !self.policy.allows_renewal {
                 return Err(AcknowledgeError::RenewalDisabled);
             }
         }
+
         for (offsets, kind) in ranges {
             for run in self.runs.take(offsets, |_| true) {
                 self.apply(run, kind, member, now);
             }
         }
+
         // An ignored offset may have been finished by a write that is still in flight.
         Ok(self.writer.latest())
     }
@@ -277,6 +298,7 @@ impl SharePartition {
         if offsets.end > self.end && self.runs.len() > 0 {
             return Err(AcknowledgeError::NotDelivered(offsets.start.max(self.end)));
         }
+
         let mut next = offsets.start;
         for run in self.runs.overlapping(offsets.clone()) {
             if run.offsets.start > next || run.holder() != Some(member) {
@@ -291,7 +313,9 @@ impl SharePartition {
         assert_eq!(run.holder(), Some(member), "only its holder acknowledges a record");
         let records = len(&run.offsets) as u64;
         match kind {
-            AcknowledgeType::Gap => _ = self.writer.change(run.offsets),
+            AcknowledgeType::Gap => {
+                self.writer.change(run.offsets);
+            }
             AcknowledgeType::Accept => {
                 self.tally.accepted += records;
                 self.writer.change(run.offsets);
@@ -314,8 +338,11 @@ impl SharePartition {
         let held = self.take_held(member);
         let records: i64 = held.iter().map(|run| len(&run.offsets)).sum();
         let extra = if records > 1 || self.policy.turn.brokers > 1 { self.policy.extra_attempts } else { 0 };
+
         self.tally.released += records as u64;
-        held.into_iter().for_each(|run| self.release(run, extra, now));
+        for run in held {
+            self.release(run, extra, now);
+        }
     }
 
     /// Takes back the records of a member that the broker has disconnected, and doesn't count that attempt.
@@ -341,14 +368,18 @@ impl SharePartition {
     pub fn advance(&mut self, now: Now) {
         while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic.0) {
             self.tally.timed_out += len(&offsets) as u64;
-            self.runs.take(offsets, |_| true).into_iter().for_each(|run| self.release(run, 0, now));
+            for run in self.runs.take(offsets, |_| true) {
+                self.release(run, 0, now);
+            }
         }
+
         // A clock that was set back, or a lower maximum, must not keep records waiting.
         let latest = now.wall_after(self.policy.delay_max_ms());
         let too_late = self.runs.queue(Queue::Retry, latest.raw().saturating_add(1));
         for offsets in too_late.map(|run| run.offsets.clone()).collect::<Vec<_>>() {
             self.set_due(offsets, latest);
         }
+
         while let Some(offsets) = self.runs.due(Queue::Retry, now.wall.raw()) {
             self.set_due(offsets, AT_ONCE);
         }
@@ -373,18 +404,22 @@ impl SharePartition {
     fn release(&mut self, run: Run, extra_attempts: u16, now: Now) {
         assert!(run.holder().is_some(), "only a delivery can fail");
         if run.count >= self.policy.delivery_limit.saturating_add(extra_attempts) {
-            return self.archive(run, Cause::DeliveryLimit);
+            self.archive(run, Cause::DeliveryLimit);
+            return;
         }
+
         let state = RecordState::Available { due: self.policy.due(run.offsets.start, run.count, now) };
         self.store(Run { state, ..run });
     }
 
     fn archive(&mut self, run: Run, cause: Cause) {
         if self.policy.has_dead_letters {
-            return self.store(Run { state: RecordState::Archiving(cause), ..run });
+            self.store(Run { state: RecordState::Archiving(cause), ..run });
+            return;
         }
-        self.tally
-            .count(if cause == Cause::Rejected { Fate::Discarded } else { Fate::Dropped }, &run.offsets);
+
+        let fate = if cause == Cause::Rejected { Fate::Discarded } else { Fate::Dropped };
+        self.tally.count(fate, &run.offsets);
         self.writer.change(run.offsets);
     }
 
@@ -401,6 +436,7 @@ impl SharePartition {
         });
         let new_runs = if self.pending.is_some() { 0 } else { LETTER_RUNS };
         let new = self.runs.queue(Queue::Letter, i64::MIN).take(new_runs);
+
         let records = repeated.chain(new.map(|run| (run.offsets.clone(), run))).flat_map(|(offsets, run)| {
             let RecordState::Archiving(cause) = run.state else {
                 unreachable!("both lists have only such runs")
@@ -437,9 +473,11 @@ impl SharePartition {
                 _ => batch.fates.push((offset..offset.next(), *fate)),
             }
         }
+
         if batch.fates.is_empty() || !are_archiving(&self.runs, &batch, letters.sequence) {
             return None;
         }
+
         if self.pending.as_ref() != Some(&batch) {
             self.pending = Some(batch);
             self.recheck();
@@ -458,7 +496,8 @@ impl SharePartition {
         self.pending = None;
         let is_same = |run: &Run| run.is_archiving_since(letters.sequence);
         for (&(offset, ..), fate) in letters.records.iter().zip(fates) {
-            if self.runs.take(offset..offset.next(), is_same).is_empty() {
+            let archived = self.runs.take(offset..offset.next(), is_same);
+            if archived.is_empty() {
                 continue;
             }
             self.writer.change(offset..offset.next());
@@ -474,9 +513,12 @@ impl SharePartition {
         if self.runs.available + records > self.policy.waiting_max {
             return Err(AcknowledgeError::TooManyWaiting);
         }
+
         for range in ranges {
-            // Its letter can be read before the leader has the confirmation.
+            // A record's letter can be read, and redriven, before the leader has the confirmation.
             self.runs.take(range.clone(), |run| matches!(run.state, RecordState::Archiving(_)));
+
+            // The gaps between the open runs are the records to deliver again.
             let open: Vec<_> = self.runs.overlapping(range.clone()).map(|run| run.offsets.clone()).collect();
             let mut start = range.start;
             for open in open.into_iter().chain(std::iter::once(range.end..range.end)) {
@@ -488,6 +530,7 @@ impl SharePartition {
                 start = open.end;
             }
         }
+
         self.pending.take_if(|pending| !are_archiving(&self.runs, pending, u64::MAX));
         // After a reset that this leader hasn't noticed, the offsets only seem to be open.
         Ok(self.recheck())
@@ -505,15 +548,17 @@ impl SharePartition {
 
     pub fn take_write(&mut self) -> Option<Write> {
         debug_assert!(self.pending.iter().all(|batch| are_archiving(&self.runs, batch, u64::MAX)));
-        let leader_epoch = self.leader_epoch;
-        let end_epoch = self.end_epoch;
+        if !self.can_write() {
+            return None;
+        }
+
         let head = Stored {
-            leader_epoch,
-            end_epoch,
-            pending: self.pending.clone().filter(|_| self.stores_pending),
+            leader_epoch: self.leader_epoch,
+            end_epoch: self.end_epoch,
+            pending: if self.stores_pending { self.pending.clone() } else { None },
             ..Stored::starting_at(self.end)
         };
-        self.can_write().then(|| self.writer.take(head, &self.runs))
+        Some(self.writer.take(head, &self.runs))
     }
 
     pub fn written(&mut self, sequence: u64) {
@@ -531,7 +576,7 @@ impl SharePartition {
         self.runs.acquired + self.runs.archiving == 0 && self.writer.latest() == self.writer.durable()
     }
 
-    /// The bytes that it takes, roughly.
+    /// The bytes that this state takes, roughly.
     pub fn memory(&self) -> usize {
         self.runs.len() * RUN_BYTES
     }

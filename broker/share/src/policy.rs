@@ -77,6 +77,7 @@ impl Policy {
         } else if delay <= 0 {
             return AT_ONCE;
         }
+
         let seed = offset.raw() ^ now.wall.raw() << 20;
         let random = seed.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let percent = 100 - JITTER_PERCENT + random as i64 % (2 * JITTER_PERCENT + 1);
@@ -91,13 +92,16 @@ impl Policy {
         let elapsed = (wall - i64::from(position) * TURN_MS).rem_euclid(self.round_ms());
         let is_trusted =
             portion.session_age_ms >= SESSION_AGE_MIN_MS || wall / self.round_ms() % OPEN_ROUND == 0;
+
         if brokers <= 1 || wall - since.raw() >= OVERDUE_MS {
             None
         } else if elapsed >= TURN_OPEN_MS {
             Some(now.wall_after(self.round_ms() - elapsed))
+        } else if is_trusted {
+            None
         } else {
             // Another member may still take this turn.
-            (!is_trusted).then_some(now.wall_after(TURN_OPEN_MS / 5))
+            Some(now.wall_after(TURN_OPEN_MS / 5))
         }
     }
 
@@ -117,6 +121,7 @@ impl Policy {
         if count >= self.delivery_limit.saturating_sub(1).max(2) {
             return Some(1);
         }
+
         let failures = count.checked_sub(self.delivery_limit.div_ceil(2).max(2))?;
         Some((len >> (failures + 1).min(62)).max(1))
     }

@@ -28,7 +28,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Its part of `range`.
+    /// The run's offsets that lie in `range`.
     pub fn within(&self, range: &Offsets) -> Offsets {
         self.offsets.start.max(range.start)..self.offsets.end.min(range.end)
     }
@@ -58,7 +58,7 @@ pub(crate) enum Queue {
     Acknowledgement,
     /// Ordered by due time.
     Retry,
-    /// Ordered by end offset, like the next.
+    /// Ordered by end offset, like `Letter`.
     Fetch,
     Letter,
 }
@@ -114,21 +114,24 @@ impl Runs {
     pub fn take(&mut self, offsets: Offsets, is_selected: impl Fn(&Run) -> bool) -> Vec<Run> {
         let selected = self.overlapping(offsets.clone()).filter(|run| is_selected(run));
         let starts: Vec<_> = selected.map(|run| run.offsets.start).collect();
-        let parts = starts.into_iter().map(|start| {
+
+        let mut parts = Vec::with_capacity(starts.len());
+        for start in starts {
             let run = self.remove(start);
             let Offsets { start, end } = run.offsets;
             for rest in [start..offsets.start, offsets.end..end].into_iter().filter(|rest| !rest.is_empty()) {
                 self.add(Run { offsets: rest, ..run.clone() });
             }
-            Run { offsets: start.max(offsets.start)..end.min(offsets.end), ..run }
-        });
-        parts.collect()
+            parts.push(Run { offsets: start.max(offsets.start)..end.min(offsets.end), ..run });
+        }
+        parts
     }
 
     /// Adds a run, or extends the one before it.
     pub fn insert(&mut self, mut run: Run) {
         let before = self.by_start.range(..run.offsets.end).next_back().map(|(_, before)| before);
         assert!(before.is_none_or(|before| before.offsets.end <= run.offsets.start), "runs don't overlap");
+
         if let Some(before) = before.filter(|before| before.offsets.end == run.offsets.start)
             && (before.count, &before.state, before.sequence) == (run.count, &run.state, run.sequence)
         {
@@ -145,8 +148,11 @@ impl Runs {
         while let Some(offsets) = self.due(Queue::Write, sequence as i64) {
             runs.push(self.remove(offsets.start));
         }
+
         self.durable = sequence;
-        runs.into_iter().for_each(|run| self.add(run));
+        for run in runs {
+            self.add(run);
+        }
     }
 
     /// The stored form of these ascending ranges. It has no locks, and doesn't count their deliveries.
@@ -160,6 +166,7 @@ impl Runs {
                     RecordState::Acquired { .. } => (run.count - 1, Next::Deliver { due: AT_ONCE }),
                     RecordState::Archiving(cause) => (run.count, Next::DeadLetter(cause)),
                 };
+
                 match stored.last_mut() {
                     Some(last)
                         if (last.offsets.end, last.count, last.next) == (offsets.start, count, next) =>
@@ -176,6 +183,7 @@ impl Runs {
     fn add(&mut self, run: Run) {
         assert!(!run.offsets.is_empty(), "a run has a record");
         assert!(run.holder().is_none() || run.count > 0, "a lock counts as a delivery");
+
         *self.records_in(&run.state) += len(&run.offsets);
         self.index.insert(self.key(&run));
         self.by_start.insert(run.offsets.start, run);
@@ -185,7 +193,8 @@ impl Runs {
     fn remove(&mut self, start: Offset) -> Run {
         let run = self.by_start.remove(&start).expect("the caller has found the run");
         *self.records_in(&run.state) -= len(&run.offsets);
-        assert!(self.index.remove(&self.key(&run)), "each run is in one queue");
+        let was_indexed = self.index.remove(&self.key(&run));
+        assert!(was_indexed, "each run is in one queue");
         run
     }
 

@@ -41,7 +41,7 @@ pub struct OpenRun {
 pub struct PendingLetters {
     pub producer_id: ProducerId,
     pub base_sequence: Sequence,
-    /// Its records in ascending order. A loss means that some attempt lacked their copies.
+    /// The batch's records in ascending order. A loss means that some attempt lacked their copies.
     pub fates: Vec<(Offsets, Fate)>,
 }
 
@@ -56,6 +56,7 @@ impl PendingLetters {
             out.offsets(offsets);
             out.number(*fate as u64);
         });
+
         field.number(PENDING_TAG);
         field.number(value.bytes.len() as u64);
         [field.bytes, value.bytes].concat()
@@ -73,6 +74,7 @@ impl PendingLetters {
                 .find(|fate| *fate as u64 == code);
             Ok((offsets, fate.ok_or(StoredError::Corrupt)?))
         })?;
+
         if fates.is_empty() {
             Err(StoredError::Corrupt)
         } else {
@@ -176,10 +178,12 @@ impl Stored {
         {
             out.number(number);
         }
+
         out.number(overlay.map_or(0, |overlay| overlay.base_sequence));
         if let Some(overlay) = overlay {
             out.list(&overlay.replaced, Output::offsets);
         }
+
         let mut last_due = 0i64;
         out.list(&self.runs, |out, run| {
             out.offsets(&run.offsets);
@@ -191,10 +195,13 @@ impl Stored {
             };
             out.number(u64::from(run.count) << 2 | kind);
             if let (1, Next::Deliver { due }) = (kind, run.next) {
-                let change = due.raw().wrapping_sub(std::mem::replace(&mut last_due, due.raw()));
-                out.number((change << 1 ^ change >> 63) as u64);
+                let change = due.raw().wrapping_sub(last_due);
+                last_due = due.raw();
+                // Zigzag encoding, because the change may be negative.
+                out.number(((change << 1) ^ (change >> 63)) as u64);
             }
         });
+
         out.bytes.extend(self.pending.iter().flat_map(PendingLetters::encode));
         out.bytes
     }
@@ -204,6 +211,7 @@ impl Stored {
         if node.is_empty() {
             return Ok(None);
         }
+
         let (mut stored, overlay) = Input::read(node)?;
         if let Some(Overlay { base_sequence, replaced }) = overlay {
             let (base, nested) = Input::read(base.ok_or(StoredError::OtherBase)?)?;
@@ -213,6 +221,7 @@ impl Stored {
             stored.runs.extend(base.runs.into_iter().flat_map(|run| without(run, &replaced)));
             stored.runs.sort_unstable_by_key(|run| run.offsets.start);
         }
+
         let ascends = stored.runs.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start);
         if !ascends || stored.runs.last().is_some_and(|last| last.offsets.end > stored.end) {
             return Err(StoredError::Corrupt);
@@ -230,6 +239,7 @@ fn without(mut run: OpenRun, removed: &[Offsets]) -> Vec<OpenRun> {
         parts.push(OpenRun { offsets: run.offsets.start..range.start, ..run });
         run.offsets.start = range.end;
     }
+
     parts.push(run);
     parts.retain(|part| !part.offsets.is_empty());
     parts
@@ -259,7 +269,9 @@ impl Output {
     fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
         self.position = 0;
         self.number(items.len() as u64);
-        items.iter().for_each(|item| write(self, item));
+        for item in items {
+            write(self, item);
+        }
     }
 }
 
@@ -276,6 +288,7 @@ impl Input<'_> {
             FORMAT => {}
             format => return Err(StoredError::Format(format)),
         }
+
         let leader_epoch = input.epoch()?;
         let sequence = input.number::<i64>()? as u64;
         let end = Offset::new(input.number()?);
@@ -284,6 +297,7 @@ impl Input<'_> {
             0 => None,
             base_sequence => Some(Overlay { base_sequence, replaced: input.list(Input::offsets)? }),
         };
+
         let mut due = 0i64;
         let runs = input.list(|input| {
             let offsets = input.offsets()?;
@@ -300,6 +314,7 @@ impl Input<'_> {
             };
             Ok(OpenRun { offsets, count: u16::try_from(state >> 2).or(Err(StoredError::Corrupt))?, next })
         })?;
+
         let pending = input.tagged_fields()?;
         Ok((Stored { leader_epoch, sequence, end, end_epoch, runs, pending }, overlay))
     }
@@ -311,8 +326,11 @@ impl Input<'_> {
         while !self.bytes.is_empty() {
             let tag = self.number::<u64>()?;
             let length = self.number::<usize>()?;
-            let (value, rest) =
-                self.bytes.split_at_checked(length).filter(|_| tag > previous).ok_or(StoredError::Corrupt)?;
+            if tag <= previous {
+                return Err(StoredError::Corrupt);
+            }
+
+            let (value, rest) = self.bytes.split_at_checked(length).ok_or(StoredError::Corrupt)?;
             if tag == PENDING_TAG {
                 pending = Some(PendingLetters::decode(value)?);
             }

@@ -58,7 +58,7 @@ impl Write {
         }
     }
 
-    /// Its outcome, from the version and the data that the node has now.
+    /// The outcome of this write, from the version and the data that the node has now.
     pub fn outcome(&self, node: Option<(i32, &[u8])>) -> Outcome {
         match node {
             Some((version, _)) if version == self.version => Outcome::NotWritten,
@@ -113,8 +113,10 @@ impl Writer {
     /// Notes that the stored form of `offsets` has changed, and returns the sequence that will contain that.
     pub fn change(&mut self, Offsets { mut start, end }: Offsets) -> u64 {
         self.is_dirty = true;
+
         if let Some(base) = self.base.as_mut().filter(|base| start < end.min(base.end)) {
             let mut end = end.min(base.end);
+            // Merge the changed ranges that overlap or touch this one.
             while let Some((&from, &to)) =
                 base.changed.range(..=end).next_back().filter(|(_, to)| **to >= start)
             {
@@ -124,6 +126,7 @@ impl Writer {
             }
             base.changed.insert(start, end);
         }
+
         self.latest()
     }
 
@@ -133,18 +136,24 @@ impl Writer {
         self.taken += 1;
         self.is_dirty = false;
         head.sequence = self.taken;
-        // It changes with each batch, so it stays out of the base and doesn't count towards the node's size.
+
+        // The pending batch changes often, so it stays out of the base and doesn't count towards the node's
+        // size.
         let pending = head.pending.take();
-        let changes = self.base.as_ref().filter(|_| runs.len() > FEW_RUNS).map(|base| {
-            let replaced: Vec<_> = base.changed.iter().map(|(start, end)| *start..*end).collect();
-            let runs = runs.stored(replaced.iter().cloned().chain(std::iter::once(base.end..head.end)));
-            Stored { runs, pending: None, ..head }
-                .encode_over(Some(&Overlay { base_sequence: base.sequence, replaced }))
-        });
+        let changes = match &self.base {
+            Some(base) if runs.len() > FEW_RUNS => {
+                let replaced: Vec<_> = base.changed.iter().map(|(start, end)| *start..*end).collect();
+                let runs = runs.stored(replaced.iter().cloned().chain(std::iter::once(base.end..head.end)));
+                let overlay = Overlay { base_sequence: base.sequence, replaced };
+                Some(Stored { runs, pending: None, ..head }.encode_over(Some(&overlay)))
+            }
+            _ => None,
+        };
         let (mut node, base) = match changes.filter(|node| node.len() <= NODE_BYTES) {
             Some(node) => (node, BaseChange::None),
             None => self.rewrite(head, runs),
         };
+
         node.extend(pending.iter().flat_map(PendingLetters::encode));
         Write { sequence: self.taken, version: self.node.version, node, base, is_claim: !self.is_claimed }
     }
@@ -156,9 +165,11 @@ impl Writer {
         let is_large = whole.len() > NODE_BYTES;
         self.base =
             is_large.then(|| Base { sequence: head.sequence, end: head.end, changed: BTreeMap::new() });
+
         let no_changes =
             || head.encode_over(Some(&Overlay { base_sequence: head.sequence, replaced: Vec::new() }));
-        match (std::mem::replace(&mut self.node.has_base, is_large), is_large) {
+        let had_base = std::mem::replace(&mut self.node.has_base, is_large);
+        match (had_base, is_large) {
             (false, false) => (whole, BaseChange::None),
             (true, false) => (whole, BaseChange::Delete),
             (false, true) => (no_changes(), BaseChange::Create(whole)),
