@@ -120,11 +120,15 @@ impl AppendPolicy {
         })
     }
 
-    /// The check of such a batch, if that costs about as much as a change of threads.
+    /// Checks a batch that needs decompression. `None` if that would cost more than a change of threads.
     pub fn check_quickly(&self, bytes: &Bytes, now: Timestamp) -> Option<Checked> {
         let is_small =
             bytes.len() <= QUICK_BATCH_BYTES && BatchHeader::decode(bytes).ok()?.has_max_timestamp();
-        is_small.then(|| self.check_within(bytes, now, QUICK_RECORD_BYTES).ok())?
+        if !is_small {
+            return None;
+        }
+
+        self.check_within(bytes, now, QUICK_RECORD_BYTES).ok()
     }
 
     /// Ordinary producers send the base offset 0, so for a copy any other is given. So is a 0 from Loggos'
@@ -153,23 +157,27 @@ impl AppendPolicy {
         if self.is_offsets_topic {
             return Ok(Err(Rejection::of_offsets_topic()));
         }
+
         let times = self.times(now);
         let limits = Limits::produced(self.max_bytes)
             .with_offsets_given(self.is_copy)
             .with_timestamps(Timestamp::new(*times.start()), Timestamp::new(*times.end()));
+
         Ok(match batch::validate(bytes.clone(), &limits).map(|mut batches| batches.pop()) {
             Ok(Some(batch)) if self.reads_records(&times) => {
                 self.invalid_records(&batch, times, limit)?.map_or(Ok(batch), Err)
             }
             Ok(batch) => batch.ok_or_else(|| ErrorCode::INVALID_RECORD.into()),
-            Err(error @ BatchError::Invalid { reason: InvalidBatch::Timestamp }) => Err(self
-                .invalid_records(&Batch::from_bytes(bytes)?, times, limit)?
-                .unwrap_or_else(|| error.into())),
+            Err(error @ BatchError::Invalid { reason: InvalidBatch::Timestamp }) => {
+                let with_records = self.invalid_records(&Batch::from_bytes(bytes)?, times, limit)?;
+                Err(with_records.unwrap_or_else(|| error.into()))
+            }
             Err(error) => Err(error.into()),
         })
     }
 
-    /// As in Kafka, a timestamp decides the error code.
+    /// The rejection that names the batch's invalid records, if it has any. As in Kafka, an invalid timestamp
+    /// decides the error code.
     fn invalid_records(
         &self,
         batch: &Batch,
@@ -181,6 +189,7 @@ impl AppendPolicy {
         let mut mistimed = 0_usize;
         let (oldest, newest) = times.into_inner();
         let mut stream = RecordStream::keys(batch, limit)?;
+
         for index in 0.. {
             let Some(record) = stream.next_record()? else { break };
             let time = record.created().raw();
@@ -192,6 +201,7 @@ impl AppendPolicy {
             } else {
                 continue;
             }
+
             if records.len() < NAMED_MAX {
                 let message = if lacks_key {
                     StrBytes::from_static_str(NO_KEY)
@@ -203,6 +213,7 @@ impl AppendPolicy {
                 records.push(named.with_batch_index_error_message(Some(message)));
             }
         }
+
         let Some(first) = records.first() else { return Ok(None) };
         let rejection = if mistimed > 0 {
             Rejection::new(

@@ -9,7 +9,7 @@ const STEPS_PER_VERDICT: u32 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub log_end: Offset,
-    /// The leader's.
+    /// The leader's high watermark.
     pub high_watermark: Offset,
 }
 
@@ -19,7 +19,7 @@ pub(super) enum CatchUp {
     Streaming,
     /// The verdict spans calm moments too, or a load that comes and goes would postpone it for good.
     Behind { since: Position, steps: u32, is_yielding: bool },
-    /// It was not twice as fast as the partition's producers, so it streams until it has caught up.
+    /// The replica was not twice as fast as the partition's producers, so it streams until it has caught up.
     Outpaced,
 }
 
@@ -34,6 +34,7 @@ impl CatchUp {
             (now.log_end.raw() - since.log_end.raw()) / 2
                 >= now.high_watermark.raw().saturating_sub(since.high_watermark.raw())
         };
+
         let (since, steps) = match self {
             _ if now.log_end >= now.high_watermark => return Self::Streaming,
             Self::Outpaced => return self,

@@ -62,6 +62,7 @@ impl Cleaner {
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
         let (tiered_end, may_remove) = self.remote.cleaning_bounds();
         let confirmed = clock::confirmed();
+
         CleaningBounds {
             stable: stable.min(tiered_end),
             fully_replicated: fully_replicated && may_remove && confirmed.is_some(),
@@ -75,7 +76,9 @@ impl Cleaner {
         if !self.log.compaction().has_removed_from(by.end) {
             return false;
         }
-        let (role, mut cleaner) = (self.replica.role(), self.state.lock());
+
+        let role = self.replica.role();
+        let mut cleaner = self.state.lock();
         // With consecutive epochs, no other broker has led in between.
         let continues = |(broker_epoch, epoch): &(BrokerEpoch, LeaderEpoch)| {
             *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
@@ -84,6 +87,7 @@ impl Cleaner {
             cleaner.first_copies.insert(by.broker, (by.broker_epoch, role.leader_epoch));
             return false;
         }
+
         // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a
         // rollback.
         !role.is_electable(by.broker) || self.log.compaction().has_cleaned_from(by.end)
@@ -94,6 +98,7 @@ impl Cleaner {
         let status = self.log.compaction().status()?;
         let bounds = self.cleaning_bounds();
         let stable = self.replica.last_stable_offset();
+
         let cleaner = self.state.lock();
         let state = match cleaner.activity {
             Some(activity) => activity,
@@ -105,6 +110,7 @@ impl Cleaner {
             None if stable < self.replica.high_watermark() => "limited by an open transaction",
             None => "idle",
         };
+
         let failure = cleaner.failure.as_ref().map(|failure| failure.reason.clone());
         Some(CompactionStatus { state: state.to_owned(), failure, ..status })
     }
@@ -115,6 +121,7 @@ impl Cleaner {
         // A pass goes by the age of records, and writes the time at which tombstones expire.
         let paused =
             paused.or_else(|| clock::confirmed().is_none().then_some("waiting for a confirmed clock"));
+
         let mut cleaner = self.state.lock();
         cleaner.activity = paused;
         if paused.is_some()
@@ -123,6 +130,7 @@ impl Cleaner {
             return None;
         }
         drop(cleaner);
+
         match self.log.cleaner().prepare_cleaning(self.cleaning_bounds()) {
             Ok(Some(urgency)) => return Some(urgency),
             Ok(None) | Err(LogError::Closed) => self.state.lock().failure = None,
@@ -136,6 +144,7 @@ impl Cleaner {
         self.state.lock().activity = Some(CLEANING);
         let outcome = catch_unwind(AssertUnwindSafe(|| self.run_pass(resources)));
         self.state.lock().activity = None;
+
         match outcome {
             Ok(Ok(Some(has_backlog))) => return has_backlog,
             Ok(Ok(None)) if self.log.compaction().awaits_checkpoint() => {
@@ -154,6 +163,7 @@ impl Cleaner {
             return Ok(None);
         };
         self.state.lock().failure = None;
+
         let bytes_before = cleaned.bytes_before;
         let bytes_after = cleaned.bytes_after;
         let elapsed_ms = began.elapsed().as_millis() as u64;

@@ -30,7 +30,7 @@ pub enum Verdict {
     Diverging {
         /// The largest epoch that both may know.
         epoch: LeaderEpoch,
-        /// Its end offset in the leader's log.
+        /// That epoch's end offset in the leader's log.
         end: Offset,
     },
     /// The position can't be compared with the leader's log.
@@ -48,6 +48,7 @@ pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
             return Verdict::Diverging { epoch, end };
         }
     }
+
     if requested.offset < log.start() || requested.offset > log.end() {
         Verdict::OutOfRange
     } else {
@@ -71,6 +72,10 @@ pub enum FollowerAction {
 
 /// Decides a follower's reaction to the leader's `verdict` on `requested`. `latest` is the epoch of the
 /// follower's last record.
+///
+/// One leader writes each offset of an epoch once, so two logs agree up to the lower of their ends of a
+/// common epoch. `TruncateTo` removes only records after that, which the leader lacks. A cleanly elected
+/// leader has every committed record, so none of those was committed.
 pub fn follower_action(
     requested: FetchOffset,
     verdict: Verdict,
@@ -81,6 +86,7 @@ pub fn follower_action(
     if requested.offset != log.end() || requested.last_epoch != latest {
         return FollowerAction::Ignore;
     }
+
     match verdict {
         Verdict::Serve => FollowerAction::Append,
         // Offsets before our log start are never filled again.

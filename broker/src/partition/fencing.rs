@@ -30,7 +30,8 @@ impl Fencing {
 
     /// Notes the arrival of a follower's fetch request.
     pub fn follower_fetched(&self, follower: BrokerId, now: Moment) {
-        self.redirected.lock().take_if(|_| self.lease.holds(now));
+        self.end_redirection_if_leased(now);
+
         let mut fetches = self.fetches.lock();
         let times = fetches.entry(follower).or_insert([Moment::new(i64::MIN); 2]);
         *times = [times[1], now];
@@ -38,8 +39,16 @@ impl Fencing {
 
     /// Notes that a follower with pipelined requests has fetched again after a response that was sent `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
-        self.redirected.lock().take_if(|_| self.lease.holds(at));
+        self.end_redirection_if_leased(at);
         self.fetches.lock().insert(follower, [at; 2]);
+    }
+
+    /// Lets the next loss of the lease redirect clients for the full time again.
+    fn end_redirection_if_leased(&self, at: Moment) {
+        let mut redirected = self.redirected.lock();
+        if redirected.is_some() && self.lease.holds(at) {
+            *redirected = None;
+        }
     }
 
     /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited

@@ -38,7 +38,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 /// Responses up to this size are appended on the network thread, because a handoff costs more.
 const INLINE_BYTES: usize = 256 << 10;
-/// The same limit in partitions, each of which may have to open or create a file.
+/// The most partitions that are appended on the network thread, as each may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
@@ -72,6 +72,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                 Some(((leader, broker.epoch), broker.replication.clone()))
             })
             .collect();
+
         fetchers.retain(|leader, _| needed.contains_key(leader));
         for (key, address) in needed {
             fetchers.entry(key).or_insert_with(|| {
@@ -86,6 +87,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                 FetcherTask(tokio::spawn(tasks::child(fetcher.run())))
             });
         }
+
         if applied.changed().await.is_err() {
             return;
         }
@@ -144,11 +146,13 @@ impl ReplicaFetcher {
         let mut in_flight = VecDeque::new();
         let mut oldest = pin!(Fuse::terminated());
         applied.mark_changed();
+
         loop {
             if applied.has_changed().unwrap_or(false) {
                 applied.mark_unchanged();
                 session.update_members(&self.table, changes.take());
             }
+
             while let Some(request) = session.request(now(), || self.table.may_fetch_throttled()) {
                 in_flight.push_back(connection.begin_at(&request, VERSION, RESPONSE_TIMEOUT).await?);
             }
@@ -157,6 +161,7 @@ impl ReplicaFetcher {
             {
                 oldest.set(pending.answer().fuse());
             }
+
             let retry = OptionFuture::from(session.retry_at().map(|at| tokio::time::sleep_until(at.into())));
             tokio::select! {
                 biased;
@@ -175,11 +180,13 @@ impl ReplicaFetcher {
     async fn take(&self, session: &mut FollowerSession, response: FetchResponse) -> Result<(), FetchError> {
         ErrorCode::new(response.error_code).ok().map_err(FetchError::Response)?;
         let parts = session.parts_of(response, now());
+
         for part in parts.iter().filter(|part| part.partition.follower.is_throttled(self.me)) {
             self.table.copied(records_len(part));
         }
         let awaited = parts.iter().filter(|part| part.data.high_watermark <= part.next.offset.raw());
         loggos_scheduler::note_append(awaited.map(records_len).sum());
+
         let outcomes = if is_small(&parts) {
             take(parts)
         } else {
@@ -214,6 +221,7 @@ pub fn is_small(parts: &[Part]) -> bool {
             !view.header.has_max_timestamp() && view.header.compression() != Ok(batch::Compression::None)
         })
     };
+
     let bytes: usize = parts.iter().map(records_len).sum();
     bytes <= INLINE_BYTES
         && parts.len() <= INLINE_PARTITIONS
@@ -228,21 +236,25 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
         tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
         Outcome::Failed
     };
+
     let mut outcomes = Vec::with_capacity(parts.len());
-    let mut moved = Vec::new();
+    let mut moved_indexes = Vec::new();
     let mut starts = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         let outcome = take_one(part).unwrap_or_else(|error| failed(part, error));
+
+        // Follow the leader's log start, but only where the leader has found that the logs agree.
         let log: &Log = part.partition.log();
         let start = Offset::new(part.data.log_start_offset);
         let is_served = matches!(outcome, Outcome::Empty | Outcome::Appended { .. });
         if is_served && start > log.log_start() && start <= log.log_end() {
-            moved.push(index);
+            moved_indexes.push(index);
             starts.push((log, start));
         }
         outcomes.push((Arc::clone(&part.partition), outcome));
     }
-    for (index, result) in moved.into_iter().zip(Log::move_starts(&starts)) {
+
+    for (index, result) in moved_indexes.into_iter().zip(Log::move_starts(&starts)) {
         if let Err(error) = result {
             outcomes[index].1 = failed(&parts[index], error.into());
         }
@@ -262,17 +274,20 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
         },
         _ => Verdict::Serve,
     };
+
     // Only a log that still ends at the stream's start is truncated, so none of it is unflushed.
     let position = if verdict == Verdict::Serve { part.next } else { part.start };
     if !partition.follower.reconcile(position, verdict, start, *epoch)? {
         return Ok(Outcome::Restart);
     }
+
     let mut outcome = Outcome::Empty;
     if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
         partition.follower.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
         outcome =
             Outcome::Appended { bytes: records_len(part), high_watermark: Offset::new(data.high_watermark) };
     }
+
     partition.follower.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;
     Ok(outcome)
 }

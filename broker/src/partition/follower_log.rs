@@ -42,6 +42,7 @@ impl FollowerLog {
         let copied = self.log.append_as_follower(batches, now);
         let bytes: usize = batches.iter().map(Batch::len).sum();
         REPLICATION_BYTES_IN_TOTAL.increment(bytes as u64);
+
         // A full disk may have taken some of the batches.
         let end = self.log.log_end();
         self.replica.progress.change(|replication| replication.appended(end, clock::moment()));
@@ -73,11 +74,16 @@ impl FollowerLog {
     /// Where fetching starts: the log end, once all of it is flushed, because the leader takes the fetch
     /// offset as the flushed end.
     pub(super) fn start_position(&self) -> Option<FetchOffset> {
-        Some(self.end_position()).filter(|end| self.reportable_end() >= end.offset)
+        let end = self.end_position();
+        (self.reportable_end() >= end.offset).then_some(end)
     }
 
     /// Truncates or restarts the log as the response of the leader of `epoch` requires; returns whether its
     /// records can be appended. Waits for the disk.
+    ///
+    /// The replica's turn is held throughout, so this replica can't become the leader or append meanwhile. A
+    /// response about another log end than the current one changes nothing. [`divergence::follower_action`]
+    /// says why the truncated records can go.
     ///
     /// # Errors
     ///
@@ -90,6 +96,7 @@ impl FollowerLog {
         epoch: LeaderEpoch,
     ) -> Result<bool, LogError> {
         let _turn = self.follows(epoch)?;
+
         let latest = self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE);
         let action =
             match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
@@ -119,6 +126,7 @@ impl FollowerLog {
                 } else {
                     tracing::info!(%topic, %partition, %offset, %end, "truncating the log to match the leader");
                 }
+
                 self.replica.put_aside(offset)?;
                 self.log.truncate_to(offset)?;
                 if self.log.compaction().is_truncated_into_cleaned() {
@@ -168,8 +176,8 @@ impl FollowerLog {
     /// Whether this follower is throttled: it is out of sync, and the topic's config lists it.
     pub fn is_throttled(&self, me: BrokerId) -> bool {
         let id = self.log.id().partition;
-        let names = self.replica.config.read().follower_replication_throttled_replicas.contains(id, me);
-        names && !self.replica.replication().role().isr.contains(&me)
+        let is_listed = self.replica.config.read().follower_replication_throttled_replicas.contains(id, me);
+        is_listed && !self.replica.replication().role().isr.contains(&me)
     }
 
     /// Whether this replica may fetch from the leader of `epoch`, or has to be repaired first.
@@ -183,14 +191,15 @@ impl FollowerLog {
         may_fetch
     }
 
-    /// A replica that has fetched in this leader epoch may be on its way into the ISR.
+    /// Whether this replica is electable or may become so: one that has fetched in this leader epoch may be
+    /// on its way into the ISR.
     pub(super) fn is_candidate(&self) -> bool {
         let is_electable = self.replica.replication().is_electable();
         is_electable || self.fetched_in.load(Ordering::Acquire) == self.replica.leader().1.raw()
     }
 
     /// Drops what the leader has deleted, and the part of a suspect log that leader epochs can't compare with
-    /// the leader's.
+    /// the leader's log. Returns whether there was such a part.
     pub(super) fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
         let uncertain = self.log.repairer().uncertain(leader_start);
         match uncertain {
@@ -204,22 +213,28 @@ impl FollowerLog {
                 restarted?;
             }
         }
+
         self.log.repairer().trust();
         self.log.retention().delete_records_before(leader_start.min(self.log.log_end()))?;
         Ok(uncertain != Uncertain::Nothing)
     }
 
     /// Moves the records from `offset` on aside, so that they are fetched from the leader of `epoch`.
+    ///
+    /// These records may be committed, so this fails while the replica could be elected without them.
     pub(super) fn copy_again_from(&self, offset: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         if self.is_candidate() {
             return Err(LogError::Closed);
         }
+
         // The leader may have removed tombstones and markers that apply to the earlier records.
         let first = if self.log.compaction().is_compacted() { self.log.log_start() } else { offset };
-        let (LogId { topic, partition, .. }, next) = (self.log.id(), self.log.log_end());
+        let LogId { topic, partition, .. } = self.log.id();
+        let next = self.log.log_end();
         let moved = self.log.move_aside(first, clock::now());
         self.replica.after_truncation();
+
         let directory = moved?;
         tracing::warn!(%topic, %partition, %first, %next, directory = %directory.display(), "truncated a corrupt log; fetching these offsets again from the leader");
         Ok(())

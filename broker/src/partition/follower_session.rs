@@ -1,7 +1,23 @@
-//! A follower's side of an incremental fetch session (KIP-227). A partition *starts* at its log end, once all
-//! of it is flushed. Then the leader streams its records, and later requests only report the flushed end.
-//! Whatever else happens to it, the partition leaves the session and starts again, so a log is never
-//! truncated while responses for it count (docs/decisions/0044).
+//! A follower's side of an incremental fetch session (KIP-227) with one leader (docs/decisions/0044).
+//!
+//! Each partition that follows this leader is a *member*, and goes round these steps:
+//!
+//! 1. It waits until its whole log is flushed, and until any backoff or throttle has passed.
+//! 2. A request *starts* its *stream* at its log end. The leader compares that position with its own log.
+//! 3. Each response continues where the last one ended. Later requests only *report* the flushed end.
+//! 4. Anything else ends the stream, such as an error, a truncation or a new epoch. The next request tells
+//!    the leader to forget the partition, which returns to step 1.
+//!
+//! # Why this is safe
+//!
+//! **The leader counts only records that are on this disk.** It acknowledges records by our fetch offset.
+//! That offset never exceeds the flushed end, which is read from the log for each start and each report.
+//! (In a topic that exposes appended records, appended counts as flushed.)
+//!
+//! **No response is applied to a log that it doesn't continue.** Several requests are in flight, so responses
+//! for a stream still arrive after it has ended. They arrive in the order of the requests, and a stream
+//! ignores those from before the request that started it. Besides, `FollowerLog::reconcile` checks the leader
+//! epoch and the log end before each append or truncation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -39,23 +55,27 @@ const STARTS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
 
+/// A partition that follows this session's leader.
 struct Member {
     partition: Arc<Partition>,
+    /// The leader epoch in which the partition became a member. A new epoch replaces the member.
     epoch: LeaderEpoch,
-    /// Its state while it is in the leader's session.
+    /// `None` while the partition waits to start.
     stream: Option<Stream>,
-    /// After a failed fetch, or a step of a catch-up.
+    /// Delays the next start after a failed fetch, or after a step of a catch-up.
     backoff: Option<Retry>,
-    /// Its entry among the held members.
+    /// The time under which the session's `held` lists this member.
     held_until: Option<Instant>,
     catch_up: CatchUp,
 }
 
+/// A member's stay in the leader's session.
 #[derive(Clone, Copy)]
 struct Stream {
-    /// The number of the request that started it. Earlier responses are about an earlier stream.
-    request: u64,
+    /// The number of the request that started this stream. Earlier responses are about an earlier stream.
+    first_request: u64,
     started_at: Instant,
+    /// The log end when the stream started.
     start: FetchOffset,
     /// Where the records of the next response belong.
     next: FetchOffset,
@@ -64,20 +84,24 @@ struct Stream {
     reported: (Offset, Offset),
 }
 
+/// How much the leader sends for one start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pace {
+    /// Responses continue until the stream ends.
     ReadAhead,
     /// One response with records for each start: from an older leader, or for a topic with lazy flushes,
     /// whose records would keep their responses in memory.
     Once,
-    /// The same with a small response, for a replica that catches up on a busy broker.
+    /// One small response and then a pause, for a replica that catches up on a busy broker.
     Yielding,
+    /// One small response, whenever the replication throttle allows a start.
     Throttled,
 }
 
 #[derive(Clone, Copy)]
 struct Retry {
     until: Instant,
+    /// The length of this backoff, from which the next one grows.
     pause: Duration,
 }
 
@@ -94,7 +118,7 @@ pub struct Part {
 
 /// What became of a [`Part`].
 pub enum Outcome {
-    /// It had no records.
+    /// The part had no records.
     Empty,
     Appended {
         bytes: usize,
@@ -110,18 +134,20 @@ pub struct FollowerSession {
     me: BrokerId,
     broker_epoch: BrokerEpoch,
     leader: BrokerId,
-    session: i32,
-    turn: i32,
+    /// 0 until the leader's first response assigns an id.
+    session_id: i32,
+    /// The session epoch of the next request.
+    session_epoch: i32,
     window: Window,
     members: BTreeMap<Key, Member>,
     /// Members whose flushed end may have changed.
-    due: BTreeSet<Key>,
-    /// Members that may be able to start.
+    to_report: BTreeSet<Key>,
+    /// Members that may be able to start. `start` skips keys that have a stream or are no members any more.
     starting: VecDeque<Key>,
     /// Members that can't start yet, by the time of their next attempt.
     held: BTreeSet<(Instant, Key)>,
     /// Partitions that the leader has yet to forget.
-    left: Vec<Key>,
+    to_forget: Vec<Key>,
     /// Each yields a partition that has flushed, and its bytes in the window.
     flushes: FuturesUnordered<BoxFuture<'static, (Key, usize)>>,
 }
@@ -133,14 +159,14 @@ impl FollowerSession {
             me,
             broker_epoch: BrokerEpoch::new(-1),
             leader,
-            session: 0,
-            turn: 0,
+            session_id: 0,
+            session_epoch: 0,
             window: Window::new(is_pipelined),
             members: BTreeMap::new(),
-            due: BTreeSet::new(),
+            to_report: BTreeSet::new(),
             starting: VecDeque::new(),
             held: BTreeSet::new(),
-            left: Vec::new(),
+            to_forget: Vec::new(),
             flushes: FuturesUnordered::new(),
         }
     }
@@ -148,17 +174,26 @@ impl FollowerSession {
     /// Adds those of the `changed` partitions that follow this leader now, and removes the others.
     pub fn update_members(&mut self, table: &Table, changed: PartitionSet) {
         let broker_epoch = table.epoch();
-        if std::mem::replace(&mut self.broker_epoch, broker_epoch) != broker_epoch {
-            // Positions sent in an earlier broker epoch don't count in this one.
-            let sent = self.members.iter_mut().filter_map(|(key, member)| member.stream.take().map(|_| *key));
-            self.left.extend(sent);
+        if self.broker_epoch != broker_epoch {
+            self.broker_epoch = broker_epoch;
+
+            // Positions sent in an earlier broker epoch don't count in this one, so all streams start again.
+            for (key, member) in &mut self.members {
+                if member.stream.is_some() {
+                    member.stream = None;
+                    self.to_forget.push(*key);
+                }
+            }
             self.starting = self.members.keys().copied().collect();
         }
+
         for (key, partition) in changed {
             let (leader, epoch) = partition.replica.leader();
             let is_blocked =
                 || partition.log().failure().is_some() || !partition.follower.may_fetch_in(epoch);
             let follows = leader == self.leader && table.follows(&partition) && !is_blocked();
+
+            // A stream continues only for the same replica, in the same leader epoch and at the same pace.
             let known = self.members.remove(&key);
             let catch_up = known.as_ref().map(|known| known.catch_up).unwrap_or_default();
             if let Some(known) = known
@@ -169,11 +204,12 @@ impl FollowerSession {
                     // A new config may ask for a flush that nobody waited for so far.
                     self.await_flush(&partition, 0);
                     self.members.insert(key, known);
-                    self.due.insert(key);
+                    self.to_report.insert(key);
                     continue;
                 }
-                self.left.push(key);
+                self.to_forget.push(key);
             }
+
             if follows {
                 // The change may have removed the cause of a backoff.
                 self.members.insert(
@@ -202,21 +238,29 @@ impl FollowerSession {
     /// The next request, if one is due. After `None`, one can become due by a response, a
     /// [flush](Self::flushed), a change of the members, or [with time](Self::retry_at).
     pub fn request(&mut self, now: Instant, may_fetch_throttled: impl Fn() -> bool) -> Option<FetchRequest> {
+        // Collect the flushes that have completed, without waiting for others.
         self.flushed().now_or_never();
-        while let Some((_, key)) = self.held.first().copied().filter(|(until, _)| *until <= now) {
+
+        while let Some((until, key)) = self.held.first().copied()
+            && until <= now
+        {
             self.held.pop_first();
             self.starting.push_back(key);
         }
-        if !self.window.is_open(now) || (self.members.is_empty() && self.left.is_empty()) {
+
+        if !self.window.is_open(now) || (self.members.is_empty() && self.to_forget.is_empty()) {
             return None;
         }
+
         let mut topics = Vec::new();
-        for key in std::mem::take(&mut self.due) {
+        for key in std::mem::take(&mut self.to_report) {
             if let Some(report) = self.members.get_mut(&key).and_then(Member::report) {
                 add_partition(&mut topics, key, report);
             }
         }
-        let mut news = if topics.is_empty() && self.left.is_empty() { News::None } else { News::Reports };
+        let mut news =
+            if topics.is_empty() && self.to_forget.is_empty() { News::None } else { News::Reports };
+
         let mut room = if self.starting.is_empty() || !self.window.may_start() { 0 } else { STARTS_MAX };
         while room > 0
             && let Some(key) = self.starting.pop_front()
@@ -227,15 +271,22 @@ impl FollowerSession {
                 room -= 1;
             }
         }
+
+        // The window declines only a request without news, so no report or start is lost here.
         let mut terms = self.window.send(news, now)?;
         if !self.window.is_pipelined() {
             // Nothing can start before the response.
             let next_start = if self.starting.is_empty() { self.retry_at() } else { Some(now) };
-            let left = next_start.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
-            terms.max_wait = terms.max_wait.min(left.max(Duration::from_millis(1)));
+            let until_start = next_start.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
+            terms.max_wait = terms.max_wait.min(until_start.max(Duration::from_millis(1)));
         }
+
+        // The leader forgets before it adds, so one request can end a stream and start the next.
         let mut forgotten = Vec::new();
-        self.left.drain(..).for_each(|key| add_forgotten(&mut forgotten, key));
+        for key in self.to_forget.drain(..) {
+            add_forgotten(&mut forgotten, key);
+        }
+
         let state = ReplicaState::default()
             .with_replica_id(self.me.raw().into())
             .with_replica_epoch(self.broker_epoch.raw());
@@ -244,14 +295,15 @@ impl FollowerSession {
             .with_max_wait_ms(i32::try_from(terms.max_wait.as_millis()).unwrap_or(i32::MAX))
             .with_min_bytes(terms.min_bytes)
             .with_max_bytes(terms.max_bytes)
-            .with_session_id(self.session)
-            .with_session_epoch(self.turn)
+            .with_session_id(self.session_id)
+            .with_session_epoch(self.session_epoch)
             .with_topics(topics)
             .with_forgotten_topics_data(forgotten);
         if let Some(header) = terms.header {
             header.add_to(&mut request);
         }
-        self.turn = if self.turn == i32::MAX { 1 } else { self.turn + 1 };
+
+        self.session_epoch = if self.session_epoch == i32::MAX { 1 } else { self.session_epoch + 1 };
         Some(request)
     }
 
@@ -262,22 +314,32 @@ impl FollowerSession {
         now: Instant,
         may_fetch_throttled: impl Fn() -> bool,
     ) -> Option<FetchPartition> {
-        let pace = self.pace_of(self.members.get(&key).filter(|member| member.stream.is_none())?);
+        let member = self.members.get(&key)?;
+        if member.stream.is_some() {
+            return None;
+        }
+        let pace = self.pace_of(member);
+
         let member = self.members.get_mut(&key)?;
         if let Some(until) = member.held_until.take() {
             self.held.remove(&(until, key));
         }
-        let backoff = member.backoff.map(|backoff| backoff.until).filter(|until| *until > now);
-        let is_held = backoff.is_some() || pace == Pace::Throttled && !may_fetch_throttled();
-        let Some(start) = member.partition.follower.start_position().filter(|_| !is_held) else {
-            let until = backoff.unwrap_or(now + HELD_WAIT);
-            member.held_until = Some(until);
-            self.held.insert((until, key));
-            return None;
+
+        let backoff_end = member.backoff.map(|backoff| backoff.until).filter(|until| *until > now);
+        let is_held = backoff_end.is_some() || (pace == Pace::Throttled && !may_fetch_throttled());
+        let start = match member.partition.follower.start_position() {
+            Some(start) if !is_held => start,
+            _ => {
+                let until = backoff_end.unwrap_or(now + HELD_WAIT);
+                member.held_until = Some(until);
+                self.held.insert((until, key));
+                return None;
+            }
         };
+
         let reported = (start.offset, member.partition.log().log_start());
         let stream = Stream {
-            request: self.window.next_request(),
+            first_request: self.window.next_request(),
             started_at: now,
             start,
             next: start,
@@ -285,6 +347,7 @@ impl FollowerSession {
             reported,
         };
         member.stream = Some(stream);
+
         let mut entry = member.entry(&stream, start.last_epoch);
         if self.window.is_pipelined() {
             pipelining::mark_start(&mut entry, pace == Pace::ReadAhead);
@@ -301,7 +364,7 @@ impl FollowerSession {
                 if self.members.get(&key).is_some_and(|member| member.stream.is_none()) {
                     self.starting.push_back(key);
                 } else {
-                    self.due.insert(key);
+                    self.to_report.insert(key);
                 }
                 any = Poll::Ready(());
             }
@@ -313,20 +376,22 @@ impl FollowerSession {
 
     /// When a request may become due without any event.
     pub fn retry_at(&self) -> Option<Instant> {
-        self.held.first().map(|(until, _)| *until).into_iter().chain(self.window.opens_at()).min()
+        let next_start = self.held.first().map(|(until, _)| *until);
+        next_start.into_iter().chain(self.window.opens_at()).min()
     }
 
     /// The parts of the next response that belong to current streams. Their outcomes go to
     /// [`applied`](Self::applied) before anything else is called.
     pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<Part> {
         let request = self.window.receive(now);
-        self.session = response.session_id;
+        self.session_id = response.session_id;
+
         let mut parts = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (TopicId::new(topic.topic_id), PartitionId::new(data.partition_index));
                 if let Some(Member { partition, epoch, stream: Some(stream), .. }) = self.members.get(&key)
-                    && stream.request <= request
+                    && stream.first_request <= request
                 {
                     let Stream { start, next, .. } = *stream;
                     parts.push(Part { partition: Arc::clone(partition), epoch: *epoch, start, next, data });
@@ -349,9 +414,13 @@ impl FollowerSession {
                 let unflushed = self.await_flush(&partition, bytes);
                 self.window.appended(unflushed, now);
             }
+
             let Some(member) = self.members.get_mut(&key) else { continue };
             let Some(stream) = &mut member.stream else { continue };
-            let pause = member.backoff.take().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
+            // Only consecutive failures make the backoff grow.
+            let last_backoff = member.backoff.take();
+            let pause = last_backoff.map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
+
             if stream.pace == Pace::Throttled {
                 member.catch_up = CatchUp::default();
             } else if let Outcome::Appended { high_watermark, .. } = outcome {
@@ -360,6 +429,8 @@ impl FollowerSession {
                 let position = Position { log_end: partition.log().log_end(), high_watermark };
                 member.catch_up = member.catch_up.after(position, should_yield);
             }
+
+            // Only an empty response, or records at the pace `ReadAhead`, let the stream continue.
             match outcome {
                 Outcome::Empty => {}
                 Outcome::Appended { bytes, .. } if member.catch_up.is_yielding() => {
@@ -376,19 +447,25 @@ impl FollowerSession {
                     member.backoff = Some(Retry { until: now + pause, pause });
                 }
             }
+
             if member.stream.is_some() {
-                self.due.insert(key);
+                self.to_report.insert(key);
             } else {
-                self.left.push(key);
+                self.to_forget.push(key);
                 self.starting.push_back(key);
             }
         }
     }
 
-    /// Makes a partition due when its log end is flushed. Returns how many of `bytes` count until then.
+    /// Makes [`Self::flushed`] complete when the partition's log end is flushed. Returns how many of `bytes`
+    /// count against the window until then.
     fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
         let is_flushed = partition.follower.reportable_end() >= partition.log().log_end();
-        let Some(flushed) = (!is_flushed).then(|| partition.replica.flushed()).flatten() else { return 0 };
+        if is_flushed {
+            return 0;
+        }
+        let Some(flushed) = partition.replica.flushed() else { return 0 };
+
         // A lazy flush may take long, and must not stop the other partitions.
         let bytes = if partition.log().flushes_each_append() { bytes } else { 0 };
         let key = (partition.topic_id(), partition.id());
@@ -404,18 +481,24 @@ impl Member {
         let mut stream = self.stream?;
         let flushed = self.partition.follower.reportable_end();
         let log_start = self.partition.log().log_start();
-        let reported = (flushed.min(stream.next.offset), log_start);
-        if std::mem::replace(&mut stream.reported, reported) == reported {
+        // Only the records that this stream has reached are known to match the leader's.
+        let fetch_offset = flushed.min(stream.next.offset);
+        if stream.reported == (fetch_offset, log_start) {
             return None;
         }
-        let last_epoch = match reported.0 {
-            offset if offset == stream.next.offset => stream.next.last_epoch,
-            offset => self.partition.log().epoch_of(offset.plus(-1)).unwrap_or(LeaderEpoch::NONE),
+        stream.reported = (fetch_offset, log_start);
+
+        let last_epoch = if fetch_offset == stream.next.offset {
+            stream.next.last_epoch
+        } else {
+            self.partition.log().epoch_of(fetch_offset.plus(-1)).unwrap_or(LeaderEpoch::NONE)
         };
+
         // Checked last, because only a later leader can have replaced the records that were looked at.
         if self.partition.replica.leader().1 != self.epoch {
             return None;
         }
+
         self.stream = Some(stream);
         Some(self.entry(&stream, last_epoch))
     }

@@ -94,6 +94,7 @@ impl Window {
     /// Whether a request may be sent. The second needs the session id from the first response.
     pub fn is_open(&mut self, now: Instant) -> bool {
         self.flush_deadline.take_if(|deadline| *deadline <= now || self.unflushed_bytes == 0);
+
         let limit = if self.is_pipelined && self.received > 0 { IN_FLIGHT_MAX } else { 1 };
         self.in_flight.len() < limit && self.flush_deadline.is_none()
     }
@@ -115,6 +116,7 @@ impl Window {
         } else {
             Terms { header: None, max_bytes: UNPIPELINED_BYTES, min_bytes: 1, max_wait: FETCH_WAIT }
         };
+
         let allows_records = terms.max_bytes > 0;
         let has_starts = news == News::Starts;
         self.in_flight.push_back(InFlight { sent: now, allows_records, has_starts });
@@ -130,11 +132,13 @@ impl Window {
             News::Reports => depth + SPARE_REQUESTS,
             News::Starts => depth + SPARE_REQUESTS + 1,
         };
+
         let allowing = self.in_flight.iter().filter(|request| request.allows_records).count();
         let allows_records = allowing < limit && self.unflushed_bytes < UNFLUSHED_BYTES_MAX;
         if !allows_records && news == News::None {
             return None;
         }
+
         // Reports pile up behind a request that waits, and must never find the window closed.
         let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
         let is_far = self.is_far();
@@ -147,6 +151,7 @@ impl Window {
         } else {
             (1, FETCH_WAIT)
         };
+
         Some(Terms {
             header: Some(Header { received: self.received, is_urgent, is_far }),
             max_bytes: if allows_records { RESPONSE_BYTES } else { 0 },
@@ -155,11 +160,12 @@ impl Window {
         })
     }
 
-    /// Notes the response to the oldest request, and returns the number of that.
+    /// Notes the response to the oldest request, and returns that request's number.
     pub fn receive(&mut self, now: Instant) -> u64 {
         let request = self.in_flight.pop_front().expect("a response has a request");
         let took = now.saturating_duration_since(request.sent);
         self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
+
         self.received += 1;
         self.received - 1
     }

@@ -7,9 +7,9 @@ use loggos_registry::{clock, lease::Moment};
 #[derive(Clone, Debug)]
 pub struct Hold {
     pub group: GroupId,
-    /// Its first unfinished offset.
+    /// The group's first unfinished offset.
     pub start: Offset,
-    /// How much more than the topic's retention it may keep.
+    /// How much more than the topic's retention the hold may keep.
     pub max_ms: i64,
     pub max_bytes: u64,
     pub is_disk_filling: bool,
@@ -32,7 +32,7 @@ impl Holds {
         recent.map_or(start, |(offset, _)| offset.min(start))
     }
 
-    /// Extends them to records that are about to be reopened.
+    /// Extends the holds to records that are about to be reopened.
     pub fn extend(&mut self, start: Offset) {
         self.reopened = Some((self.lowered(start), clock::moment()));
     }

@@ -54,11 +54,14 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let mut idle = Idle { partitions: Vec::new(), until: Instant::now() };
     let mut followed = PartitionSet::new();
     let mut pause = Duration::ZERO;
+
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause.max(next_check.duration_since(Instant::now()))) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
+
+        // Keep track of the partitions that this broker leads and that have followers.
         let lag = table.configs().replica_lag_time_max;
         let mut candidates = subscription.take();
         let view = metadata.view();
@@ -70,6 +73,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
                 followed.remove(key);
             }
         }
+
         let began = Instant::now();
         let is_check_due = began >= next_check;
         if is_check_due {
@@ -77,6 +81,8 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             pending.append(&mut candidates);
             candidates = std::mem::take(&mut pending);
         }
+
+        // A sweep checks unchanged partitions too, because a lagging follower causes no event.
         if view.brokers != brokers {
             idle.until = began + ELECTIONS_FIRST_MAX;
         }
@@ -96,12 +102,16 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         } else {
             candidates.into_values().collect()
         };
+
         let is_electing = || table.leaders().iter().any(|leader| !view.brokers.contains_key(leader));
         let are_many = candidates.len() >= MANY_REPLICAS;
         if (is_sweep && are_many) || !idle.partitions.is_empty() {
             idle.sort_out(&mut candidates, began < idle.until && is_electing(), is_check_due);
         }
+
         let due = check(&view, candidates, lag, &mut pending).await;
+
+        // The longer the check took, the longer the rest before the next.
         if is_sweep {
             sweep_rest = if are_many { began.elapsed() * SWEEP_REST_FACTOR } else { Duration::ZERO };
         }
@@ -113,8 +123,10 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             };
             next_check = began + rest.clamp(CHECK_INTERVAL, REST_MAX);
         }
+
         let is_settled = pending.is_empty() && idle.partitions.is_empty();
         pause = if is_settled { sweep_interval.saturating_sub(swept.elapsed()) } else { Duration::ZERO };
+
         let writes = futures::stream::iter(due.rchunks(STATES_MAX));
         writes.for_each_concurrent(CHANGES_MAX, |chunk| write(&registry, &table, chunk)).await;
     }
@@ -134,6 +146,7 @@ impl Idle {
         if !must_wait && self.partitions.is_empty() {
             return;
         }
+
         if !must_wait {
             // One change must not be written twice at once.
             let mut all = PartitionSet::new();
@@ -141,8 +154,10 @@ impl Idle {
                 &mut all,
                 std::mem::take(&mut self.partitions).into_iter().chain(candidates.drain(..)),
             );
-            return candidates.extend(all.into_values());
+            candidates.extend(all.into_values());
+            return;
         }
+
         let mut busy = PartitionSet::new();
         if is_check_due {
             changes::add(&mut busy, self.partitions.extract_if(.., |partition| !is_idle(partition)));
@@ -188,6 +203,9 @@ pub struct Due {
 }
 
 /// The change that is due for a partition, if this broker leads it.
+///
+/// The write is conditional on the version of the state that the change is based on. So a deposed leader
+/// changes nothing, and a retry can't apply twice.
 pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
     let broker_epoch_of = |broker: BrokerId| {
         // An offline replica fetches no more than that of a dead broker.
@@ -199,10 +217,12 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;
     }
+
     let role = partition.replica.role();
     let topic = view.topic_by_id(partition.topic_id());
     // The partition of a deleted topic needs no change.
     let known = topic.and_then(|topic| topic.partitions.get(&partition.id()))?;
+
     let incarnations = |(broker, broker_epoch): &(BrokerId, BrokerEpoch)| {
         view.brokers
             .get(broker)
@@ -214,6 +234,7 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
     let is_cancelled = joining.is_none();
     let checks = joining.unwrap_or_default().into_iter();
     let checks = checks.map(|(broker, incarnations)| Registry::check_life(broker, incarnations)).collect();
+
     let state = |change: &IsrChange| {
         let isr = role.replicas.iter().copied().filter(|replica| change.isr.contains(replica)).collect();
         let epoch = if change.leader == role.leader { role.leader_epoch } else { role.leader_epoch.next() };
@@ -226,10 +247,11 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
             version: change.version,
         }
     };
-    let none =
+
+    let no_change =
         IsrChange { leader: role.leader, isr: role.isr.clone(), elr: role.elr.clone(), ..change.clone() };
-    let (state, unchanged) = (state(if is_cancelled { &none } else { &change }), state(&none));
-    Some(Due { checks, state, unchanged })
+    let new_state = state(if is_cancelled { &no_change } else { &change });
+    Some(Due { checks, state: new_state, unchanged: state(&no_change) })
 }
 
 /// Writes a batch of changes, and applies the successful ones to this broker's partitions.
@@ -244,14 +266,16 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
             return;
         }
     };
+
     // The next view shows any later state, including our own write whose response was lost.
     let with = |fate| due.iter().zip(&fates).filter(move |(_, other)| **other == fate).map(|(one, _)| one);
-    let taken: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
-    if !taken.is_empty() {
+    let written: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
+    if !written.is_empty() {
         // Apply them now, so that producers needn't also wait for the next view.
-        table.learn(&taken);
-        tracing::info!(partitions = taken.len(), "ISR changed");
+        table.learn(&written);
+        tracing::info!(partitions = written.len(), "ISR changed");
     }
+
     for one in with(Fate::Written) {
         let topic = &one.state.topic;
         let partition = one.state.partition;
@@ -259,6 +283,7 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         if leader != one.unchanged.state.leader {
             tracing::warn!(%topic, %partition, %leader, "handed a partition over: its followers can't reach this broker, or one has a longer log");
         }
+
         let before = &one.unchanged.state.isr;
         let after = &one.state.state.isr;
         for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {
@@ -266,9 +291,10 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
             ISR_CHANGES_TOTAL.with([("change", change)]).increment(replicas as u64);
         }
     }
-    for one in &taken {
+    for one in &written {
         tracing::debug!(topic = %one.topic, partition = %one.partition, isr = ?one.state.isr, "ISR changed");
     }
+
     for one in with(Fate::Unfit) {
         // A joining replica has a new broker epoch, and rewriting the current state fences all earlier
         // attempts.

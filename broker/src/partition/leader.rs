@@ -71,10 +71,13 @@ impl Leader {
         // Produce has no leader epoch, so its clients don't expect the errors about one.
         let epoch =
             self.check_role(current_epoch, is_confirmed).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
-        match self.awaits_comparison() {
-            false => Ok(epoch),
-            true if self.replica.has_enough_in_sync() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
-            true => Err(ErrorCode::NOT_ENOUGH_REPLICAS),
+
+        if !self.awaits_comparison() {
+            Ok(epoch)
+        } else if self.replica.has_enough_in_sync() {
+            Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+        } else {
+            Err(ErrorCode::NOT_ENOUGH_REPLICAS)
         }
     }
 
@@ -83,6 +86,7 @@ impl Leader {
             let replication = self.replica.replication();
             (replication.leads(), replication.role().leader_epoch)
         };
+
         if !leads || !may_act || !self.remote.is_settled(epoch) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -101,10 +105,16 @@ impl Leader {
         self.replica.replication().awaits_comparison()
     }
 
+    /// Whether a follower must keep a log that goes further than the one that this leader has inherited. If
+    /// so, this may also propose that follower as the leader.
     pub(super) fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
         let end = self.replica.replication().inherited_end();
         let inherited = (self.remote.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
-        (last_epoch, by.end) > inherited && self.replica.replication().yields_to(by)
+        if (last_epoch, by.end) <= inherited {
+            return false;
+        }
+
+        self.replica.replication().yields_to(by)
     }
 
     /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
@@ -118,6 +128,7 @@ impl Leader {
         if !replication.leads() {
             return None;
         }
+
         let requested = replication.pending_change().cloned();
         requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, broker_epoch_of))
     }
@@ -138,8 +149,8 @@ impl Leader {
     /// Whether this leader throttles its responses to `follower`.
     pub fn is_throttled_for(&self, me: BrokerId, follower: BrokerId) -> bool {
         let id = self.replica.log.id().partition;
-        let names = self.replica.config.read().leader_replication_throttled_replicas.contains(id, me);
-        names && !self.replica.replication().role().isr.contains(&follower)
+        let is_listed = self.replica.config.read().leader_replication_throttled_replicas.contains(id, me);
+        is_listed && !self.replica.replication().role().isr.contains(&follower)
     }
 
     /// How many records the slowest follower has yet to flush.

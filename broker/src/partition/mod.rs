@@ -126,6 +126,7 @@ impl Partition {
             remote,
             leader,
         };
+
         partition.set_config(config);
         Arc::new(partition)
     }
@@ -182,14 +183,20 @@ impl Partition {
             let Some(role) = decide(&replication) else { return };
             (replication.leads(), replication.role().leader_epoch, role)
         };
+
         let epoch = role.leader_epoch;
+        // Unless this replica led in the epoch just before, another one may have led in between.
         if epoch >= before && !(led && epoch.raw() - 1 <= before.raw()) {
             self.leader.interrupted_before(epoch);
             self.swept_start.store(-1, Ordering::Release);
         }
-        if !self.replica.progress.change(|replication| replication.set_role(role, clock::moment())) {
+
+        let is_applied =
+            self.replica.progress.change(|replication| replication.set_role(role, clock::moment()));
+        if !is_applied {
             return;
         }
+
         let leads = self.leads();
         if leads && epoch > before {
             self.log.begin_epoch(epoch);
@@ -198,6 +205,7 @@ impl Partition {
             self.log.end_epoch();
         }
         drop(turn);
+
         if led && !leads {
             self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         } else if !self.replica.has_enough_in_sync() {
@@ -211,7 +219,7 @@ impl Partition {
         self.replica.progress.waiters.watch(watch, token, follows);
     }
 
-    /// Stops those notifications.
+    /// Stops the notifications that [`Partition::watch`] has begun.
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
         self.replica.progress.waiters.unwatch(watch, token);
     }

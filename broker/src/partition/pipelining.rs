@@ -129,6 +129,7 @@ impl Pipeline {
         if max_bytes == 0 {
             return 0;
         }
+
         self.balance = self.balance.min(max_bytes) + max_bytes;
         usize::try_from(self.balance).unwrap_or(0)
     }
@@ -137,6 +138,7 @@ impl Pipeline {
     pub fn respond(&mut self, bytes: usize, now: Moment) {
         self.balance = self.balance.saturating_sub_unsigned(bytes as u64);
         self.responded += 1;
+
         if self.response_times.len() > IN_FLIGHT_MAX {
             self.response_times.pop_front();
         }

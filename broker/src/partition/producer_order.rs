@@ -113,6 +113,7 @@ impl PartitionOrder<'_> {
         if !batch.has_producer() || !code.retriable() {
             return;
         }
+
         let sequence = batch.base_sequence;
         let alone = Refused {
             leader_epoch: leader_epoch.max(FIRST_EPOCH),
@@ -138,6 +139,7 @@ impl PartitionOrder<'_> {
         if !batch.has_producer() {
             return;
         }
+
         let mut entries = self.refused.lock();
         if entries.is_empty() {
             return;

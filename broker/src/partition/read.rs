@@ -85,7 +85,7 @@ impl ReadRequest {
         }
     }
 
-    /// The same read from where `cursor` is. It needs no epoch, as the records before that are ours.
+    /// Moves this read to where `cursor` is. It needs no epoch, as the records before that are ours.
     pub fn at(self, cursor: Cursor) -> Self {
         let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
         cursor.position().map_or(self, ahead)
@@ -115,9 +115,11 @@ impl Partition {
             FetchOrigin::Repairer => return self.read_flushed(request),
             FetchOrigin::RackConsumer => self.check_replica(current_epoch)?,
             FetchOrigin::Consumer | FetchOrigin::Follower(..) => {
-                self.leader.check_committed(current_epoch).map(|_| true)?
+                self.leader.check_committed(current_epoch)?;
+                true
             }
         };
+
         let local = self.read_local(request, current_epoch, leads);
         if self.remote.has_head() && !matches!(request.origin, FetchOrigin::Follower(..)) {
             return self.with_history(local, &request, leads);
@@ -143,6 +145,7 @@ impl Partition {
             }
             _ => false,
         };
+
         let log_start = self.log_start();
         match (leads, is_cold) {
             // A follower's head may be old, so only the leader can tell what is out of range.
@@ -166,6 +169,7 @@ impl Partition {
             // partition.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
         if requested.offset == self.log.log_start()
@@ -174,6 +178,7 @@ impl Partition {
             // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
             requested.last_epoch = LeaderEpoch::NONE;
         }
+
         let verdict = divergence::validate(requested, self.log.as_ref());
         if leads {
             self.check_verdict(verdict, &request, current_epoch)?;
@@ -190,12 +195,15 @@ impl Partition {
             }
             Verdict::OutOfRange => return Err(ErrorCode::OFFSET_OUT_OF_RANGE),
         }
+
         if let FetchOrigin::Follower(broker, broker_epoch) = request.origin {
             let by = Fetched { broker, broker_epoch, end: request.offset };
             if self.cleaner.must_copy_anew(by, request.log_start) {
                 let epoch = request.last_epoch.max(LeaderEpoch::new(0));
                 return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
             }
+            // Producers are acknowledged by this offset. It counts only now that the logs are known to agree
+            // before it, and only if the follower has reported it: sent records may not be flushed yet.
             if !request.is_ahead {
                 self.replica.progress.change(|replication| {
                     replication.fetched(by, clock::moment());
@@ -203,6 +211,7 @@ impl Partition {
                 });
             }
         }
+
         self.log.note_fetch();
         let read = self.empty_read();
         let limit = (request.max_bytes, request.at_least_one);
@@ -214,6 +223,7 @@ impl Partition {
             self.log.read_records(request.offset, read.high_watermark, limit).map(|slice| (slice, Vec::new()))
         };
         let (slice, aborted) = found.map_err(|error| self.read_error(&error))?;
+
         if !leads && slice.is_some() {
             NEAR_FETCHES.increment(1);
         }
@@ -265,8 +275,10 @@ impl Partition {
     /// Checks that a consumer may read this replica; returns whether it leads.
     fn check_replica(&self, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
-            return self.leader.check_committed(current_epoch).map(|_| true);
+            self.leader.check_committed(current_epoch)?;
+            return Ok(true);
         }
+
         let (leader, epoch) = self.replica.leader();
         if leader == BrokerId::NONE {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);

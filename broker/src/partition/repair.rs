@@ -14,9 +14,9 @@ use crate::log::{LogDir, LogError};
 
 #[derive(Clone, Debug)]
 pub struct RepairResponse {
-    /// Its error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
+    /// The replica's error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
     pub error: ErrorCode,
-    /// Its log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
+    /// The replica's log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
     pub log_start: Offset,
     pub records: Bytes,
 }
@@ -54,9 +54,10 @@ impl Partition {
         if self.remote.must_upload_before_repair() {
             return Ok(false);
         }
+
         let role = self.replica.role();
-        let mut has_changed = false;
-        has_changed |= self.remote.evict_holes()?;
+        let mut has_changed = self.remote.evict_holes()?;
+
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.follower.is_candidate();
         if role.leader == me && self.log.integrity().is_suspect() {
             let topic = self.topic();
@@ -71,6 +72,8 @@ impl Partition {
                 has_changed = self.follower.compare(leader.log_start, role.leader_epoch)?;
             }
         }
+
+        // Fill each hole from the first replica that has its batches, beginning with the leader.
         let mut sources: Vec<_> = role.replicas.iter().copied().filter(|replica| *replica != me).collect();
         sources.sort_by_key(|replica| *replica != role.leader);
         let accepts_loss =
@@ -87,6 +90,7 @@ impl Partition {
                 if !batches.is_empty() {
                     return batches;
                 }
+
                 if source == role.leader && is_complete {
                     unconfirmed.get_or_insert(missing.start);
                 }
@@ -95,9 +99,12 @@ impl Partition {
             }
             if is_lost && accepts_loss { self.give_up(missing) } else { Vec::new() }
         })?;
+
+        // The leader has no batch that fits this hole, so the log is fetched again from there.
         let holes = self.log.integrity().holes();
-        if let Some(hole) =
-            holes.iter().find(|hole| follows && unconfirmed.is_some_and(|at| hole.contains(&at)))
+        if follows
+            && let Some(unconfirmed) = unconfirmed
+            && let Some(hole) = holes.iter().find(|hole| hole.contains(&unconfirmed))
         {
             self.follower.copy_again_from(hole.start, role.leader_epoch)?;
             self.log.repairer().repair(dir, clock::now(), &mut |_| Vec::new())?;

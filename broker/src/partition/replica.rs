@@ -40,20 +40,21 @@ pub(super) struct Progress {
 impl Progress {
     /// Runs `change` and wakes the producers and fetches that it satisfies.
     pub fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
-        let (given, reached, moved) = {
+        let (result, reached, moved) = {
             let mut replication = self.replication.lock();
-            let given = change(&mut replication);
+            let result = change(&mut replication);
             let reached = replication.progress();
             let before = self.high_watermark.swap(reached.high_watermark.raw(), Ordering::AcqRel);
             assert!(before <= reached.high_watermark.raw(), "the high watermark fell without a truncation");
-            (given, reached, before != reached.high_watermark.raw())
+            (result, reached, before != reached.high_watermark.raw())
         };
+
         let flushed = Offset::new(self.flushed.load(Ordering::Acquire));
         self.waiters.reached(flushed, reached.high_watermark, |goal| self.verdict(goal, reached));
         if moved {
             self.waiters.moved();
         }
-        given
+        result
     }
 
     /// The response to a producer whose goal is reached.
@@ -176,6 +177,7 @@ impl Replica {
         if self.progress.is_reached(goal, end) {
             return None;
         }
+
         let response = self.progress.waiters.wait(goal, end);
         // The goal may have been reached between the check and the registration.
         self.progress.change(|_| ());
@@ -202,6 +204,7 @@ impl Replica {
         if offset >= end || (acknowledged > start && offset >= acknowledged) {
             return Ok(());
         }
+
         match self.log.move_aside(offset, clock::now()) {
             Ok(directory) => {
                 let directory = directory.display();
@@ -220,11 +223,14 @@ impl Replica {
         }
     }
 
+    /// Brings the flushed end and the high watermark in line with a log that was truncated or restarted. The
+    /// caller holds the turn exclusively.
     pub(super) fn after_truncation(&self) {
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
         // A fetcher may wait for the flush of records that are gone.
         self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+
         let mut replication = self.replication();
         replication.truncated(end);
         // A log that restarts at a later offset is flushed up to it, and may get no record to say so.

@@ -66,19 +66,20 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
     pub broker: BrokerId,
-    /// Its broker epoch, because an earlier incarnation's records may be gone (KIP-903).
+    /// The follower's broker epoch, because an earlier incarnation's records may be gone (KIP-903).
     pub broker_epoch: BrokerEpoch,
-    /// Its flushed end offset.
+    /// The follower's flushed end offset.
     pub end: Offset,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Follower {
     broker_epoch: BrokerEpoch,
-    /// Its flushed end offset.
+    /// The follower's flushed end offset.
     flushed: Offset,
+    /// The follower's log start offset.
     start: Offset,
-    /// When it was last caught up.
+    /// When the follower was last caught up.
     caught_up: Moment,
     /// Our log end at an earlier fetch, and when that was. Under steady load no follower reaches the current
     /// end, so reaching this one counts as caught up at that time.
@@ -216,6 +217,7 @@ impl Replication {
         if !self.role.is_electable(by.broker) {
             return self.awaits_comparison();
         }
+
         if self.pending.is_none() {
             let isr: BTreeSet<BrokerId> = self.in_sync_followers().chain([by.broker]).collect();
             let elr = self.role.elr.filtered(|broker| *broker != by.broker && isr.len() < self.min_in_sync());
@@ -276,14 +278,17 @@ impl Replication {
         if role.leader_epoch < self.role.leader_epoch || role.version < self.role.version {
             return false;
         }
+
         if role.leader_epoch > self.role.leader_epoch || role.leader != self.role.leader {
             self.followers.clear();
             self.pending = None;
             self.epoch_start = self.own_end;
             self.led_since = now;
             self.fetched_at = now;
-            if !(self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next())
-            {
+
+            let keeps_leading =
+                self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next();
+            if !keeps_leading {
                 self.inherited_end = self.own_end;
                 self.leader_acknowledged = Offset::ZERO;
                 if self.comparison == Comparison::Waived {
@@ -291,6 +296,7 @@ impl Replication {
                 }
             }
         }
+
         // A late view from before our change says nothing about it.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
@@ -357,10 +363,12 @@ impl Replication {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
+
         if self.role.is_electable(by.broker) {
             // The follower has every committed record, and its log is a prefix of ours.
             self.comparison = Comparison::Done;
         }
+
         let fresh = Follower {
             broker_epoch: by.broker_epoch,
             flushed: by.end,
@@ -375,6 +383,7 @@ impl Replication {
         if known.broker_epoch < by.broker_epoch {
             *known = fresh;
         }
+
         known.flushed = by.end;
         self.fetched_at = now;
         if by.end >= self.own_end {
@@ -384,6 +393,7 @@ impl Replication {
             known.caught_up = known.caught_up.max(known.goal.1);
             known.goal = (self.own_end, now);
         }
+
         self.advance_high_watermark();
     }
 
@@ -399,6 +409,7 @@ impl Replication {
         if !self.leads() || self.pending.is_some() {
             return None;
         }
+
         let lags = |broker: &BrokerId| {
             let caught_up = self.followers.get(broker).map_or(self.led_since, |known| known.caught_up);
             broker_epoch_of(*broker).is_none()
@@ -406,7 +417,9 @@ impl Replication {
         };
         let mut isr: BTreeSet<BrokerId> =
             self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
-        let reached = self.high_watermark.max(self.epoch_start);
+
+        // A joining replica becomes electable, so it needs all that we or an earlier leader have committed.
+        let required_end = self.high_watermark.max(self.epoch_start);
         // Only an electable replica can show that our log is short, and another one in the ISR would end that
         // chance.
         let is_waiting = self.awaits_comparison()
@@ -419,10 +432,11 @@ impl Replication {
                 let is_replica = self.role.replicas.contains(broker);
                 if is_current
                     && is_replica
-                    && known.flushed >= reached
+                    && known.flushed >= required_end
                     && !lags(broker)
-                    && isr.insert(*broker)
+                    && !isr.contains(broker)
                 {
+                    isr.insert(*broker);
                     joining.push((*broker, known.broker_epoch));
                 }
             }
@@ -433,6 +447,7 @@ impl Replication {
             self.is_in_sync(),
             "a leader changes its own membership of the ISR"
         );
+
         let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
         let mut leader = self.me;
         if isr == self.role.isr
@@ -441,10 +456,12 @@ impl Replication {
             leader = successor;
             isr = BTreeSet::from([successor]);
         }
+
         let elr = self.elr_beside(&isr, now, is_alive);
         if isr == self.role.isr && elr == self.role.elr {
             return None;
         }
+
         let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
         self.pending = Some(change.clone());
         Some(change)
@@ -455,6 +472,7 @@ impl Replication {
         if isr.len() >= self.min_in_sync() {
             return Elr::NONE;
         }
+
         let mut elr = self.role.elr.joined_by(self.role.isr.iter().copied(), |broker| !isr.contains(broker));
         if self.knows_high_watermark() {
             elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
@@ -468,15 +486,21 @@ impl Replication {
 
     /// The eligible replica that is to lead, because we have too few replicas and none of the live ones
     /// reaches us.
+    ///
+    /// The handover loses no acknowledged record: an eligible replica has all that is committed, and we stay
+    /// while a record beyond that was acknowledged with `acks=1`.
     fn successor(&self, now: Moment, lag_ms: i64, is_alive: impl Fn(&BrokerId) -> bool) -> Option<BrokerId> {
         let is_unreachable = now.since(self.fetched_at) > lag_ms.saturating_mul(2);
         if !is_unreachable || self.progress().enough || self.leader_acknowledged > self.high_watermark {
             return None;
         }
+
         let mut others =
             self.role.replicas.iter().copied().filter(|broker| *broker != self.me && is_alive(broker));
-        let are_enough = others.clone().count() >= self.min_in_sync();
-        others.find(|broker| are_enough && self.role.elr.replicas.contains(broker))
+        if others.clone().count() < self.min_in_sync() {
+            return None;
+        }
+        others.find(|broker| self.role.elr.replicas.contains(broker))
     }
 
     /// A change whose outcome in the registry is unknown: it is retried until that is known.
@@ -492,6 +516,7 @@ impl Replication {
             if is_known && self.own_end >= high_watermark {
                 self.comparison = Comparison::Done;
             }
+
             self.announced = self.announced.max(high_watermark.min(self.own_end));
             self.advance_high_watermark();
         }
@@ -549,6 +574,7 @@ impl Replication {
         candidates.any(|broker| *broker != self.me && !self.followers.contains_key(broker))
     }
 
+    /// Commits the records that every replica has which could be elected next. That acknowledges them.
     fn advance_high_watermark(&mut self) {
         let before = self.high_watermark.max(Offset::ZERO);
         if self.leads() {
@@ -557,14 +583,18 @@ impl Replication {
             let least = others
                 .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.flushed))
                 .fold(self.exposable(), Offset::min);
+
             let committed = if !self.role.elr.is_empty() {
+                // Eligible replicas may have no more than the registry has recorded.
                 self.role.elr.high_watermark.unwrap_or(Offset::ZERO).min(self.exposable())
             } else if self.role.isr.len() < self.min_in_sync() {
+                // Too few replicas commit nothing new, only what an earlier leader may have committed.
                 least.min(self.inherited_end)
             } else {
                 least
             };
             self.high_watermark = self.high_watermark.max(committed);
+
             if self.high_watermark > self.inherited_end {
                 // No other log can replace what we have committed ourselves.
                 self.comparison = Comparison::Done;
@@ -574,6 +604,7 @@ impl Replication {
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
         }
+
         if self.high_watermark > before {
             assert!(self.high_watermark <= self.exposable(), "the high watermark exposes unflushed records");
             debug_assert!(!self.leads() || self.may_commit(self.high_watermark), "the ISR lacks records");

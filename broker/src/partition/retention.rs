@@ -41,6 +41,7 @@ impl Retention {
         if policy.compact && !policy.delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
+
         let high_watermark = self.replica.high_watermark();
         let offset = if offset == Offset::new(-1) { high_watermark } else { offset };
         if offset > high_watermark || offset < Offset::ZERO {
@@ -49,7 +50,8 @@ impl Retention {
         Ok(offset)
     }
 
-    /// Deletes the local records before that offset, and returns the local start. Waits for the disk.
+    /// Deletes the local records before a DeleteRecords request's offset, and returns the local start. Only a
+    /// leader with a lease does so, and never beyond the high watermark. Waits for the disk.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let offset = self.deletion_point(offset)?;
         let start = self.log.retention().delete_records_before(offset).map_err(|error| code_of(&error))?;
@@ -79,12 +81,11 @@ impl Retention {
             self.expired_segments(now, &|_| ()).and_then(|start| {
                 let Some(start) = start else { return Ok(0) };
                 let before = self.log.size();
-                self.log
-                    .retention()
-                    .delete_records_before(start)
-                    .map(|_| before.saturating_sub(self.log.size()))
+                self.log.retention().delete_records_before(start)?;
+                Ok(before.saturating_sub(self.log.size()))
             })
         };
+
         match expired {
             Ok(0) => {}
             Ok(bytes) => {
@@ -106,10 +107,14 @@ impl Retention {
         let has_history = head.root.is_some() && head.start < self.log.log_start();
         // Local records with old timestamps must not take younger history with them.
         let adapt = |config: &mut TopicConfig| {
-            config
-                .retention_ms
-                .take_if(|ms| has_history && head.newest.raw() >= now.raw().saturating_sub(*ms));
+            if has_history
+                && let Some(ms) = config.retention_ms
+                && head.newest.raw() >= now.raw().saturating_sub(ms)
+            {
+                config.retention_ms = None;
+            }
         };
+
         let expired = if self.replica.config().remote_storage_enable {
             self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
@@ -123,7 +128,7 @@ impl Retention {
     /// The head after retention of its parts; `None` if it stays. Waits for the disk and the store.
     ///
     /// # Errors
-    /// Theirs.
+    /// The log's and the store's.
     pub fn expire_parts(
         &self,
         head: Head,
@@ -133,15 +138,20 @@ impl Retention {
         if head.root.is_none() {
             return Ok(None);
         }
+
         let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
         let expire = |mut config: TopicConfig| {
             // The size of a whole compacted log is the local one: its parts have superseded records too.
-            config
-                .retention_bytes
-                .take_if(|_| config.cleanup_policy.compact && self.log.log_start() <= head.start);
+            if config.retention_bytes.is_some()
+                && config.cleanup_policy.compact
+                && self.log.log_start() <= head.start
+            {
+                config.retention_bytes = None;
+            }
             let retention = loggos_tier::retention::Retention::new(&config, untiered_bytes, now);
             if retention.is_due(&head) { retention.apply(history, head) } else { Ok(head) }
         };
+
         let due = expire(TopicConfig::clone(&self.replica.config()))?;
         let held = self.held_start(due.start, &|| Ok(due.bytes + untiered_bytes), &|bound| {
             expire(bound).map(|head| head.start)
@@ -160,8 +170,10 @@ impl Retention {
             adapt(&mut config);
             self.log.retention().expired_before(upto, &config, now)
         };
+
         let own = || TopicConfig::clone(&self.replica.config());
         let Some(due) = expire(own(), self.replica.high_watermark())? else { return Ok(None) };
+
         let bounded = |bound| Ok(expire(bound, due)?.unwrap_or(Offset::ZERO));
         let held = self.held_start(due, &|| self.log.bytes_from(due), &bounded)?;
         // Only whole segments go, because a partly deleted one would be rewritten.
@@ -186,6 +198,7 @@ impl Retention {
             bound.retention_bytes = Some(kept_bytes()?.saturating_add(hold.max_bytes));
             start = start.min(expire(bound)?.max(hold.start));
         }
+
         for hold in holds.iter().filter(|hold| hold.start.max(self.remote.log_start()) < start) {
             let limit = if is_lifted(hold) { "disk.percent" } else { "ms or .bytes" };
             tracing::warn!(group = %hold.group, topic = %self.log.id().topic, partition = %self.log.id().partition, %start, "retention no longer waits for a share group: loggos.share.retention.hold.{limit} is reached");

@@ -135,8 +135,12 @@ impl Waiters {
     fn notify_fetches(&self, is_selected: impl Fn(&Registered) -> bool) {
         // Fetches that have ended are dropped on the way.
         self.fetches.lock().retain(|known| {
-            !is_selected(known)
-                || known.watch.upgrade().inspect(|watch| watch.advanced(known.token)).is_some()
+            if !is_selected(known) {
+                return true;
+            }
+            let Some(watch) = known.watch.upgrade() else { return false };
+            watch.advanced(known.token);
+            true
         });
     }
 

@@ -71,7 +71,7 @@ impl Ticket {
         timeout_at(deadline, self.outcome()).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT))
     }
 
-    /// The same for a caller with a timer of its own.
+    /// Waits for the acknowledgement without a deadline, for a caller with a timer of its own.
     pub(crate) fn outcome(&mut self) -> impl Future<Output = Acknowledgement> + Unpin + use<> {
         let mut response = self.response.take();
         poll_fn(move |task| match &mut response {
@@ -134,6 +134,7 @@ impl Appender {
         if !batch.has_producer() || !skips_sequences(&self.log.producers(), batch) {
             return Ok(());
         }
+
         let is_replicated = self.replica.replication().role().replicas.len() > 1;
         order.check_gap(batch, epoch, is_replicated)
     }
@@ -150,6 +151,7 @@ impl Appender {
         let header = batch.header;
         let config = self.replica.config();
         let moment = clock::moment();
+
         // A copy keeps the append times of its source.
         let restamps = config.uses_append_time() && !header.has_given_offset();
         let append_time = if restamps { now } else { Timestamp::NONE };
@@ -162,12 +164,14 @@ impl Appender {
         if self.remote.may_repeat_evicted(&header) {
             return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
+
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.replica.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
         if acks == Acks::All && !self.replica.has_enough_in_sync() {
             return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
+
         // A mirror's copy refuses every batch of another producer, and says why.
         let is_fenced = config.offsets_given() && !header.has_given_offset();
         if let Some(order) = order {

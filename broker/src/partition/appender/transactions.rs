@@ -62,6 +62,7 @@ impl Appender {
         let header = request.batch.header;
         let (reply, result) = oneshot::channel();
         let pending = Pending { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
+
         let mut parked = self.parked.lock();
         if parked.is_blocked(header.producer_id) {
             if let Some(excess) = parked.push(header.producer_id, pending) {
@@ -86,8 +87,14 @@ impl Appender {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
                 _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
             };
-            rejected =
-                result.as_ref().err().map(|code| (header.producer_epoch, self.reject(&request, *code)));
+            rejected = match &result {
+                Ok(_) => None,
+                Err(code) => {
+                    self.reject(&request, *code);
+                    Some((header.producer_epoch, *code))
+                }
+            };
+
             // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
             next = self.parked.lock().next(header.producer_id);
             let _ = reply.send(result);
@@ -103,7 +110,10 @@ impl Appender {
             };
             match attempt {
                 Attempt::Done(result) => return result,
-                Attempt::Verify(guard) => verified = (request.verify)().await.map(|()| Some(guard))?,
+                Attempt::Verify(guard) => {
+                    (request.verify)().await?;
+                    verified = Some(guard);
+                }
             }
         }
     }
@@ -116,6 +126,7 @@ impl Appender {
             Ok(epoch) => epoch,
             Err(code) => return Attempt::Done(Err(code)),
         };
+
         let producers = self.log.producers();
         let state = producers.state(header.producer_id);
         if producers.needs_verification(header)
@@ -123,6 +134,7 @@ impl Appender {
         {
             return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
         }
+
         let skips = request.restarts_sequence
             && !state.is_some_and(ProducerState::has_sequence)
             && header.base_sequence != Sequence::new(0);
@@ -159,7 +171,7 @@ impl Appender {
     /// Ends a transaction that no coordinator will end, provided that its producer is still in `state`.
     ///
     /// # Errors
-    /// `INVALID_TXN_STATE` if it is not, and as [`Appender::append_marker`].
+    /// `INVALID_TXN_STATE` if the producer's state has changed, and as [`Appender::append_marker`].
     pub fn end_orphan(
         &self,
         producer_id: ProducerId,
@@ -170,6 +182,7 @@ impl Appender {
         if self.log.producers().state(producer_id) != Some(state) {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
+
         let coordinator_epoch = state.last_marker.map_or(0, |last| last.coordinator_epoch);
         let marker = Marker { producer_id, producer_epoch: state.epoch, committed, coordinator_epoch };
         self.write_marker(&marker, MarkerSource::Administrator, clock::now()).map(drop)
@@ -186,10 +199,12 @@ impl Appender {
         if !self.replica.has_enough_in_sync() {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
+
         self.log.producer_store().replicated(self.replica.high_watermark());
         let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
         self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);
+
         self.replica.progress.waiters.appended();
         let response = self.replica.wait(Goal::Committed, appended.end);
         Ok(Ticket { appended, append_time: now, log_start: self.remote.log_start(), response })

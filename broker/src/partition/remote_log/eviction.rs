@@ -10,6 +10,9 @@ impl RemoteLog {
     /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. On
     /// another disk a follower only rolls its log. Waits for the disk.
     ///
+    /// Eviction stops at the end of a committed head, so the tier has every evicted record. It also stops at
+    /// the first local offset that the store is known to have lost, since an upload restores that from here.
+    ///
     /// # Errors
     /// The log's.
     pub fn evict(&self, is_short: bool, now: Timestamp) -> Result<(), LogError> {
@@ -17,8 +20,12 @@ impl RemoteLog {
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
+
         let mut retention = LocalRetention::of(&config);
-        retention.bytes = if is_short { Some(0) } else { retention.bytes };
+        if is_short {
+            retention.bytes = Some(0);
+        }
+
         let upto =
             if is_short && !self.replica.leads() { self.followed_tiered_end() } else { self.evictable_end() };
         let upto = self.repair_start().map_or(upto, |start| start.min(upto));
@@ -34,6 +41,7 @@ impl RemoteLog {
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
+
         self.log.retention().evict(
             Offset::ZERO,
             LocalRetention { ms: None, bytes: Some(disk_bytes / 2) },
@@ -64,10 +72,16 @@ impl RemoteLog {
     pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
         let upto = self.evictable_end();
         let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
-        let Some(hole) = hole.filter(|_| !self.log.compaction().is_compacted()) else { return Ok(false) };
-        self.move_local_start(|| self.log.retention().delete_records_before(hole.end.min(upto))).map(|_| true)
+        let Some(hole) = hole else { return Ok(false) };
+        if self.log.compaction().is_compacted() {
+            return Ok(false);
+        }
+
+        self.move_local_start(|| self.log.retention().delete_records_before(hole.end.min(upto)))?;
+        Ok(true)
     }
 
+    /// The offset before which the tier has a leader's records; 0 for a follower.
     fn evictable_end(&self) -> Offset {
         let Some((_, head)) = self.led_head() else { return Offset::ZERO };
         let is_emptied = self.state.lock().emptied == Some(head);
@@ -82,10 +96,9 @@ impl RemoteLog {
         let start =
             self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.replica.high_watermark()));
         if start > self.log.log_start() {
-            self.move_local_start(|| self.log.retention().delete_records_before(start)).map(drop)
-        } else {
-            Ok(())
+            self.move_local_start(|| self.log.retention().delete_records_before(start))?;
         }
+        Ok(())
     }
 
     /// The base offset of the first segment, if it has deleted records. Evicted ones need no erasure.

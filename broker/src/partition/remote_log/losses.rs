@@ -35,7 +35,8 @@ impl Losses {
 }
 
 impl RemoteLog {
-    /// Whether it has to look for losses, given the time of the last `listing` if that has missed objects.
+    /// Whether this leader has to look for losses. `listing` is the time of the store's last listing, if that
+    /// has missed objects.
     pub fn suspects_losses(&self, listing: Option<Timestamp>) -> bool {
         let has_parts = self.led_head().is_some_and(|(_, head)| head.root.is_some());
         let known = &self.state.lock().losses;
@@ -43,7 +44,7 @@ impl RemoteLog {
         has_parts && (is_news || known.is_suspected)
     }
 
-    /// Compares its head with the store. Waits for that.
+    /// Looks for parts of this leader's head that the store lacks. Waits for the store.
     ///
     /// # Errors
     /// The store's.
@@ -51,6 +52,7 @@ impl RemoteLog {
         let rewrites = self.state.lock().losses.rewrites;
         let Some((_, head)) = self.led_head() else { return Ok(()) };
         let found = loss::unaccepted(&head, loss::find(history, &head, false)?);
+
         let known = &mut self.state.lock().losses;
         if known.rewrites == rewrites {
             *known = Losses { found, listing, is_suspected: false, rewrites };
@@ -67,9 +69,12 @@ impl RemoteLog {
         found
     }
 
-    /// Whether the tier has all its corrupt offsets, but evicting those would take the only copy of others.
+    /// Whether the tier has all corrupt offsets, but evicting those would take the only copy of others.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
-        let (Some(start), Some(head)) = (self.repair_start(), self.head()) else { return false };
+        let start = self.repair_start();
+        let Some(head) = self.head() else { return false };
+        let Some(start) = start else { return false };
+
         let holes = self.log.integrity().holes();
         let losses = self.losses();
         let are_tiered = holes.iter().all(|hole| {

@@ -90,7 +90,8 @@ impl RemoteLog {
         // A history that is being deleted must not return with the next enabling.
         let has_history = self.state.lock().head.is_some_and(|stored| stored.head.root.is_some());
         let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable || has_history;
-        if self.has_head.swap(has_head, Ordering::AcqRel) && !has_head {
+        let had_head = self.has_head.swap(has_head, Ordering::AcqRel);
+        if had_head && !has_head {
             self.settled.store(0, Ordering::Release);
             *self.state.lock() = TierState::default();
         }
@@ -109,12 +110,12 @@ impl RemoteLog {
         }
     }
 
-    /// Whether the registry may have a head for it.
+    /// Whether the registry may have a head for this partition.
     pub fn has_head(&self) -> bool {
         self.has_head.load(Ordering::Acquire)
     }
 
-    /// Whether its log start is the head's. After tiering is disabled, that lasts until the head is empty.
+    /// Whether the head decides the log start. After tiering is disabled, that lasts until the head is empty.
     pub fn is_tiered(&self) -> bool {
         self.has_head()
             && (self.replica.config.read().remote_storage_enable
@@ -123,16 +124,20 @@ impl RemoteLog {
 
     /// The last head that this replica has seen. A leader that serves has one.
     pub fn head(&self) -> Option<Head> {
-        self.has_head().then(|| self.state.lock().head).flatten().map(|stored| stored.head)
+        if !self.has_head() {
+            return None;
+        }
+        self.state.lock().head.map(|stored| stored.head)
     }
 
     /// Notes a head that was read or committed, unless a later one is known.
     pub fn learn_head(&self, stored: StoredHead) {
         let mut state = self.state.lock();
         if self.has_head() && state.head.is_none_or(|known| known.version < stored.version) {
-            let has_moved =
-                state.head.replace(stored).is_none_or(|known| known.head.start != stored.head.start);
+            let previous = state.head.replace(stored);
+            let has_moved = previous.is_none_or(|known| known.head.start != stored.head.start);
             drop(state);
+
             if has_moved {
                 // The lost records may be deleted now; if not, the next read reports them again.
                 if self.lost_object().is_some() {
@@ -161,9 +166,19 @@ impl RemoteLog {
         let state_version = {
             let replication = self.replica.replication();
             let role = replication.role();
-            (replication.leads() && role.leader_epoch == epoch).then_some(role.version)?
+            if !replication.leads() || role.leader_epoch != epoch {
+                return None;
+            }
+            role.version
         };
-        let stored = self.state.lock().head.filter(|_| self.is_settled(epoch))?;
+
+        let state = self.state.lock();
+        let stored = state.head?;
+        if !self.is_settled(epoch) {
+            return None;
+        }
+        drop(state);
+
         let LogId { topic, topic_id, partition, .. } = self.log.id().clone();
         Some((Leadership { topic, topic_id, partition, state_version }, stored))
     }
@@ -180,10 +195,11 @@ impl RemoteLog {
 
     /// Notes why tiering makes no progress; returns whether that is news.
     pub fn set_obstacle(&self, obstacle: Option<String>) -> bool {
-        std::mem::replace(&mut self.state.lock().obstacle, obstacle.clone()).is_some() != obstacle.is_some()
+        let previous = std::mem::replace(&mut self.state.lock().obstacle, obstacle.clone());
+        previous.is_some() != obstacle.is_some()
     }
 
-    /// Its obstacle, if that is a missing or corrupt object which a consumer needs.
+    /// The partition's obstacle, if that is a missing or corrupt object which a consumer needs.
     pub fn lost_object(&self) -> Option<String> {
         self.obstacle().filter(|obstacle| obstacle.starts_with(UNREADABLE))
     }

@@ -19,12 +19,20 @@ impl RemoteLog {
     pub fn inherit_producers(&self, history: &History) -> Result<(), TierError> {
         let Some(head) = self.head_with_lacking_producers() else { return Ok(()) };
         let location = if self.is_own(&head) { history.root(&head)?.producers } else { None };
-        let copy = match location.map(|location| (location, history.bytes(&location))) {
-            Some((location, Err(error))) if history.is_lost(&location, &error)? => None,
-            read => read.map(|(_, copy)| copy).transpose()?,
+        let copy = match location {
+            Some(location) => match history.bytes(&location) {
+                Ok(copy) => Some(copy),
+                Err(error) if history.is_lost(&location, &error)? => None,
+                Err(error) => return Err(error),
+            },
+            None => None,
         };
+
         let is_valid = self.log.inherit_producers(copy.as_deref(), head.end);
-        location.filter(|_| !is_valid).map_or(Ok(()), |at| Err(TierError::Corrupt(at.part.to_string())))
+        if !is_valid && let Some(location) = location {
+            return Err(TierError::Corrupt(location.part.to_string()));
+        }
+        Ok(())
     }
 
     /// Whether a batch is old enough to be the retry of an evicted one that this leader doesn't know yet.

@@ -69,6 +69,7 @@ impl Settler {
         {
             self.restart()?;
         }
+
         let end = self.log.log_end();
         if end < self.head.end {
             self.download(end, history, now)?;
@@ -76,6 +77,7 @@ impl Settler {
         } else if self.lacks_tail() {
             return Ok(Settling::LacksTail);
         }
+
         let mut markers = Vec::new();
         for (offset, marker) in self.undecided() {
             // Only a part with a record of the transaction is certain to list it.
@@ -84,6 +86,7 @@ impl Settler {
             let committed = !is_aborted(&history.body(part)?.aborted, marker.producer_id, offset);
             markers.push(Marker { committed, ..marker });
         }
+
         let _turn = self.hold_role()?;
         self.log.begin_epoch(self.epoch);
         for marker in markers {
@@ -120,6 +123,7 @@ impl Settler {
         if self.log.log_end() < self.head.end {
             return Ok(false);
         }
+
         let slice = self.log.read(last, self.head.end, (1, true))?;
         let bytes = slice.and_then(|slice| slice.read().ok()).unwrap_or_default();
         let batch = batch::scan(&bytes).next().and_then(Result::ok).ok_or(TieringError::Unreadable(last))?;
@@ -133,6 +137,7 @@ impl Settler {
             // An eligible replica has more, and new markers would make this log look as long.
             return Vec::new();
         }
+
         let producers = self.log.producers();
         let open = producers.states().filter_map(|(id, state)| {
             let first = state.first_offset()?;
@@ -153,14 +158,18 @@ impl Settler {
         let start = self.log.log_start();
         let end = self.log.log_end();
         if start < end {
-            let (LogId { topic, partition, .. }, tiered_end) = (self.log.id(), self.head.end);
+            let LogId { topic, partition, .. } = self.log.id();
+            let tiered_end = self.head.end;
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
+
+            // Records after the tiered end are doubtful, and so is a last epoch that isn't the tier's.
             let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != self.head.last_epoch);
             let before = last_epoch.map(|last| self.log.epoch_end(LeaderEpoch::new(last.raw() - 1)));
             // Only the manifest shows where the logs part, and an election never waits for the store.
             let doubtful = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
             self.replica.put_aside(doubtful.min(self.head.end).max(start))?;
         }
+
         let is_whole = self.replica.config().cleanup_policy.compact;
         self.log.restart_at(if is_whole { self.head.start } else { self.head.end })?;
         self.remote.state.lock().downloading_in = Some(self.epoch);
@@ -180,6 +189,7 @@ impl Settler {
             }
             body => body?,
         };
+
         let mut batches = batch::validate(body.batches, &Limits::replicated())
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
         let is_forked = part.location.part.topic_id != self.log.id().topic_id;
@@ -192,6 +202,7 @@ impl Settler {
                 remove_producer(batch, &body.aborted);
             }
         }
+
         self.append_tiered(&batches, now)
     }
 

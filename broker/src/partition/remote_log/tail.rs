@@ -15,7 +15,7 @@ const TAIL_BYTES_MAX: u64 = 64 << 20;
 const ATTEMPTS: usize = 3;
 
 impl RemoteLog {
-    /// Whether it leads, and knows a high watermark that no earlier leader's exceeds.
+    /// Whether this replica leads, and knows a high watermark that no earlier leader's exceeds.
     pub fn can_pack(&self) -> bool {
         self.led_head().is_some() && self.replica.knows_high_watermark()
     }
@@ -33,9 +33,11 @@ impl RemoteLog {
     ) -> Result<Option<LedTail>, TierError> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS {
-            let Some((epoch, known)) = self.led_head().filter(|_| self.replica.knows_high_watermark()) else {
+            let Some((epoch, known)) = self.led_head() else { break };
+            if !self.replica.knows_high_watermark() {
                 break;
-            };
+            }
+
             let head = known.starting_at(self.log_start());
             let upto = self.replica.high_watermark();
             let attempt = Attempt { remote: self, previous, head, upto };
@@ -49,6 +51,7 @@ impl RemoteLog {
                 .shortfall
                 .is_some()
                 .then(|| Rest { end: upto, has_transactions: self.has_transactions() });
+
             // A deposed leader may have truncated its log meanwhile.
             let Some((_, latest)) = self.leadership(epoch) else { return Ok(None) };
             if led.shortfall.is_none() || latest.head == known {
@@ -100,11 +103,12 @@ impl Attempt<'_> {
         is_late: bool,
     ) -> Result<LedTail, TieringError> {
         let Self { remote: RemoteLog { log, replica, .. }, previous, head, upto } = *self;
-        let tail = previous.map(|previous| &previous.tail).filter(|_| led.reused_end.is_some());
+        let tail = if led.reused_end.is_some() { previous.map(|previous| &previous.tail) } else { None };
         let reusable_end = |new_bytes| tail.map_or(head.end, |tail| tail.reusable_end(head.end, new_bytes));
         if reusable_end(0) >= upto {
             return Ok(led);
         }
+
         let before_end =
             |from| Ok::<_, LogError>(log.bytes_from(from)?.saturating_sub(log.bytes_from(upto)?));
         let shortfall = if replica.config().remote_log_copy_disable {
@@ -117,6 +121,7 @@ impl Attempt<'_> {
         if let Some(reason) = shortfall {
             return Ok(LedTail { shortfall: Some(reason.to_owned()), ..led });
         }
+
         let first = reusable_end(before_end(reusable_end(0))?);
         let mut next = first;
         while next < upto {
@@ -133,12 +138,14 @@ impl Attempt<'_> {
             }
             led.added.push(packer.push(&batches, start..next)?);
         }
+
         // The cleaner follows the tiered end, and may keep only a record that a restore truncates.
         if self.remote.head().is_some_and(|latest| latest.end > first)
             && log.compaction().has_cleaned_from(first)
         {
             return Err(LogError::Closed.into());
         }
+
         let last_epoch = log.epoch_of(next.plus(-1)).unwrap_or(LeaderEpoch::NONE);
         Ok(LedTail { reused_end: led.reused_end.map(|_| first), last_epoch, ..led })
     }

@@ -82,9 +82,11 @@ impl RemoteLog {
     /// The log's.
     pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
         let config = self.replica.config();
-        let Some((epoch, head)) = self.led_head().filter(|_| config.remote_storage_enable) else {
+        let Some((epoch, head)) = self.led_head() else { return Ok(Backlog::default()) };
+        if !config.remote_storage_enable {
             return Ok(Backlog::default());
-        };
+        }
+
         let from = head.end.max(self.log.log_start());
         let upto = self.uploadable_end();
         let known = self.state.lock().waiting;
@@ -93,16 +95,22 @@ impl RemoteLog {
             (start, end, bytes) if (start, end) == (from, upto) => bytes,
             _ => self.log.bytes_from(from)?.saturating_sub(self.log.bytes_from(upto)?).max(1),
         };
-        let since = known.since.filter(|_| known.measured.0 == from).unwrap_or_else(clock::moment);
+        let since = match known.since {
+            Some(since) if known.measured.0 == from => since,
+            _ => clock::moment(),
+        };
+
         let mut state = self.state.lock();
         state.waiting.measured = (from, upto, bytes);
         state.waiting.since = (bytes > 0).then_some(since);
         drop(state);
+
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
         let waited = clock::moment().since(since);
         // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
         let is_awaited = from < self.log.segments().active_base() && waited >= WAIT_MIN_MS;
+
         let due = if self.lacks_tombstones_for(&head, epoch) || self.repair_start().is_some() {
             Some(UploadKind::Rewrite)
         } else if bytes > 0 && (waited >= wait_ms || is_awaited || from < known.requested) {
@@ -112,7 +120,7 @@ impl RemoteLog {
         } else {
             self.is_rewrite_due(&head, now)?.then_some(UploadKind::Rewrite)
         };
-        Ok(Backlog { bytes, due: due.filter(|_| !config.remote_log_copy_disable) })
+        Ok(Backlog { bytes, due: if config.remote_log_copy_disable { None } else { due } })
     }
 
     /// Whether another leader's parts may have records whose tombstones this replica has removed, before
@@ -134,6 +142,7 @@ impl RemoteLog {
         if !is_whole || self.log.compaction().status().is_none_or(|status| status.last_cleaned.is_none()) {
             return Ok(false);
         }
+
         let local = self.log.size().saturating_sub(self.log.bytes_from(head.end)?);
         let floor_ms = if local > REWRITE_FLOOR.0 { REWRITE_FLOOR.1 } else { 0 };
         let is_overdue =
@@ -153,8 +162,12 @@ impl RemoteLog {
         if !self.is_tiered() {
             return (Offset::new(i64::MAX), true);
         }
+
         let state = self.state.lock();
-        let head = state.head.filter(|_| !state.is_rewriting).map(|stored| stored.head).unwrap_or_default();
+        let head = match state.head {
+            Some(stored) if !state.is_rewriting => stored.head,
+            _ => Head::default(),
+        };
         // History that was evicted before the topic became compacted has the records that tombstones delete.
         (head.end, head.start >= self.log.log_start() && !state.is_rewriting)
     }
@@ -174,6 +187,7 @@ impl Upload {
         let Partition { log, remote, cleaner, .. } = partition.as_ref();
         let Some((epoch, base)) = remote.led_head() else { return Ok(None) };
         remote.inherit_producers(history)?;
+
         let local_start = log.log_start();
         let is_rewrite = kind == UploadKind::Rewrite;
         let (head, root) = if is_rewrite {
@@ -184,6 +198,7 @@ impl Upload {
         };
         remote.state.lock().losses.is_suspected |=
             root.entries.last().is_some_and(|last| Some(last.location) == head.root);
+
         let head = Head { evicted_end: head.evicted_end.max(local_start), ..head };
         let LogId { topic_id, partition: id, .. } = *log.id();
         let builder = Builder { topic_id, partition: id, writer: (generation, epoch), head, root };
@@ -200,6 +215,7 @@ impl Upload {
             upto,
             last_cleaned: cleaner.last_pass().1,
         };
+
         let must_wait = is_rewrite && (upto < base.end || cleaner.last_pass().0);
         Ok((head.end >= local_start && !must_wait).then_some(upload))
     }
@@ -225,12 +241,17 @@ impl Upload {
         if first >= self.upto {
             return Ok(None);
         }
-        let hole = self
-            .fallback
-            .as_ref()
-            .and_then(|_| log.integrity().holes().into_iter().find(|hole| hole.end > first));
+
+        let hole = if self.fallback.is_some() {
+            log.integrity().holes().into_iter().find(|hole| hole.end > first)
+        } else {
+            None
+        };
         let upto = hole.map_or(self.upto, |hole| hole.start.min(self.upto));
-        if let Some(history) = self.fallback.as_ref().filter(|_| upto <= first) {
+        if upto <= first
+            && let Some(history) = &self.fallback
+        {
+            // The next offset is corrupt on this disk, so its batches come from the old part.
             let parts = history.parts_from(&self.base, first, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(first))?;
             let body = history.body(part)?;
@@ -244,10 +265,12 @@ impl Upload {
                 self.builder.push(body.batches[before..].to_vec(), body.aborted, producers, random, now);
             return built.map(Some).ok_or(TieringError::Unreadable(first));
         }
+
         let bytes = log.bytes_from(first)?.saturating_sub(log.bytes_from(self.upto)?);
         if self.kind == UploadKind::FullParts && bytes < PART_BYTES as u64 {
             return Ok(None);
         }
+
         // Reading the next appends back from the disk would take its bandwidth from producers.
         log.note_fetch();
         batches.clear();
@@ -259,17 +282,20 @@ impl Upload {
         {
             next = Self::read(log, slice, next, batches)?;
         }
+
         // A part without timestamps ages from `now`, so a clock that is behind would make it expire at once.
         if is_time_unknown
             && batch::scan(batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
         {
             return Ok(None);
         }
+
         let aborted = log.producer_store().aborted_transactions(first..next)?;
         // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
         if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
+
         let producers = log.producer_store().copy_producers_before(next);
         let built = self.builder.push(std::mem::take(batches), aborted, producers, random, now);
         built.map(Some).ok_or(TieringError::Unreadable(first))
@@ -285,6 +311,7 @@ impl Upload {
         let at = batches.len();
         batches.resize(at + slice.len(), 0);
         let is_read = slice.file().read_exact_at(&mut batches[at..], slice.position()).is_ok();
+
         let mut next = first;
         let mut len = 0;
         let mut is_usual = true;
@@ -295,6 +322,7 @@ impl Upload {
             next = view.header.next_offset();
             len += view.bytes.len();
         }
+
         if !is_read || len == 0 || !is_usual {
             // The log checks what the checksums leave out, and has corruption repaired.
             slice.invalidate();
@@ -303,6 +331,7 @@ impl Upload {
                 return Err(TieringError::Unreadable(first));
             }
         }
+
         batches.truncate(at + len);
         Ok(next)
     }

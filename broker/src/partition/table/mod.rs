@@ -43,8 +43,9 @@ pub struct Table {
     fencing: Arc<Fencing>,
     /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
     /// shrinks no ISR.
-    given: Mutex<TokenBucket>,
-    copied: Mutex<TokenBucket>,
+    leader_throttle: Mutex<TokenBucket>,
+    follower_throttle: Mutex<TokenBucket>,
+    /// The last view that was applied completely. Whoever adds or removes replicas holds this lock.
     applying: Mutex<Arc<View>>,
     view: RwLock<Arc<View>>,
     /// Notified when a leader's log start may have moved.
@@ -77,8 +78,8 @@ impl Table {
             configs: RwLock::new(Arc::new(configs)),
             epoch: Mutex::new(epoch),
             fencing: Arc::default(),
-            given: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
-            copied: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
+            leader_throttle: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
+            follower_throttle: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             applying: Mutex::new(Arc::new(View::default())),
             view: RwLock::default(),
             log_starts: Notify::new(),
@@ -99,7 +100,7 @@ impl Table {
         self.get_by_id(self.topic_id(topic)?, partition)
     }
 
-    /// The same by topic id.
+    /// This broker's replica of a partition, by topic id.
     pub fn get_by_id(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
         self.topics.read().get(&topic)?.get(&partition).cloned()
     }
@@ -147,7 +148,7 @@ impl Table {
         self.notify(&self.all());
     }
 
-    /// The same for some partitions.
+    /// Notifies the subscribers of a change to these partitions that no view shows.
     pub(crate) fn notify(&self, partitions: &[Arc<Partition>]) {
         self.subscribers.publish(partitions);
         self.applied.send_modify(|_| ());
@@ -176,10 +177,12 @@ impl Table {
 
     /// Sets the disk's health and returns the previous one. Never waits for the disk.
     pub fn set_disk_health(&self, health: DiskHealth) -> DiskHealth {
-        let (before, state) = (self.disk_health.borrow().clone(), health.state);
+        let before = self.disk_health.borrow().clone();
+        let state = health.state;
         if before != health {
             self.disk_health.send_replace(health);
         }
+
         if before.state != state && (before.state.is_sick() || state.is_sick()) {
             self.notify_all();
         }
@@ -189,6 +192,7 @@ impl Table {
     /// Begins a new broker epoch, in which the leaderships of the previous one are void.
     pub fn set_epoch(&self, epoch: BrokerEpoch) {
         *self.epoch.lock() = epoch;
+
         // The next view re-evaluates every role.
         let mut last = self.applying.lock();
         let version = last.version;
@@ -218,23 +222,23 @@ impl Table {
     /// Whether the leaders' throttle allows sending more to throttled followers.
     pub fn may_send_throttled(&self) -> bool {
         let rate = self.throttled_rate(self.configs().leader_replication_throttled_rate);
-        self.given.lock().has_token(rate, Instant::now())
+        self.leader_throttle.lock().has_token(rate, Instant::now())
     }
 
     /// Counts bytes sent to throttled followers.
     pub fn sent_throttled(&self, bytes: usize) {
-        self.given.lock().take(bytes as f64, Instant::now());
+        self.leader_throttle.lock().take(bytes as f64, Instant::now());
     }
 
     /// Whether the followers' throttle allows fetching more for throttled replicas.
     pub fn may_fetch_throttled(&self) -> bool {
         let rate = self.throttled_rate(self.configs().follower_replication_throttled_rate);
-        self.copied.lock().has_token(rate, Instant::now())
+        self.follower_throttle.lock().has_token(rate, Instant::now())
     }
 
     /// Counts bytes fetched for throttled replicas.
     pub fn copied(&self, bytes: usize) {
-        self.copied.lock().take(bytes as f64, Instant::now());
+        self.follower_throttle.lock().take(bytes as f64, Instant::now());
     }
 
     /// The brokers that lead a partition of which this one has a replica.
@@ -265,15 +269,17 @@ impl Table {
     pub fn expire(&self, partitions: Vec<Arc<Partition>>) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
         self.dir.expire_strays(expiry_time());
+
         let mut blocked = Vec::new();
         for partition in partitions.into_iter().filter(|partition| !partition.is_closed()) {
             partition.log().segments().learn_times();
             partition.retention.expire();
-            blocked.extend(
-                partition.log().retention().retention_blocked_by(horizon).map(|time| (partition, time)),
-            );
+            if let Some(time) = partition.log().retention().retention_blocked_by(horizon) {
+                blocked.push((partition, time));
+            }
         }
         self.log_starts.notify_one();
+
         if let Some((first, time)) = blocked.first() {
             tracing::warn!(
                 topic = %first.topic(), partition = %first.id(), timestamp = time.raw(), partitions = blocked.len(),

@@ -30,23 +30,28 @@ impl Table {
             // A newer view was applied already.
             return Ok(());
         }
+
         let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
-        let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
+        let has_new_configs = self.take_configs(view);
+        let is_whole = has_new_configs || was_interrupted || !is_continuous(&last, view);
         *self.view.write() = Arc::clone(view);
         let (replaced, changed) = if is_whole {
             (Vec::new(), view.topics.values().map(ChangedTopic::whole).collect())
         } else {
             (changed_topics(view, &last), changed_topics(&last, view))
         };
+
         let unassigned = self.close_unassigned((!is_whole).then_some(&replaced[..]), view);
         // Roles go first, so that a failover doesn't wait for the disk.
         self.count_leaders(is_whole, &replaced, &changed);
         self.update(&changed);
+
         // Deletions precede creations, because a new topic of the same name uses the same directories.
         self.delete(unassigned, &last, view)?;
         self.dir.set_aside(&mut self.strays.lock())?;
         self.create_missing(changed)?;
         self.update_offline(&[]);
+
         *last = Arc::clone(view);
         self.is_interrupted.store(false, Ordering::Release);
         drop(last);
@@ -63,6 +68,7 @@ impl Table {
         if topics.is_empty() {
             return;
         }
+
         let freed = self.dir.set_aside(&mut self.strays.lock());
         if let Err(error) = freed.and_then(|()| self.create_missing(topics)) {
             tracing::warn!(%error, "can't create partition logs; retrying");
@@ -97,11 +103,12 @@ impl Table {
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
             unassigned.extend(lost.filter_map(|(topic, id)| self.dir.log(*topic, *id)));
-            topics.extend(view.topic_by_id(of_topic[0].0).map(|topic| {
+            if let Some(topic) = view.topic_by_id(of_topic[0].0) {
                 let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
-                ChangedTopic { topic, partitions: partitions.collect() }
-            }));
+                topics.push(ChangedTopic { topic, partitions: partitions.collect() });
+            }
         }
+
         self.create_missing(topics)?;
         self.update_offline(recovered);
         self.delete(unassigned, &view, &view)?;
@@ -123,6 +130,7 @@ impl Table {
         leaders.retain(|_, count| *count > 0);
     }
 
+    /// Applies the view's dynamic broker configs; returns whether they have changed.
     fn take_configs(&self, view: &View) -> bool {
         let broker = view.dynamic_configs(Some(self.me));
         let cluster_default = view.dynamic_configs(None);
@@ -130,6 +138,7 @@ impl Table {
         if configs.sources().broker == broker && configs.sources().cluster_default == cluster_default {
             return false;
         }
+
         *configs = Arc::new(view.broker_config(self.me, &configs.sources().startup));
         true
     }
@@ -158,8 +167,10 @@ impl Table {
         if missing.is_empty() {
             return Ok(());
         }
+
         let (logs, failed) = open_or_create(&self.dir, missing)?;
         self.uncreated.lock().extend(failed.iter().map(|(topic, _)| *topic));
+
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
             .iter()
@@ -171,6 +182,7 @@ impl Table {
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
         }
+
         self.update(&topics);
         self.update_offline(&failed);
         Ok(())
@@ -182,10 +194,11 @@ impl Table {
         let mut taken = 0;
         let mut given = 0;
         for topic in topics.iter().filter(|changed| self.topics.read().contains_key(&changed.topic.id)) {
-            let led = self.update_topic(topic);
-            taken += led.0;
-            given += led.1;
+            let (gained, lost) = self.update_topic(topic);
+            taken += gained;
+            given += lost;
         }
+
         if taken + given > 0 {
             let elapsed_ms = began.elapsed().as_millis() as u64;
             tracing::info!(taken, given, elapsed_ms, "partition leadership changed");
@@ -205,6 +218,7 @@ impl Table {
             if *partition.config() != *config {
                 partition.set_config(Arc::clone(&config));
             }
+
             // A leader that was elected in an earlier broker epoch waits for a new leader epoch
             // (docs/decisions/0005).
             let stale = view.leader == self.me && view.is_older_than(epoch);
@@ -218,10 +232,12 @@ impl Table {
                 replication_factor: view.replication_factor(),
                 version: view.state_version.unwrap_or(-1),
             });
+
             taken += usize::from(!led && partition.leads());
             given += usize::from(led && !partition.leads());
             changed.push(partition);
         }
+
         self.subscribers.publish(&changed);
         (taken, given)
     }
@@ -240,19 +256,24 @@ impl Table {
             // The task that recovers them reports an error, and sets these aside once it succeeds.
             let _ = self.dir.recover(&lost);
         }
+
         let mut logs = match replaced {
             Some(_) => lost.iter().filter_map(|(topic, id)| self.dir.log(*topic, *id)).collect(),
             None => self.dir.logs(),
         };
         logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
+
         let closed: Vec<_> = logs.iter().filter_map(|log| self.take(log.id())).collect();
         closed.iter().for_each(|partition| partition.close());
         self.subscribers.publish(&closed);
         logs
     }
 
+    /// Deletes the logs of unassigned replicas, or queues them to be set aside as strays.
+    ///
     /// Records are deleted only where this broker has seen the replica go, between two views of one
-    /// connection; the other logs become strays.
+    /// connection. A replica that is merely absent from a view proves nothing, since the registry may have
+    /// lost data. Its log becomes a stray, unless it is empty.
     fn delete(&self, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let (deleted, strays): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| {
