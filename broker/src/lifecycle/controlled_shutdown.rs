@@ -12,9 +12,9 @@ use crate::partition::Table;
 
 /// The deadline of the whole shutdown.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// The part of it for leaving the ISRs.
+/// The part of `DEADLINE` for leaving the ISRs.
 const LEAVE_ISR_DEADLINE: Duration = Duration::from_secs(1);
-/// Both are longer by this for each partition, up to the maximum.
+/// Both deadlines are longer by this for each partition, up to the maximum.
 const EXTRA_PER_PARTITION: Duration = Duration::from_micros(150);
 const EXTRA_MAX: Duration = Duration::from_secs(15);
 /// Producers wait for the new leaders, but not for the ISR changes that deregistering causes. So those come
@@ -28,12 +28,14 @@ pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table
     if metadata.view().brokers.keys().all(|broker| *broker == me) {
         return;
     }
+
     let extra = EXTRA_PER_PARTITION.mul_f64(table.all().len() as f64).min(EXTRA_MAX);
     let handover = async {
         retire(admin, table).await?;
         tokio::join!(sleep(REDIRECT_TIME), leave_isr(me, metadata, LEAVE_ISR_DEADLINE + extra));
         Ok::<(), AdminError>(())
     };
+
     match timeout(DEADLINE + extra, handover).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
@@ -52,6 +54,7 @@ async fn retire(admin: &Admin, table: &Table) -> Result<(), AdminError> {
     if transferred > 0 {
         sleep(TAKEOVER_PAUSE).await;
     }
+
     let rest = admin.retire().await?;
     table.learn(&rest);
     tracing::info!(partitions = transferred + rest.len(), "handed over partition leadership");

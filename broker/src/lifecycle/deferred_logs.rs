@@ -23,7 +23,7 @@ fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
     *replicas != [me] && (isr.contains(&me) || elr.replicas.contains(&me) || awaited.contains_key(&me))
 }
 
-/// Waits for the disk.
+/// Recovers the deferred logs that could be elected in place of another replica. Waits for the disk.
 pub fn recover_contested(dir: &LogDir, view: &View, me: BrokerId) -> Result<(), LogError> {
     dir.recover(&contested(dir, view, me))
 }
@@ -58,6 +58,7 @@ pub async fn run(table: Arc<Table>) {
     if logs == 0 {
         return;
     }
+
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table).await {
         let logs = table.dir().deferred_count();
@@ -77,7 +78,8 @@ async fn recover_all(table: &Arc<Table>) -> Result<(), LogError> {
             Err(LogError::Closed) => Err(LogError::Closed),
             recovered => recovered.and(table.add_recovered(&partitions)),
         };
-        outcome = outcome.and(tasks::spawn_blocking(recover).await.unwrap_or(Err(LogError::Closed)));
+        let recovered = tasks::spawn_blocking(recover).await.unwrap_or(Err(LogError::Closed));
+        outcome = outcome.and(recovered);
     }
     outcome
 }

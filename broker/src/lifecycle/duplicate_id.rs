@@ -22,7 +22,7 @@ const MAX_WAIT: Duration = Duration::from_secs(75);
 /// How long the broker that a directory was rejected for may be offline, as in a restart, before that
 /// directory takes its id.
 const PRECEDENCE: Duration = Duration::from_secs(60);
-/// The pause between two checks whether it is back.
+/// The pause between two checks whether that broker is back.
 const PAUSE: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Kafka's config resource type of brokers.
@@ -45,6 +45,7 @@ pub async fn await_vacancy(
             logged = Some(Instant::now());
             tracing::info!(broker = %me, %address, "this broker id is registered already; waiting for that session to end");
         }
+
         let responds = tokio::select! {
             gone = registry.wait_vacant(me, PROBE_TIMEOUT) => match gone {
                 Ok(()) => return Ok(()),
@@ -54,9 +55,10 @@ pub async fn await_vacancy(
             () = probe(&holder, me, Some(Security::plaintext())) => true,
             () = probe(&holder, me, trust.credentials().map(|own| Security::tls(own.client_config()))) => true,
         };
-        let now = registry.number(me).await?;
-        if now.holder.as_ref().map(|holder| holder.session) != Some(holder.session) {
-            number = now;
+
+        let current = registry.number(me).await?;
+        if current.holder.as_ref().map(|holder| holder.session) != Some(holder.session) {
+            number = current;
             since = Instant::now();
             continue;
         }
@@ -75,6 +77,7 @@ async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
             Connection::open_with_security(address, "namesake", &security?, Instant::now() + PROBE_TIMEOUT)
                 .await
                 .ok()?;
+
         let resource = DescribeConfigsResource::default()
             .with_resource_type(BROKER)
             .with_resource_name(me.to_string().into())
@@ -83,6 +86,7 @@ async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
         let response = connection.call(&request, PROBE_TIMEOUT).await.ok()?;
         response.results.first().filter(|result| ErrorCode::new(result.error_code).is_none()).map(|_| ())
     };
+
     if probed.await.is_none() {
         std::future::pending::<()>().await;
     }
@@ -100,6 +104,7 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
         if number.holder.is_some() {
             await_vacancy(registry, trust, me, &number).await?;
         }
+
         if number.holder.is_some() || seen != Some(number.lives) {
             seen = Some(number.lives);
             since = Instant::now();
@@ -107,7 +112,9 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
         if since.elapsed() >= PRECEDENCE {
             return Ok(());
         }
-        if !std::mem::replace(&mut logged, true) {
+
+        if !logged {
+            logged = true;
             let seconds = PRECEDENCE.as_secs();
             tracing::warn!(broker = %me, seconds, "the last start was refused for a duplicate broker id; waiting in case the other broker returns");
         }

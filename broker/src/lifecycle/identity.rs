@@ -121,12 +121,14 @@ impl IdentityFiles {
         if found.crc.is_some_and(|crc| crc != found.checksum()) {
             return Err(BrokerError::Identity { path: self.dir.join(name), source: IdentityError::Checksum });
         }
+
         let is_copy = found.file.is_some_and(|file| !file.is_same(file_id));
         if is_copy && is_whole_cluster && found.incarnations.is_begun() {
             tracing::warn!(
                 "this data directory was copied from a running server; serving it without the writes made after the copy"
             );
         }
+
         let incarnations =
             if is_copy && !is_whole_cluster { found.incarnations.in_copy() } else { found.incarnations };
         Ok(Some(Identity { incarnations, ..found }))
@@ -176,11 +178,11 @@ impl IdentityFiles {
         let written = || -> io::Result<()> {
             fs::create_dir_all(&self.dir)?;
             let mut file = File::options().write(true).create(true).truncate(false).open(&path)?;
+
             let with_file_id = Identity { file: Some(FileId::of(&file.metadata()?)), ..identity.clone() };
-            file.write_all(&serde_json::to_vec_pretty(&Identity {
-                crc: Some(with_file_id.checksum()),
-                ..with_file_id
-            })?)?;
+            let with_crc = Identity { crc: Some(with_file_id.checksum()), ..with_file_id };
+            file.write_all(&serde_json::to_vec_pretty(&with_crc)?)?;
+
             let len = file.stream_position()?;
             file.set_len(len)?;
             file.sync_all()?;
@@ -203,6 +205,7 @@ impl IdentityFiles {
             self.sync()
         };
         committed().map_err(|error| BrokerError::Identity { path, source: error.into() })?;
+
         if let Some((identity, _)) = self.read(FILE)?
             && let Err(error) = self.write(SPARE, &identity)
         {

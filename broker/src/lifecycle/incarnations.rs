@@ -10,7 +10,7 @@ const NAMES_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnations {
-    /// Their names, the oldest first. An empty one was registered before there were names.
+    /// The incarnations' names, the oldest first. An empty one was registered before there were names.
     #[serde(rename = "lives", default = "unnamed")]
     names: Vec<String>,
     /// The last incarnation that shut down cleanly: a copy made since holds all of its data.
@@ -23,12 +23,12 @@ fn unnamed() -> Vec<String> {
 }
 
 impl Incarnations {
-    /// Those of a directory that is empty, or was another broker's.
+    /// The incarnations of a directory that is empty, or was another broker's.
     pub const fn none() -> Self {
         Self { names: Vec::new(), complete: None }
     }
 
-    /// Those of a directory for an id that was never used.
+    /// The incarnations of a directory for an id that was never used.
     pub fn of_new_id() -> Self {
         Self { names: unnamed(), complete: None }
     }
@@ -51,7 +51,7 @@ impl Incarnations {
         self.complete = self.names.last().cloned();
     }
 
-    /// Whether the last one has a name and hasn't been completed.
+    /// Whether the last incarnation has a name and hasn't been completed.
     pub fn is_begun(&self) -> bool {
         !self.last().is_empty() && self.complete.as_ref() != self.names.last()
     }

@@ -119,9 +119,10 @@ async fn try_join(
     let options = start.options;
     reject_kafkas_tree(registry).await?;
     let files = IdentityFiles::new(&options.data_dir);
+
     // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
     let may_choose = options.local_coordinator.is_some() && start.dir.is_empty();
-    let chosen = options.cluster_id.clone().filter(|_| may_choose);
+    let chosen = if may_choose { options.cluster_id.clone() } else { None };
     let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
     let cluster_id = registry.ensure_roots(&fresh).await?;
     if let Some(given) = options.cluster_id.as_ref().filter(|given| **given != cluster_id) {
@@ -132,6 +133,7 @@ async fn try_join(
         );
     }
     let balance_default = DefaultMode::read(registry, &options.configs).await?;
+
     let is_alone =
         options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
@@ -144,6 +146,7 @@ async fn try_join(
         Some(id) => id,
         None => *assigned.insert(registry.next_broker_id().await?),
     };
+
     let name = uuid::Uuid::new_v4().simple().to_string();
     let (incarnations, is_newcomer) =
         incarnations(&found, id, !start.dir.is_empty(), *assigned == Some(id), name);
@@ -151,50 +154,61 @@ async fn try_join(
     if is_newcomer && found.rejection.is_some_and(|rejection| rejection.broker_id == id) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
+
+    // The directory learns the incarnation's name before the registry does. Otherwise a crash in between
+    // would make it look like a replaced directory.
     let identity = Identity::new(id, cluster_id.clone(), incarnations);
     let mut registration = registration(start, identity.clone());
     registration.end_previous(registry).await?;
     files.prepare(&identity)?;
     registration.ignores_case = files.ignores_case();
+
+    // Only the metadata shows which deferred logs must be recovered before the registration.
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
-    let mut early = None;
+    let mut early_metadata = None;
     if start.dir.deferred_count() > 0 {
         let dir = Arc::clone(start.dir);
-        let view = early.insert(read_metadata().await?).view();
+        let view = early_metadata.insert(read_metadata().await?).view();
         let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
         if let Err(error) = renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)? {
-            let view = early.as_ref().map(Metadata::view);
+            let view = early_metadata.as_ref().map(Metadata::view);
             if view.is_some_and(|view| deferred_logs::must_stay_candidate(start.dir, &view, id)) {
                 return Err(error.into());
             }
             tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
         }
     }
+
     let mut corrupt = Distrusted::at_start(start.dir);
-    if let Some(view) = early.as_ref().map(Metadata::view) {
+    if let Some(view) = early_metadata.as_ref().map(Metadata::view) {
         // A log that is still deferred may prove corrupt, and must not be a candidate by then.
         for (topic, partition) in deferred_logs::contested(start.dir, &view, id) {
             corrupt.insert(view.names[&topic].clone(), topic, partition);
         }
     }
-    if early.is_some()
+    if early_metadata.is_some()
         && !(corrupt.is_empty() && identity.incarnations.contains(&registry.number(id).await?.life))
     {
         // The registration changes partition states, which the first view must show.
-        early = None;
+        early_metadata = None;
     }
+
     let registered = registration.register(registry, &corrupt).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
         files.record_rejection(Rejection { broker_id: id });
     }
     let (epoch, session) = registered?;
+
     BrokerStates::note_start(registry, id, is_newcomer).await?;
     files.commit()?;
     server_names.record(registry, id, server).await?;
+
     let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
-    let metadata = match early {
-        Some(early) if renewing(registry, early.wait_for(VIEW_TIMEOUT, is_registered)).await.is_some() => {
-            early
+    let metadata = match early_metadata {
+        Some(early_metadata)
+            if renewing(registry, early_metadata.wait_for(VIEW_TIMEOUT, is_registered)).await.is_some() =>
+        {
+            early_metadata
         }
         _ => read_metadata().await?,
     };
@@ -209,6 +223,7 @@ pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), Broker
     if session.get_many(&KAFKAS_NODES.map(str::to_owned)).await?.iter().all(Option::is_none) {
         return Ok(());
     }
+
     let ids = session.children(path::BROKER_LIVES).await?;
     let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
     // The node is made before the first attempt, and its version counts the registrations.
@@ -239,6 +254,7 @@ fn known_id(
         let ours = cluster_id.to_owned();
         return Err(BrokerError::OtherCluster { path: options.data_dir.clone(), theirs, ours });
     }
+
     match options.broker_id {
         Some(requested) if requested != known.broker_id => {
             let source = IdentityError::OtherId { stored: known.broker_id, requested };
@@ -263,16 +279,19 @@ fn incarnations(
     };
     let mut known = of(&found.known);
     let next = of(&found.next);
+
     // Before incarnations had names, the file was written before the registration, so without a log it proves
     // nothing.
     if !has_logs && known.is_unnamed() {
         known = Incarnations::none();
     }
+
     let is_newcomer = known.is_empty();
     if next.is_begun() {
         // It was prepared, and the registration may have succeeded.
         return (next, is_newcomer);
     }
+
     if is_newcomer && is_new {
         known = Incarnations::of_new_id();
     }
@@ -293,6 +312,7 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
         inter_broker: named.map(|listener| listener.name.clone()),
         token_digest: Some(start.token_digest.clone()),
     };
+
     let replication = options.replication_advertise.clone();
     let rack = options.rack.clone();
     let session_file = PreviousSession::open(&options.data_dir).map(|file| Arc::new(Mutex::new(file)));

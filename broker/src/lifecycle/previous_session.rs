@@ -44,6 +44,7 @@ impl PreviousSession {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let file =
             file.inspect_err(|error| tracing::warn!(%error, path = %path.display(), "can't use the session file; a restart after a crash will wait for the old session to expire")).ok()?;
+
         match file.try_lock() {
             Ok(()) => Some(Self { file, reserve: Reserve::of(dir), boot }),
             Err(TryLockError::WouldBlock) => None,
@@ -65,17 +66,16 @@ impl PreviousSession {
 
     /// Records the current session. It is not synced, because a power failure changes the boot id.
     pub fn store(&mut self, session: i64) {
-        let written = self.record(session).map_or_else(
-            || Err(std::io::Error::other("can't read the file's metadata")),
-            |record| {
-                self.reserve.spend_on(|| {
-                    self.file.set_len(0)?;
-                    self.file.seek(SeekFrom::Start(0))?;
-                    serde_json::to_writer(&mut self.file, &record)?;
-                    self.file.flush()
-                })
-            },
-        );
+        let written = match self.record(session) {
+            Some(record) => self.reserve.spend_on(|| {
+                self.file.set_len(0)?;
+                self.file.seek(SeekFrom::Start(0))?;
+                serde_json::to_writer(&mut self.file, &record)?;
+                self.file.flush()
+            }),
+            None => Err(std::io::Error::other("can't read the file's metadata")),
+        };
+
         if let Err(error) = written {
             tracing::debug!(%error, "the next start will wait for this session to expire");
         }

@@ -31,15 +31,15 @@ const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Registration {
-    /// Its id, and the incarnations that its data directory holds; the last is the current one.
+    /// The broker's id, and the incarnations that its data directory holds; the last is the current one.
     pub identity: Identity,
     pub endpoints: Endpoints,
-    /// Its credentials, for probing a broker that has its id.
+    /// The broker's credentials, for probing another broker that has its id.
     pub trust: Trust,
     /// Where other brokers connect, if that is another address.
     pub replication: Option<(String, u16)>,
     pub rack: Option<String>,
-    /// Whether it was started with `--tier`.
+    /// Whether the broker was started with `--tier`.
     pub has_tier_store: bool,
     /// Whether the file system of its log directory ignores case.
     pub ignores_case: bool,
@@ -79,7 +79,11 @@ impl Registration {
         }
     }
 
-    /// One attempt; `None` while another session has the id.
+    /// One attempt to register; `None` while another session has the id.
+    ///
+    /// A registered broker can be elected wherever an ISR or ELR names it. So it first leaves those whose
+    /// records its directory may lack. The registration is conditional on the id's incarnation count, and so
+    /// fails if another directory has had the id since that decision.
     async fn try_to_register(
         &self,
         registry: &Registry,
@@ -94,6 +98,7 @@ impl Registration {
         if let Some(server) = self.local_coordinator {
             registry.session().set_beside(server).await?;
         }
+
         let number = registry.number(id).await?;
         let registered = match &number.holder {
             // The response to this broker's own registration was lost.
@@ -110,7 +115,12 @@ impl Registration {
                 registry.begin_life(id, &self.record(), (incarnations.last(), count)).await?
             }
         };
-        Ok(registered.filter(|_| registry.session().id() == session).map(|epoch| (epoch, session)))
+
+        let Some(epoch) = registered else { return Ok(None) };
+        if registry.session().id() != session {
+            return Ok(None);
+        }
+        Ok(Some((epoch, session)))
     }
 
     fn record(&self) -> BrokerRecord {
@@ -155,6 +165,7 @@ impl LeaseRenewer {
                 session = self.register_again().await;
                 keep_alive.restart();
             }
+
             match keep_alive.probe(session).await {
                 Ok(Some((sent, timeout))) => self.table.lease().confirm(sent, timeout),
                 // A response for another session does not renew this registration.
@@ -190,7 +201,8 @@ impl LeaseRenewer {
                 // This broker's previous session has not expired yet, or another broker has taken the id
                 // since.
                 Ok(None) => {
-                    if since.elapsed() >= DUPLICATE_AFTER && !std::mem::replace(&mut is_logged, true) {
+                    if since.elapsed() >= DUPLICATE_AFTER && !is_logged {
+                        is_logged = true;
                         tracing::error!(broker = %id, "another broker has registered with this broker id; this one serves nothing until the other is stopped");
                     }
                     match self.registry.wait_vacant(id, DUPLICATE_AFTER).await {

@@ -4,6 +4,21 @@
 //!
 //! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate
 //! (docs/decisions/0028).
+//!
+//! # Why this is safe
+//!
+//! An ISR or ELR names broker ids, but the records are in directories. If this broker were elected without
+//! the records, its followers would truncate theirs. Three steps prevent that:
+//!
+//! 1. *Fence.* The broker raises the id's incarnation count in the registry. A leader's write that adds a
+//!    replica to an ISR checks that count, so no write that is still under way can add the id again.
+//! 2. *Leave.* It removes the id from each ISR and ELR. Each write is conditional on the version of the
+//!    partition state, so it undoes no concurrent election. It is also conditional on the id being vacant at
+//!    that count, so it never removes a broker that has registered with the right directory meanwhile.
+//! 3. *Register.* The caller registers, on the condition that the count is still the same.
+//!
+//! Only step 3 changes the name of the id's last incarnation in the registry. After a crash before it, the
+//! next start finds the directory replaced again, and repeats the steps. Nothing here deletes a record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +38,13 @@ const LOGGED_MAX: usize = 20;
 /// The replicas of a broker that must not be elected while there is another candidate.
 #[derive(Debug, Default)]
 pub struct Distrusted {
+    /// Whether the whole directory is suspect, and not only the listed partitions.
     is_all: bool,
     partitions: BTreeMap<TopicName, BTreeSet<(TopicId, PartitionId)>>,
 }
 
 impl Distrusted {
-    /// Those of a directory that has just been recovered.
+    /// The distrusted replicas of a directory that has just been recovered.
     pub fn at_start(dir: &LogDir) -> Self {
         Self {
             is_all: dir.is_suspect(),
@@ -73,7 +89,8 @@ pub(crate) async fn distrust(
     Ok(is_done.then_some(count))
 }
 
-/// The same for a registered broker, whose logs have holes. It keeps leading where no successor is alive.
+/// Removes the `corrupt` replicas of a registered broker from their ISRs. The broker keeps leading where no
+/// successor is alive.
 pub(crate) async fn distrust_running(
     registry: &Registry,
     me: BrokerId,
@@ -82,19 +99,25 @@ pub(crate) async fn distrust_running(
     leave(registry, me, corrupt, &[], running_state).await.map(drop)
 }
 
-/// The state that a registered broker writes for a corrupt replica.
+/// The state that a registered broker writes for a corrupt replica; `None` if the state stays.
 pub fn running_state(
     state: &PartitionState,
     me: BrokerId,
     is_alive: &dyn Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
     if let Some(next) = election::distrust(state, me, is_alive) {
-        return (state.leader != me || next.leader != BrokerId::NONE).then_some(next);
+        let lacks_successor = state.leader == me && next.leader == BrokerId::NONE;
+        return if lacks_successor { None } else { Some(next) };
     }
+
+    if state.leader == me || !is_alive(state.leader) {
+        return None;
+    }
+
     // A new leader epoch fences the ISR change with which the leader may be adding this replica.
     let mut next = state.clone();
     next.leader_epoch = state.leader_epoch.next();
-    (state.leader != me && is_alive(state.leader)).then_some(next)
+    Some(next)
 }
 
 /// Writes the states that `decide` gives; false if one of the `checks` has failed.
@@ -105,17 +128,22 @@ async fn leave(
     checks: &[Op],
     decide: impl Fn(&PartitionState, BrokerId, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
 ) -> Result<bool, RegistryError> {
-    let mut names: Vec<TopicName> = corrupt.partitions.keys().cloned().collect();
-    if corrupt.is_all {
-        names = registry.topic_names().await?.into_iter().collect();
-    }
+    let names: Vec<TopicName> = if corrupt.is_all {
+        registry.topic_names().await?.into_iter().collect()
+    } else {
+        corrupt.partitions.keys().cloned().collect()
+    };
+
     let mut left = 0;
     for name in names {
+        // After a conflict the topic is read again, until it is written or deleted.
         while let Some(topic) = registry.topic(&name).await? {
             let live = registry.brokers().await?;
             let due = topic.partitions.iter().filter_map(|(&partition, stored)| {
-                let stored =
-                    stored.state.as_ref().filter(|_| corrupt.contains(&name, topic.id, partition))?;
+                let stored = stored.state.as_ref()?;
+                if !corrupt.contains(&name, topic.id, partition) {
+                    return None;
+                }
                 let state = decide(&stored.state, me, &|broker| live.contains_key(&broker))?;
                 Some(NewState {
                     topic: name.clone(),
@@ -126,6 +154,7 @@ async fn leave(
                 })
             });
             let states: Vec<_> = due.collect();
+
             match write(registry, &states, checks).await? {
                 Written::All => left += states.len(),
                 Written::Conflict => continue,
@@ -134,13 +163,14 @@ async fn leave(
             break;
         }
     }
+
     if left > 0 {
         tracing::warn!(broker = %me, partitions = left, "logs are corrupt: they leave the replicas in sync until they are repaired");
     }
     Ok(true)
 }
 
-/// Removes `me` from all ISRs while the id is vacant. Returns the id's registration count, or `None` if
+/// Removes `me` from all ISRs and ELRs while the id is vacant. Returns its incarnation count, or `None` if
 /// another registration came first and the caller must start again.
 pub(crate) async fn disown(
     registry: &Registry,
@@ -151,45 +181,54 @@ pub(crate) async fn disown(
     // these writes.
     let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
     let vacant = Registry::check_vacant(me, count);
+
     let mut left = 0;
     let mut awaited = BTreeMap::new();
     for name in registry.topic_names().await? {
+        // After a conflict the topic is read again, until it is written or deleted.
         loop {
             let Some(topic) = registry.topic(&name).await? else { break };
-            let states = states(registry, (me, &number.life), &name, &topic).await?;
+            let states = disowned_states(registry, me, &number.life, &name, &topic).await?;
             match write(registry, &states, &vacant).await? {
                 Written::All => {}
                 Written::Conflict => continue,
                 Written::IdInUse => return Ok(None),
             }
+
             left += states.len();
-            let lost = lost(me, &topic, &states);
-            if !lost.is_empty() {
-                awaited.insert(name.clone(), lost);
+            let leaderless = awaiting_directory(me, &topic, &states);
+            if !leaderless.is_empty() {
+                awaited.insert(name.clone(), leaderless);
             }
             break;
         }
     }
+
     log_departures(me, left, &awaited);
     Ok(Some(count))
 }
 
-async fn states(
+/// The new states of the topic's partitions that have `me` in their ISR or ELR. Those without another live
+/// leader note `last_incarnation`, so that its directory can still be elected if it returns.
+async fn disowned_states(
     registry: &Registry,
-    last: (BrokerId, &str),
+    me: BrokerId,
+    last_incarnation: &str,
     name: &TopicName,
     topic: &StoredTopic,
 ) -> Result<Vec<NewState>, RegistryError> {
     let mut affected = topic.partitions.iter().filter_map(|(id, partition)| {
         let stored = partition.state.as_ref()?;
-        let is_candidate = stored.state.isr.contains(&last.0) || stored.state.elr.replicas.contains(&last.0);
+        let is_candidate = stored.state.isr.contains(&me) || stored.state.elr.replicas.contains(&me);
         is_candidate.then_some((*id, stored))
     });
     let Some(first) = affected.next() else { return Ok(Vec::new()) };
+
     // Read after the states: a broker that isn't registered now has led in none of them since.
     let live = registry.brokers().await?;
     let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
-        let state = election::disown(&stored.state, last.0, last.1, |broker| live.contains_key(&broker))?;
+        let state =
+            election::disown(&stored.state, me, last_incarnation, |broker| live.contains_key(&broker))?;
         Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
     });
     Ok(states.collect())
@@ -203,10 +242,12 @@ enum Written {
     IdInUse,
 }
 
+/// Writes `states` in chunks, each atomically with the `vacant` checks. Chunks before a refused one stay.
 async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Result<Written, RegistryError> {
     for chunk in states.chunks(STATES_MAX) {
         match registry.set_states(chunk, vacant).await {
             Ok(()) => {}
+            // `part` is the index of the refused operation, and the states precede the checks.
             Err(RegistryError::Refused { part, .. }) if part < chunk.len() => return Ok(Written::Conflict),
             Err(RegistryError::Refused { .. }) => return Ok(Written::IdInUse),
             Err(error) => return Err(error),
@@ -215,8 +256,8 @@ async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Resul
     Ok(Written::All)
 }
 
-/// The partitions whose in-sync replicas are all awaited, `me` among them.
-fn lost(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<PartitionId> {
+/// The partitions that have no electable replica after `states`, and await the previous directory of `me`.
+fn awaiting_directory(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<PartitionId> {
     let lost = topic.partitions.iter().filter_map(|(id, partition)| {
         let written = states.iter().find(|new| new.partition == *id).map(|new| &new.state);
         let state = written.or_else(|| partition.state.as_ref().map(|stored| &stored.state))?;
@@ -233,6 +274,7 @@ fn log_departures(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<P
             "this data directory isn't the one that this broker used last: it leaves the replicas in sync, and is refilled from the others"
         );
     }
+
     for (topic, partitions) in awaited.iter().take(LOGGED_MAX) {
         let partitions: Vec<i32> = partitions.iter().map(|partition| partition.raw()).collect();
         tracing::error!(
