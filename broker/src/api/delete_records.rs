@@ -64,6 +64,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     if request.topics.iter().any(|topic| needs_snapshot(context, topic)) {
         let _ = tokio::time::timeout(timeout / 2, context.tier.snapshot_before(Purpose::Deletion)).await;
     }
+
     // Each deletion blocks on the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
@@ -74,6 +75,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
         });
         topics.collect::<Vec<_>>()
     };
+
     let mut topics = Vec::new();
     for (topic, deleted) in tokio::task::spawn_blocking(work).await.unwrap_or_default() {
         let mut partitions = Vec::with_capacity(deleted.len());
@@ -88,19 +90,18 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-/// Whether it deletes records that the tier is to keep for an undelete.
+/// Whether the request deletes records of `topic` that the tier is to keep for an undelete.
 fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
     let name = names::topic(&topic.name);
     let deletes_tiered = |requested: &DeleteRecordsPartition| {
-        context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index)).is_ok_and(
-            |partition| {
-                partition.remote.has_head()
-                    && partition
-                        .retention
-                        .deletion_point(Offset::new(requested.offset))
-                        .is_ok_and(|offset| offset > partition.log_start())
-            },
-        )
+        let id = PartitionId::new(requested.partition_index);
+        let Ok(partition) = context.replica(Topic::Name(&name), id) else { return false };
+        if !partition.remote.has_head() {
+            return false;
+        }
+
+        let offset = partition.retention.deletion_point(Offset::new(requested.offset));
+        offset.is_ok_and(|offset| offset > partition.log_start())
     };
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
@@ -110,8 +111,11 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
     if name.as_str() == offsets_topic::TOPIC {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
+
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
+
+    // The head moves first, or a later leader would serve the deleted records from the tier.
     if partition.remote.has_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }

@@ -20,6 +20,7 @@ pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<Fe
         check.deny(ClusterAction, Resource::CLUSTER);
         return Verdict::Pass;
     }
+
     for topic in &request.topics {
         if check.version < TOPIC_IDS {
             check.deny_topic(Read, &topic.topic);
@@ -38,6 +39,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     if !origin.is_consumer() {
         context.throttle = Throttle::default();
     }
+
     let fetch = Fetch { context, body, origin, arrived };
     Ok(match origin {
         FetchOrigin::Follower(follower, _) => fetch_follower::begin(fetch, follower),
@@ -51,6 +53,7 @@ fn origin_of(header: &RequestHeader, body: &FetchRequest) -> FetchOrigin {
     } else {
         (body.replica_id.0, -1)
     };
+
     match id {
         DEBUGGING_REPLICA if body.unknown_tagged_fields.contains_key(&REPAIR_TAG) => FetchOrigin::Repairer,
         DEBUGGING_REPLICA => FetchOrigin::RackConsumer,

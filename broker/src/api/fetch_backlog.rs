@@ -67,10 +67,13 @@ impl Backlog {
             limits.fold(0, usize::saturating_add).min(max_bytes)
         };
         let due = self.pacer.lock().on_request(arrived.into_std(), requested_bytes);
-        if let Some(due) = due.filter(|_| !wait.is_zero()) {
+        if let Some(due) = due
+            && !wait.is_zero()
+        {
             PACED_FETCHES.increment(1);
             tokio::time::sleep_until(Instant::from_std(due).min(arrived + wait)).await;
         }
+
         if let Some(last) = self.filled_by.lock().take() {
             session.served_first(last);
         }
@@ -108,6 +111,7 @@ impl Backlog {
             tokio::time::timeout(HOLD, is_fetched).await.ok()?.ok()?;
             reading.await.ok()?
         });
+
         let mut reads = self.direct_reads.lock();
         reads.retain(|_, pending| !pending.task.is_finished());
         reads.insert(key, Pending { fetched, task });

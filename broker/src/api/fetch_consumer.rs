@@ -30,12 +30,15 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     let arrived = fetch.arrived;
     let wait = fetch.max_wait();
     let RequestContext { connection, throttle, .. } = context;
+
     let mut session = fetch.session().await?;
     let read_committed = fetch.body.isolation_level == READ_COMMITTED;
     connection.client.fetches(arrived.into_std(), read_committed, session.due_positions());
     if reads_offsets_topic(context, &session) {
         context.offsets_topic.note_reader().await;
-        session.absent().into_iter().for_each(|requested| look_up(context, &mut session, requested));
+        for requested in session.absent() {
+            look_up(context, &mut session, requested);
+        }
     }
 
     let allowance = throttling::fetch_allowance(throttle).await;
@@ -46,6 +49,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     if limits.is_over_quota || session.partitions.is_empty() {
         limits.min_bytes = 0;
     }
+
     let has_quota = throttle.limit(QuotaType::Fetch).is_some();
     // A quota paces its client already.
     let is_paced = fetch.origin.is_consumer() && !has_quota;
@@ -57,12 +61,15 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     let mut results = collect(context, &mut session, &limits, arrived + wait, pending()).await;
     verify_slices(context, &session, &limits, &connection.backlog, &mut results).await?;
     stale_clients::fail_one_partition(context, &mut session, &mut results);
+
     if has_quota {
-        throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut results) as f64);
+        let bytes = keep_whole_batches(&session, &mut results);
+        throttle.charge(QuotaType::Fetch, bytes as f64);
     } else if is_paced {
         let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
         connection.backlog.finish(&mut session, slices.map(LogSlice::len).sum());
     }
+
     count_traffic(&session, &results);
     Ok(fetch.respond(&session, results))
 }
@@ -70,6 +77,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
 /// Whether the session has `__consumer_offsets`, and the client may read it.
 fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
     use offsets_topic::{ID, NAME, PARTITION, TOPIC};
+    // A session names its topics either by name or by id, and its first key shows which.
     let key = match session.partitions.first_key_value() {
         None => return false,
         Some(((_, TopicId::NONE, _), _)) => (NAME.clone(), TopicId::NONE, PARTITION),

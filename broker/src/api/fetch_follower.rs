@@ -25,6 +25,7 @@ async fn handle(fetch: &Fetch, follower: BrokerId, pipelined: Option<u64>) -> Re
     // Pipelined requests wait one after the other, or an idle follower would get all their responses.
     let began = if pipelined.is_some() { Instant::now() } else { fetch.arrived };
     let mut session = fetch.session().await?;
+
     let mut limits = if pipelined.is_some() {
         let max_bytes = pipeline.allowance(fetch.max_bytes());
         Limits { enough_bytes: max_bytes, ..fetch.limits(max_bytes) }
@@ -46,6 +47,7 @@ async fn handle(fetch: &Fetch, follower: BrokerId, pipelined: Option<u64>) -> Re
     if pipelined.is_some() {
         keep_whole_batches(&session, &mut results);
     }
+
     // The pipeline may take partitions out of the session.
     count_traffic(&session, &results);
     if pipelined.is_some() {

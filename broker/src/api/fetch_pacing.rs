@@ -84,6 +84,7 @@ impl Pacer {
             self.has_given_up = self.pace.is_none();
             return None;
         }
+
         self.shortest_turnaround = self.shortest_turnaround.min(turnaround);
         self.turnarounds = self.turnarounds.saturating_add(1);
         Some(burst.next_due).filter(|due| *due > now)
@@ -94,6 +95,7 @@ impl Pacer {
         if self.has_given_up {
             return usize::MAX;
         }
+
         let distance = match self.turnarounds {
             ..TURNAROUND_SAMPLES => 1.0,
             _ => self.shortest_turnaround.div_duration_f64(NEAR_TURNAROUND).max(1.0),
@@ -106,6 +108,7 @@ impl Pacer {
         let burst = self.burst.get_or_insert(Burst { first: now, last: now, bytes: 0, next_due: now });
         burst.last = now;
         burst.bytes += bytes;
+
         if let Some(pace) = self.pace {
             let growth = now.saturating_duration_since(pace.since).div_duration_f64(DOUBLING).powi(3);
             let interval = Duration::from_secs_f64(bytes as f64 / (pace.rate * (1.0 + growth)));
@@ -125,11 +128,13 @@ impl Pacer {
         if !BACKOFF.contains(&pause) || burst.bytes < BURST_BYTES_MIN || seconds == 0.0 {
             return None;
         }
+
         // The consumer's own rate lies between these two.
         let peak = bytes / seconds;
         let average = bytes / (seconds + pause.as_secs_f64());
         let rate = (peak * average).sqrt().max(peak / 2.0);
         let whole = requested_bytes / (requested_bytes / peak + pause.as_secs_f64());
+
         let current =
             self.pace.filter(|pace| burst.last.saturating_duration_since(pace.since) < PACE_LIFETIME);
         let has_failed = current.is_some_and(|pace| average < pace.unpaced.max(whole));

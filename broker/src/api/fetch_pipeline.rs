@@ -33,7 +33,7 @@ impl FarFollowers {
         }
     }
 
-    /// The bytes that they add to each connection's requests in flight. Flushed records take no memory.
+    /// The bytes that far followers add to a connection's requests in flight. Flushed records take no memory.
     pub fn connection_bytes(&self) -> usize {
         if self.0.load(Ordering::Relaxed) == 0 { 0 } else { FAR_BYTES }
     }
@@ -49,9 +49,14 @@ pub(super) struct FetchPipeline {
 /// The first phase of a fetch. Returns its number on the connection, if it is pipelined.
 pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: FetchOrigin) -> Option<u64> {
     let FetchOrigin::Follower(follower, _) = origin else { return None };
-    let header = Header::of(body).filter(|_| context.connection.identity().principal == Principal::Server)?;
+    let header = Header::of(body)?;
+    if context.connection.identity().principal != Principal::Server {
+        return None;
+    }
+
     let number = context.connection.fetch_pipeline.arrive(context, follower, header);
     context.far_followers.set(follower, header.is_far);
+
     for topic in &body.topics {
         for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
             let topic = TopicId::new(topic.topic_id);
@@ -100,13 +105,16 @@ impl FetchPipeline {
     pub(super) fn respond(&self, session: &mut Session, results: &BTreeMap<PartitionKey, FetchResult>) {
         let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
         self.state.lock().respond(slices.map(LogSlice::len).sum(), clock::moment());
+
         for (key, (result, _)) in results {
             if let Some(slice) = &result.records
                 && let Some(CachedPartition { partition: Some(partition), cursor, .. }) =
                     session.partitions.get_mut(key)
-                && !cursor.advance(partition.log().offset_after(slice))
             {
-                session.remove(key);
+                let stays = cursor.advance(partition.log().offset_after(slice));
+                if !stays {
+                    session.remove(key);
+                }
             }
         }
     }

@@ -98,9 +98,10 @@ pub(super) async fn collect(
     loop {
         let must_respond = read_due(context, session, limits, &mut results, &mut size);
         let is_only_pending = size.is_pending && size.bytes == 0 && !limits.is_over_quota;
-        let deadline = match is_only_pending {
-            true => *cold_deadline.get_or_insert_with(|| deadline.max(Instant::now() + COLD_WAIT_MIN)),
-            false => deadline,
+        let deadline = if is_only_pending {
+            *cold_deadline.get_or_insert_with(|| deadline.max(Instant::now() + COLD_WAIT_MIN))
+        } else {
+            deadline
         };
         if must_respond
             || (size.bytes >= limits.min_bytes && !is_only_pending)
@@ -109,6 +110,7 @@ pub(super) async fn collect(
         {
             break;
         }
+
         let watch = Arc::clone(&session.watch);
         tokio::select! {
             biased;
@@ -119,6 +121,7 @@ pub(super) async fn collect(
         }
         session.take_moved();
     }
+
     if !limits.is_full {
         // An incremental response omits unchanged partitions.
         results.retain(|key, (result, _)| {
@@ -128,6 +131,7 @@ pub(super) async fn collect(
             has_data || !result.error.is_none() || last_sent != Some(offsets(result))
         });
     }
+
     for (key, (result, _)) in &results {
         if let Some(cached) = session.partitions.get_mut(key) {
             cached.last_sent = Some(offsets(result));
@@ -153,15 +157,18 @@ fn read_due(
     let mut must_respond = false;
     let mut skipped = Vec::new();
     let mut due = session.take_due();
-    while let Some(key) =
-        limits.has_slot(*bytes, *slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
-    {
+    loop {
+        // Deferred partitions have waited longest, so they go first while the response has room.
+        let deferred = if limits.has_slot(*bytes, *slices) { session.next_deferred() } else { None };
+        let Some(key) = deferred.or_else(|| due.next()) else { break };
+
         let Some(mut cached) = session.partitions.get(&key) else { continue };
         let is_closed = cached.partition.as_deref().is_some_and(Partition::is_closed);
         if is_closed {
             look_up(context, session, cached.requested.clone());
             cached = &session.partitions[&key];
         }
+
         if let Some((FetchedPartition { records: Some(slice), high_watermark, .. }, _)) = results.get(&key) {
             let end = cached.partition.as_deref().map(Partition::high_watermark);
             if !is_closed && end == Some(*high_watermark) {
@@ -172,6 +179,7 @@ fn read_due(
             *bytes -= slice.len();
             *slices -= 1;
         }
+
         let has_slot = limits.has_slot(*bytes, *slices);
         let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
         let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = match limits.origin
@@ -181,6 +189,7 @@ fn read_due(
             }
             _ => read_for_consumer(context, cached, left, *bytes == 0, limits),
         };
+
         *is_pending |= waits_for_tier;
         // The tier's error waits for the deadline, because clients repeat the fetch at once.
         must_respond |= !result.error.is_none() && !waits_for_tier;
@@ -188,6 +197,7 @@ fn read_due(
         // Waiting would not make this slice any longer.
         must_respond |= result.records.as_ref().is_some_and(LogSlice::has_more);
         must_respond |= limits.sends_high_watermark && cached.last_sent != Some(offsets(&result));
+
         let len = result.records.as_ref().map_or(0, LogSlice::len);
         if *bytes == 0 && len > 0 {
             session.served_first(key.clone());
@@ -197,6 +207,7 @@ fn read_due(
         if has_slot && *bytes >= limits.enough_bytes {
             session.filled_by = Some(key.clone());
         }
+
         // After an error it is unknown what the reader may see.
         if len > 0 || !result.error.is_none() {
             session.due.insert(key.clone());
@@ -207,6 +218,7 @@ fn read_due(
         }
         results.insert(key, (result, transactions));
     }
+
     session.defer_first(&skipped);
     must_respond
 }
@@ -221,7 +233,8 @@ fn read_for_consumer(
 ) -> PartitionRead {
     let mut read = read(context, cached, left, is_first && !limits.is_over_quota, limits);
     let (result, _) = &mut read.result;
-    if let (Some(rack), Some(partition)) = (limits.rack, &cached.partition)
+    if let Some(rack) = limits.rack
+        && let Some(partition) = &cached.partition
         && result.error.is_none()
         && cached.requested.offset >= partition.log().log_start()
         && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
@@ -250,6 +263,7 @@ fn read_for_follower(
     } else {
         (left, is_first || left > 0)
     };
+
     let read = read(context, cached, left, at_least_one, limits);
     if is_throttled {
         context.table.sent_throttled(read.result.0.records.as_ref().map_or(0, LogSlice::len));
@@ -291,6 +305,7 @@ fn read(
         result.leader = absent.leader;
         return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
     };
+
     let read_request = partition::ReadRequest {
         offset: requested.offset,
         last_epoch: requested.last_fetched_epoch,
@@ -302,6 +317,7 @@ fn read(
         read_committed: limits.read_committed,
     }
     .at(*cursor);
+
     let is_consumer = limits.origin.is_consumer();
     let read = read_replica(context, partition, read_request, requested.current_leader_epoch, limits);
     let waits_for_tier = match &read {
@@ -311,17 +327,19 @@ fn read(
         }
     };
     let is_behind = read.as_ref().is_ok_and(|read| is_behind(partition, &read_request, read));
+
     match read {
         Ok(read) => {
             result.high_watermark = read.high_watermark;
             result.log_start = read.log_start;
             result.diverging = read.diverging;
             result.records = read.slice;
-            result
-                .records
-                .iter_mut()
-                .filter(|_| limits.avoids_empty_pairs)
-                .for_each(LogSlice::avoid_empty_pairs);
+            if limits.avoids_empty_pairs
+                && let Some(slice) = &mut result.records
+            {
+                slice.avoid_empty_pairs();
+            }
+
             let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
             transactions.aborted = limits.read_committed.then(|| aborted.collect());
             transactions.last_stable_offset = read.last_stable_offset;
@@ -428,22 +446,26 @@ pub(super) async fn verify_slices(
         let is_checked = |slice: &mut LogSlice| if is_consumer { slice.trim() } else { slice.is_checked() };
         result.error.is_none() && result.records.as_mut().is_none_or(is_checked)
     };
+
     let mut reads = Vec::new();
     for (key, result) in results {
         let untrimmed = result.0.records.as_ref().map_or(0, LogSlice::len);
-        if let Some(slice) = result.0.records.as_mut().filter(|_| is_consumer) {
+        if is_consumer && let Some(slice) = result.0.records.as_mut() {
             backlog.finish_direct_read(key, slice).await;
         }
+
         if !is_ready(result)
             && let Some(cached) = session.partitions.get(key)
         {
-            // One of them may be checking this slice.
+            // A read-ahead may be checking this slice.
             backlog.read_aheads_done().await;
             if !is_ready(result) {
                 verify_slice(context, cached, limits, result).await?;
             }
         }
-        if let Some(slice) = result.0.records.as_ref().filter(|_| is_consumer)
+
+        if is_consumer
+            && let Some(slice) = result.0.records.as_ref()
             && let Some(read) = slice.read_ahead(untrimmed)
         {
             match read.direct(slice) {
@@ -452,6 +474,7 @@ pub(super) async fn verify_slices(
             }
         }
     }
+
     backlog.read_ahead(reads);
     Ok(())
 }
@@ -471,7 +494,9 @@ async fn verify_slice(
         let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await.map_err(interrupted)?;
         (*result, *transactions) = read(context, cached, 1, true, limits).result;
     }
-    let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { return Ok(()) };
+
+    let Some(mut slice) = result.records.take() else { return Ok(()) };
+    let partition = Arc::clone(partition);
     let is_backlog = slice.has_more();
     let check = move || partition.check(&mut slice).map(|()| slice);
     let checked =

@@ -55,6 +55,7 @@ impl Fetch {
             let endpoints = Vec::new();
             reply(header, FetchAnswer { error, session_id: 0, topics, endpoints }, Vec::new())
         })?;
+
         session.is_follower = matches!(origin, FetchOrigin::Follower(..));
         update(context, header, body, &mut session);
         Ok(session)
@@ -94,6 +95,7 @@ impl Fetch {
     ) -> Outcome {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
         let endpoints = leader_hints::endpoints(&self.context, leaders, leader_hints::node_endpoint);
+
         let error = ErrorCode::NONE;
         let session_id = session.id;
         let count = results.len();
@@ -112,12 +114,14 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
     let name_of = |name: &loggos_protocol::kafka::messages::TopicName| {
         if by_id { TopicName::new("") } else { names::topic(name) }
     };
+
     for topic in &body.forgotten_topics_data {
         for partition in &topic.partitions {
             let id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
             session.remove(&(name_of(&topic.topic), id, PartitionId::new(*partition)));
         }
     }
+
     for topic in &body.topics {
         let topic_id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
         let name = name_of(&topic.topic);
@@ -142,6 +146,7 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
             }
         }
     }
+
     // A partition that was absent when the session began may have arrived.
     for requested in session.absent() {
         look_up(context, session, requested);
@@ -156,12 +161,14 @@ fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), Er
         FetchOrigin::Repairer => BrokerId::new(DEBUGGING_REPLICA),
         FetchOrigin::Consumer | FetchOrigin::RackConsumer => return Ok(()),
     };
+
     let is_older = || {
         context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
     };
     if context.connection.identity().principal == Principal::Server || is_older() {
         return Ok(());
     }
+
     let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
     let remedy = "only live brokers may; a consumer's replica id is -1";
     let reason =

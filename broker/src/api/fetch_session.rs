@@ -110,6 +110,7 @@ impl Session {
         } else {
             self.absent.insert(key.clone());
         }
+
         if let Some(cached) = self.partitions.get_mut(&key) {
             cached.requested = requested;
             if cached.partition.as_ref().map(Arc::as_ptr) != partition.as_ref().map(Arc::as_ptr) {
@@ -121,6 +122,7 @@ impl Session {
             }
             return;
         }
+
         let token = self.next_token;
         self.next_token += 1;
         if let Some(partition) = &partition {
@@ -166,6 +168,7 @@ impl Session {
         if now.duration_since(self.rechecked_at) < RECHECK_INTERVAL {
             return;
         }
+
         let from = std::mem::replace(&mut self.recheck_from, Bound::Unbounded);
         let mut partitions = self.partitions.range((from, Bound::Unbounded));
         for (key, cached) in partitions.by_ref().take(RECHECK_BATCH) {
@@ -174,6 +177,7 @@ impl Session {
                 self.due.insert(key.clone());
             }
         }
+
         match partitions.next() {
             Some((key, _)) => self.recheck_from = Bound::Included(key.clone()),
             None => self.rechecked_at = now,
@@ -221,16 +225,15 @@ impl Session {
 
     /// Queues a partition for a later response.
     pub(super) fn defer(&mut self, key: &PartitionKey) {
-        if self
-            .partitions
-            .get_mut(key)
-            .is_some_and(|cached| !std::mem::replace(&mut cached.is_deferred, true))
+        if let Some(cached) = self.partitions.get_mut(key)
+            && !cached.is_deferred
         {
+            cached.is_deferred = true;
             self.deferred.push_back(key.clone());
         }
     }
 
-    /// Puts partitions back at the head of that queue, because an oversized batch is sent only as the first.
+    /// Defers partitions ahead of all others, because an oversized batch is sent only as a response's first.
     pub(super) fn defer_first(&mut self, keys: &[PartitionKey]) {
         let others = self.deferred.len();
         keys.iter().for_each(|key| self.defer(key));

@@ -24,7 +24,7 @@ const INITIAL_EPOCH: i32 = 0;
 const FINAL_EPOCH: i32 = -1;
 /// How long a consumer's session outlives a connection.
 const LINGER: Duration = Duration::from_secs(3);
-/// The most sessions that do so, and the most partitions in all of them.
+/// The most sessions that outlive their connections, and the most partitions in all of them.
 const LINGERING_MAX: usize = 256;
 const LINGERING_PARTITIONS_MAX: usize = 10_000;
 
@@ -73,7 +73,9 @@ impl Drop for FetchSessions {
 fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
     // A locked session is in use on another connection.
     let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partitions.len());
-    let (Some(size), Ok(runtime)) = (size, Handle::try_current()) else { return };
+    let Some(size) = size else { return };
+    let Ok(runtime) = Handle::try_current() else { return };
+
     let mut queue = lingering.lock();
     let partitions: usize = queue.iter().map(|(size, _)| size).sum();
     if queue.len() < LINGERING_MAX && partitions + size <= LINGERING_PARTITIONS_MAX {
@@ -119,10 +121,13 @@ pub(super) async fn lock(
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         return Ok(session);
     }
+
+    // Both of the other epochs end the session that the request names.
     if id != 0 && find(context, origin, id).is_some() {
         context.consumer_sessions.by_id.lock().remove(&id);
         connection.fetch_sessions.open.lock().retain(|(known, _)| *known != id);
     }
+
     let id = if epoch == INITIAL_EPOCH { rand::random_range(1..i32::MAX) } else { 0 };
     let session = Arc::new(SessionLock::new(Session::new(id)));
     if id != 0 {
@@ -140,6 +145,7 @@ fn find(context: &RequestContext, origin: FetchOrigin, id: i32) -> Option<Arc<Se
     if let Some((_, session)) = connection.fetch_sessions.open.lock().iter().find(|(known, _)| *known == id) {
         return Some(Arc::clone(session));
     }
+
     // A response would show another user the session's topics.
     let is_own =
         |entry: &&Entry| origin.is_consumer() && entry.creator.principal == connection.identity().principal;

@@ -34,7 +34,7 @@ const INLINE_PARTITIONS: usize = 256;
 struct Terms {
     acks: Acks,
     timeout: Duration,
-    /// Or the error for all batches.
+    /// The request's transaction if it names one, or the error for all batches.
     transaction: Result<Option<Transaction>, ErrorCode>,
 }
 
@@ -43,14 +43,17 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (terms, batches) =
         call.admit_in_place(|request, check| read(context, ProduceReader::new(request)?, check))?;
     let mut checks = Checks::new(batches, clock::now());
+
     let candidates = leader_change::candidates(checks.candidates().map(|batch| &batch.partition));
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
     }
+
     blocking_if_wide(checks.batches.len(), || checks.begin());
     if checks.is_complete() {
         return Ok(append_all(context, &terms, checks));
     }
+
     let context = context.clone();
     Err(EarlyExit::Paused(Box::pin(async move {
         let Some(mut checks) = checks.finish(&context).await else {
@@ -70,15 +73,20 @@ fn read(
     let id = reader.transactional_id.filter(|id| !id.is_empty());
     let acks = Acks::from_wire(reader.acks);
     let timeout = Duration::from_millis(u64::try_from(reader.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
-    let whole = id.and_then(|id| check.as_mut()?.deny(Write, Resource::transactional_id(id)));
-    let whole = whole.map(|denial| ErrorCode::new(denial.code));
+
+    let request_denial = match (id, check.as_mut()) {
+        (Some(id), Some(check)) => check.deny(Write, Resource::transactional_id(id)),
+        _ => None,
+    };
+    let request_denial = request_denial.map(|denial| ErrorCode::new(denial.code));
     let of_topic = |topic| {
-        let denial = whole.or_else(|| deny(check.as_mut()?, topic));
+        let denial = request_denial.or_else(|| deny(check.as_mut()?, topic));
         match topic {
             Topic::Name(name) => (Topic::Name(TopicName::new(name)), denial),
             Topic::Id(id) => (Topic::Id(id), denial),
         }
     };
+
     let batches = reader.read(of_topic, |(topic, denial), partition, records| {
         let find = |topic| context.replica(topic, partition).map_err(|absent| Unserved::Absent(absent.code));
         let replica = match (topic, denial) {
@@ -93,6 +101,7 @@ fn read(
         });
         Requested { target: Target { topic: topic.clone(), partition }, records, candidate }
     })?;
+
     let transaction = match acks {
         Some(_) => id.map(|id| Transaction::of(id, &batches, context.version())).transpose(),
         None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
@@ -118,6 +127,7 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     blocking_if_wide(checks.batches.len(), || {
         appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
     });
+
     if terms.acks == Acks::None {
         // Without a response, only closing the connection can report an error, as in Kafka.
         let failed = appended.iter().find_map(|done| done.result.as_ref().err());
@@ -126,6 +136,7 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
             None => Outcome::NoResponse,
         });
     }
+
     Progress::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
 }
 
@@ -152,12 +163,13 @@ impl Appender<'_> {
                 (self.append(&target, &partition, &policy, state), Some(partition))
             }
             Err(Unserved::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
-            // It is reported already.
+            // The authorizer has reported the denial already.
             Err(Unserved::Denied(code)) => {
                 self.note_refusal(&target, &records, code, None);
                 return Appended { target, result: Err(code.into()), partition: None };
             }
         };
+
         if let Err(rejection) = &result {
             self.note_refusal(&target, &records, rejection.code, partition.as_deref());
             self.log(rejection, partition.as_deref());
@@ -179,6 +191,7 @@ impl Appender<'_> {
         policy.imply_offset(&mut batch.header, || context.connection.client.software());
         let records = batch.header.record_count;
         let bytes = batch.len();
+
         let accepted = if batch.header.is_transactional() {
             let batch = Transaction::batch(transaction, context, target, partition, batch, acks)?;
             Accepted::Transactional(partition.appender.append_transactional(batch))
@@ -186,6 +199,7 @@ impl Appender<'_> {
             let order = context.connection.producer_order.of(target);
             Accepted::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
         };
+
         partition.traffic.produced(records, bytes);
         loggos_scheduler::note_append(bytes);
         Ok(accepted)
@@ -215,6 +229,7 @@ impl Appender<'_> {
             }
             rejection.message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
         });
+
         match rejection.remedy {
             Some(remedy) => self.context.log_error_with(rejection.code, what, remedy),
             None => self.context.log_error(rejection.code, what),

@@ -62,7 +62,7 @@ pub(super) struct Candidate {
 
 pub(super) enum CheckStage {
     Unchecked,
-    /// It is valid, except that its schemas aren't checked.
+    /// The batch is valid, except that its schemas aren't checked.
     AwaitsSchemas(Batch),
     ViolatesSchemas(Batch, Box<Rejection>),
     Checked(Checked),
@@ -135,8 +135,8 @@ impl Checks {
             .any(|one| matches!(one.state, CheckStage::Unchecked | CheckStage::AwaitsSchemas(_)))
     }
 
-    /// Checks the others, and those with unknown schemas once more after a catch-up. `None` if a thread of
-    /// the pool was lost.
+    /// Checks the batches that `begin` has left, and those with unknown schemas once more after a catch-up.
+    /// `None` if a thread of the pool was lost.
     pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
         if let [Requested { records: bytes, candidate: Ok(Candidate { policy, state, .. }), .. }] =
             &mut self.batches[..]
@@ -150,7 +150,9 @@ impl Checks {
             // A pipeline of such requests must not keep the thread.
             tokio::task::yield_now().await;
         }
+
         self = self.pass(context).await?;
+
         if !self.is_complete()
             && let Some(validator) = context.validation.validator.get()
             && tokio::time::timeout(CATCH_UP_TIMEOUT, validator.catch_up()).await == Ok(true)
@@ -161,17 +163,22 @@ impl Checks {
         Some(self)
     }
 
+    /// Goes over all batches once, on the pool if any check is slow.
     async fn pass(mut self, context: &RequestContext) -> Option<Self> {
         let is_slow = self.candidates().any(|one| match &one.state {
             CheckStage::Unchecked => true,
             CheckStage::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
             CheckStage::ViolatesSchemas(..) | CheckStage::Checked(_) => false,
         });
+
         let mut next = 0;
         while next < self.batches.len() {
             let validation = Arc::clone(&context.validation);
             let throttle = context.throttle.clone();
-            let work = move || (throttling::timed(&throttle, || self.check_from(next, &validation)), self);
+            let work = move || {
+                let next = throttling::timed(&throttle, || self.check_from(next, &validation));
+                (next, self)
+            };
             (next, self) = if is_slow {
                 let permit = Arc::clone(&context.validation.threads).acquire_owned().await.ok()?;
                 let work = move || {
@@ -197,6 +204,7 @@ impl Checks {
                 *state = CheckStage::after(policy, policy.check(bytes, self.now));
                 state.limit_records(&mut self.nameable);
             }
+
             if let CheckStage::AwaitsSchemas(batch) = state
                 && let Some(validator) = validation.validator.get()
                 && let Some(verdict) = self.schemas.check(validator.as_ref(), partition, batch, self.nameable)
@@ -207,6 +215,7 @@ impl Checks {
                 };
                 state.limit_records(&mut self.nameable);
             }
+
             if began.elapsed() > TIME_SLICE {
                 return index + 1;
             }

@@ -26,10 +26,12 @@ pub(super) enum Accepted {
 pub(super) struct Appended {
     pub target: Target,
     pub result: Result<Accepted, Rejection>,
-    /// For the leader hint.
+    /// The replica, from which an error takes its leader hint.
     pub partition: Option<Arc<Partition>>,
 }
 
+/// Responds once every batch has its outcome. A batch is reported as written only if its ticket has completed
+/// without an error, which takes the flushes that `acks` requires. A failed batch may still be in the log.
 pub(super) fn respond(
     context: RequestContext,
     mut appended: Vec<Appended>,
@@ -44,6 +46,7 @@ pub(super) fn respond(
                     .map(Accepted::Plain)
                     .map_err(|code| Rejection { message: explain(code), ..code.into() });
             }
+
             if let Ok(Accepted::Plain(ticket)) = result
                 && let Err(code) = context
                     .connection
@@ -57,6 +60,7 @@ pub(super) fn respond(
                     Err(Rejection { message: may_last.then(|| FAILED_AFTER_APPEND.into()), ..code.into() });
             }
         }
+
         encode(&context, appended)
     })
 }
@@ -76,14 +80,19 @@ fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
             }
             Ok(_) => unreachable!("each batch was awaited"),
             Err(Rejection { code, message, records, .. }) => {
-                let partition = partition.filter(|_| code == ErrorCode::NOT_LEADER_OR_FOLLOWER);
-                let leader = partition.and_then(|partition| leader_hints::successor(&partition, context.me));
+                let leader = match partition {
+                    Some(partition) if code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {
+                        leader_hints::successor(&partition, context.me)
+                    }
+                    _ => None,
+                };
                 leaders.extend(leader.map(|(id, _)| id));
                 Err(Box::new(Failed { code, message, records, leader }))
             }
         };
         results.push((target, result));
     }
+
     let endpoints = if leaders.is_empty() {
         Vec::new()
     } else {

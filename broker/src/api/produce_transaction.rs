@@ -60,6 +60,7 @@ impl Transaction {
         if batch.header.has_given_offset() {
             return rejected(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
         }
+
         let verify = transaction.verifier(context, partition, &batch.header);
         Ok(TransactionalBatch {
             batch,
@@ -78,9 +79,11 @@ impl Transaction {
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
+
         // The batch may wait for the coordinator after its request has returned its permit.
         let bytes = header.total_len();
         let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
+
         Box::new(move || {
             let _held = &permit;
             let transactions = Arc::clone(&transactions);
