@@ -17,6 +17,7 @@
 //! | `offsets` | committed offsets |
 //! | `offsets_topic` | their copy in `__consumer_offsets` |
 //! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |
+//! | `errors` | the error codes for failures of the registry |
 //! | `member_run` | a member-run group, as Kafka's tools show it |
 
 mod activity;
@@ -26,6 +27,7 @@ pub mod config;
 pub mod consumer;
 mod conversion;
 mod delays;
+mod errors;
 pub mod event;
 pub mod machine;
 mod member_run;
@@ -41,4 +43,4 @@ pub use loggos_registry::Place as TopicNamePartition;
 pub use offsets::committed::Offsets;
 pub use offsets::connection::ClientConnection;
 pub use offsets::guards::{CommitGuard, CommitGuards};
-pub(crate) use offsets::transactional::PendingCommit;
+pub(crate) use ownership::pending_offsets::PendingCommit;

@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
 
+/// An unchanged offset is written again only if the stored one is older than this.
+pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
+
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::committed::{Committed, InFlightGuard};
 use super::round::{Commits, Part, Ticket};
 use crate::group::TopicNamePartition;
-use crate::group::ownership::table::code_of;
+use crate::group::errors::code_of;
 
 loggos_metrics::declare! {
     GROUP_COMMIT_ROUNDS_TOTAL: Counter(Count) = "loggos_group_commit_rounds_total",

@@ -1,10 +1,9 @@
-//! Committed offsets.
+//! The cache of committed offsets, and their writes to the registry. The requests are in `ownership`.
 //!
 //! | file | job |
 //! |---|---|
 //! | `committed` | the offsets of one group |
-//! | `requests` | commit, fetch, deletion, expiry |
-//! | `transactional`, `guards` | pending offsets of transactions |
+//! | `guards` | defences against late transactional commits |
 //! | `round` | commits of many groups, gathered for one write |
 //! | `committer` | the task that writes a round at a time |
 //! | `connection` | whether a client still waits for its response |
@@ -13,6 +12,4 @@ pub(super) mod committed;
 pub(super) mod committer;
 pub(super) mod connection;
 pub(super) mod guards;
-pub(super) mod requests;
 mod round;
-pub(super) mod transactional;

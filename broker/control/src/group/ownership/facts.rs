@@ -9,8 +9,8 @@ use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
 use super::inventory::Summary;
+use super::offset_requests::is_current;
 use super::table::Groups;
-use crate::group::offsets::requests::is_current;
 
 impl Groups {
     /// A group's offsets and recent activity; `None` if it isn't claimed here.

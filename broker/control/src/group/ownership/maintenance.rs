@@ -12,13 +12,13 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::clock;
 
+use super::offset_requests::{expired, is_current, stale_topics};
 use super::table::{Group, Groups, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
 use crate::group::assignor::Topics;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
-use crate::group::offsets::requests::{expired, is_current, stale_topics};
 use crate::group::record::Kind;
 use crate::metadata::View;
 

@@ -6,6 +6,8 @@
 //! | `table` | claims groups, steps their machines and replies |
 //! | `slot` | a group's lock, which drops the group after a panic |
 //! | `persistence` | writes their changes to the registry |
+//! | `offset_requests` | commit, fetch, deletion and expiry of their offsets |
+//! | `pending_offsets` | the offsets of transactions that have not ended |
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
 //! | `maintenance` | takeovers, changes of topics, expiry |
@@ -21,6 +23,8 @@ mod inventory;
 pub mod listing;
 mod liveness;
 mod maintenance;
+mod offset_requests;
+pub(super) mod pending_offsets;
 mod persistence;
 pub mod routing;
 mod share_groups;

@@ -14,7 +14,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::{Record, RecordError};
 use loggos_registry::clock;
-use loggos_registry::{Claim, GroupNodes, GroupStore, RegistryError};
+use loggos_registry::{Claim, GroupNodes, GroupStore};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -28,10 +28,9 @@ use crate::group::assignor::Topics;
 use crate::group::config::{GroupConfig, config_of};
 use crate::group::event::{Action, Event, Reply, RequestId};
 use crate::group::machine::Machine;
-use crate::group::offsets::committed::{Committed, Offsets};
+use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
-use crate::group::offsets::requests::REFRESH_AFTER_MS;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share_membership::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
@@ -39,6 +38,8 @@ use crate::metadata::{Metadata, View};
 use crate::quarantine::{Quarantine, Subject};
 use crate::timers::Timers;
 use loggos_config::BrokerConfig;
+
+pub use crate::group::errors::code_of;
 
 /// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
@@ -154,15 +155,6 @@ pub struct Groups {
     pub(crate) offset_count: Arc<AtomicUsize>,
     pub(crate) share_count: Arc<AtomicUsize>,
     next: AtomicU64,
-}
-
-pub fn code_of(error: &RegistryError) -> ErrorCode {
-    if error.is_permanent() {
-        tracing::warn!(%error, "the registry rejects a group's request, which a retry won't change");
-        return ErrorCode::UNKNOWN_SERVER_ERROR;
-    }
-    tracing::warn!(%error, "can't access a group's state in the registry; clients must retry");
-    ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
 
 impl Groups {

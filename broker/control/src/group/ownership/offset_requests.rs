@@ -12,13 +12,13 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::RegistryError;
 use tokio::sync::oneshot;
 
-use super::committed::{Committed, Offsets};
-use super::connection::ClientConnection;
+use super::table::{Groups, LockedGroup, code_of};
 use crate::group::TopicNamePartition;
 use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::member_run;
-use crate::group::ownership::table::{Groups, LockedGroup, code_of};
+use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS};
+use crate::group::offsets::connection::ClientConnection;
 use crate::group::record::{CONSUMER, Change, Kind};
 use crate::metadata::View;
 
@@ -27,8 +27,6 @@ loggos_metrics::declare! {
         "Offset commits that were rejected at loggos.group.offsets.max";
 }
 
-/// An unchanged offset is written again only if the stored one is older than this.
-pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 

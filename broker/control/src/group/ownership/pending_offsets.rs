@@ -9,13 +9,13 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::Outcome;
 
-use super::committed::Offsets;
-use super::connection::ClientConnection;
-use super::guards::CommitGuard;
-use super::requests::is_member_of_missing;
+use super::offset_requests::is_member_of_missing;
+use super::table::{Groups, LockedGroup};
 use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
-use crate::group::ownership::table::{Groups, LockedGroup};
+use crate::group::offsets::committed::Offsets;
+use crate::group::offsets::connection::ClientConnection;
+use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
 
 /// The most bytes of pending offsets for one partition: those of a few hundred transactions.
