@@ -53,12 +53,13 @@ impl Authenticator {
     pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
         let (stream, is_internal) =
             self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
+
         match self.check_certificate(stream.peer_certificates(), is_internal).await {
             // On SASL_SSL a certificate only admits to the login.
-            Ok(grant) => Some((
-                stream,
-                grant.filter(|_| is_internal || self.settings.protocol != Some(Protocol::SaslSsl)),
-            )),
+            Ok(_) if !is_internal && self.settings.protocol == Some(Protocol::SaslSsl) => {
+                Some((stream, None))
+            }
+            Ok(grant) => Some((stream, grant)),
             Err(failure) => {
                 self.reject(peer, None, "certificate", &failure).await;
                 None
@@ -73,17 +74,19 @@ impl Authenticator {
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
         let internal = credentials.map(|credentials| credentials.server_config());
         let fallback = public.clone().or_else(|| internal.clone()).ok_or_else(|| self.no_tls())?;
+
         let accepting = loggos_scheduler::in_background(Box::pin(async move {
             let is_internal = AtomicBool::new(false);
             let choose = |hello: &ClientHello<'_>| {
-                let chosen = internal
-                    .as_ref()
-                    .filter(|_| hello.alpn().into_iter().flatten().any(|name| name == SERVER_ALPN));
+                let requests_internal = hello.alpn().into_iter().flatten().any(|name| name == SERVER_ALPN);
+                let chosen = if requests_internal { internal.as_ref() } else { None };
                 is_internal.store(chosen.is_some(), Ordering::Relaxed);
                 Arc::clone(chosen.unwrap_or(&fallback))
             };
-            (Stream::accept_with(tcp, &choose).await, is_internal.load(Ordering::Relaxed))
+            let accepted = Stream::accept_with(tcp, &choose).await;
+            (accepted, is_internal.load(Ordering::Relaxed))
         }));
+
         match accepting.await {
             (_, false) if public.is_none() => Err(self.no_tls()),
             (Ok(stream), is_internal) => Ok((stream, is_internal)),
@@ -148,9 +151,11 @@ impl Authenticator {
         let is_valid = self.settings.tls.as_ref().is_some_and(Tls::has_truststore)
             && principal::validity(leaf)
                 .is_some_and(|seconds| seconds.contains(&(clock::now().raw() / 1000)));
-        let subject = principal::subject(leaf).filter(|_| is_valid);
-        let subject =
-            subject.ok_or_else(|| Failure::new("its certificate is not valid", "issue it another"))?;
+        let subject = match principal::subject(leaf) {
+            Some(subject) if is_valid => subject,
+            _ => return Err(Failure::new("its certificate is not valid", "issue it another")),
+        };
+
         let user = self.settings.mapping.apply(&subject).ok_or_else(|| {
             Failure::new(
                 format_args!("no rule names a user for '{subject}'"),
@@ -166,6 +171,7 @@ impl Authenticator {
         if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
             return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
         }
+
         match self.settings.fixed_users.get(user) {
             Some(fixed) if *fixed == password => Ok(Grant::new(Principal::user(user), Basis::Fixed)),
             Some(_) => Err(Failure::from(SaslError::WrongProof).of(user)),
@@ -179,10 +185,12 @@ impl Authenticator {
         let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
         let issuer =
             self.settings.issuer.as_ref().ok_or_else(|| Failure::new("no OAuth issuer is set", remedy))?;
+
         let claims = issuer
             .validate(token, clock::now().raw() / 1000)
             .await
             .map_err(|error| Failure::new(&error, error.remedy()))?;
+
         let left_ms = claims.expires.saturating_mul(1000).saturating_sub(clock::now().raw());
         let left = Duration::from_millis(left_ms.clamp(SESSION_MIN_MS, SESSION_MAX_MS).unsigned_abs());
         Ok(Grant {
@@ -209,6 +217,7 @@ impl Authenticator {
         let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED { Kind::Login } else { Kind::Sasl };
         rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{for_user}"), remedy));
         self.shared.security.audit.login_failed(peer, &self.settings.name, mechanism, user.as_deref());
+
         let delay = self.shared.backoff.lock().failed(peer.ip(), self.settings.failure_delay, Instant::now());
         tokio::time::sleep(delay).await;
     }
@@ -247,7 +256,14 @@ impl Authenticator {
     pub fn admission(&self, stream: &Stream) -> Option<Grant> {
         let is_required = self.settings.protocol == Some(Protocol::SaslSsl)
             && self.settings.tls.as_ref().is_some_and(Tls::requires_certificate);
-        let chain = is_required.then(|| stream.peer_certificates()).filter(|chain| !chain.is_empty())?;
+        if !is_required {
+            return None;
+        }
+
+        let chain = stream.peer_certificates();
+        if chain.is_empty() {
+            return None;
+        }
         let basis = if self.identify(&chain).is_some() { Basis::Certificate } else { Basis::Truststore };
         Some(Grant::new(Principal::Unauthenticated, basis(chain)))
     }
@@ -270,15 +286,20 @@ impl Authenticator {
         let mut modes = trust.changes();
         let mut users = security.store.changes();
         let mut revoked = revocations.changes();
-        let tls = self.settings.tls.as_ref().filter(|_| matches!(grant.basis, Basis::Truststore(_)));
-        let mut reloads = tls.map(Tls::changes);
+        let mut reloads = match grant.basis {
+            Basis::Truststore(_) => self.settings.tls.as_ref().map(Tls::changes),
+            _ => None,
+        };
         let needs_open_mode = !is_encrypted && self.settings.protocol.is_none();
+
         loop {
-            if let Some(why) =
-                self.withdrawal(grant).or_else(|| self.mode_change().filter(|_| needs_open_mode))
-            {
+            if let Some(why) = self.withdrawal(grant) {
                 return why;
             }
+            if needs_open_mode && let Some(why) = self.mode_change() {
+                return why;
+            }
+
             // `self` keeps all senders alive.
             tokio::select! {
                 _ = modes.changed() => {}

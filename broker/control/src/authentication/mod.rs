@@ -40,7 +40,7 @@ pub use users::{NAME_BYTES_MAX, credential_in};
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct Authentication {
-    /// Those of the listeners in order, and then the HTTP port's.
+    /// The authenticators of the listeners in order, and then the HTTP port's.
     all: Vec<Arc<Authenticator>>,
     shared: Arc<Shared>,
     reload: Notify,
@@ -55,6 +55,7 @@ impl Authentication {
             trust,
             security,
         });
+
         let all = settings
             .into_iter()
             .map(|settings| Arc::new(Authenticator { settings, shared: Arc::clone(&shared) }));
@@ -84,11 +85,13 @@ impl Authentication {
     pub async fn run(self: Arc<Self>, registry: Registry) {
         let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
         let issuers = join_all(issuers.collect::<Vec<_>>());
+
         let revocations = async {
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
             self.shared.revocations.follow(&registry).await;
         };
+
         tokio::join!(issuers, revocations, self.follow_stores());
     }
 

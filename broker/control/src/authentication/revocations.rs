@@ -53,6 +53,7 @@ impl Revocations {
         let mut paths: Vec<_> =
             registry.session().children(ROOT).await?.iter().map(|name| format!("{ROOT}/{name}")).collect();
         let mut times = BTreeMap::new();
+
         loop {
             for (path, node) in registry.nodes(paths).await? {
                 match node.and_then(|node| record(&node.data)[NOT_BEFORE].as_i64()) {
@@ -60,7 +61,12 @@ impl Revocations {
                     None => times.remove(&path),
                 };
             }
-            self.0.send_if_modified(|known| known.replace(times.clone()).as_ref() != Some(&times));
+
+            self.0.send_if_modified(|known| {
+                let before = known.replace(times.clone());
+                before.as_ref() != Some(&times)
+            });
+
             let Some(changed) = watch.changed().await else { return Ok(()) };
             paths = vec![changed];
         }
@@ -74,9 +80,11 @@ pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Dura
     let path = path(user);
     let now = clock::now().max(clock::local()).raw();
     let rest_of_second = 1000 - now.rem_euclid(1000);
+
     registry.create_parents(&path).await?;
     registry.session().create_if_absent(&path, &[]).await?;
     let node = registry.session().get(&path).await?.ok_or(RegistryError::Conflict)?;
+
     let mut record = record(&node.data);
     record[NOT_BEFORE] = record[NOT_BEFORE].as_i64().max(Some(now + rest_of_second)).into();
     registry.session().set(&path, record.to_string().as_bytes(), Some(node.version)).await?;

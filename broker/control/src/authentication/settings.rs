@@ -99,21 +99,20 @@ impl Settings {
                 });
             }
         }
+
         let mut read: Vec<Self> = Vec::new();
         for spec in all() {
             let issuers = || read.iter().filter_map(|settings| settings.issuer.as_ref());
             let audience_is_optional = issuers().any(|issuer| issuer.validator().audiences.is_empty());
-            let settings = Self::read(spec, configs, audience_is_optional).and_then(|settings| {
-                let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
-                match lacks_certificates && spec.protocol.is_some() && !expects_secret {
-                    true => Err(SettingsError::NoCertificates),
-                    false => Ok(settings),
-                }
-            });
-            read.push(
-                settings
-                    .map_err(|error| AuthenticationConfigError::Listener(spec.name.clone(), error.into()))?,
-            );
+            let of_listener =
+                |error: SettingsError| AuthenticationConfigError::Listener(spec.name.clone(), error.into());
+            let settings = Self::read(spec, configs, audience_is_optional).map_err(of_listener)?;
+
+            let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
+            if lacks_certificates && spec.protocol.is_some() && !expects_secret {
+                return Err(of_listener(SettingsError::NoCertificates));
+            }
+            read.push(settings);
         }
         Ok(read)
     }
@@ -127,6 +126,7 @@ impl Settings {
     ) -> Result<Self, SettingsError> {
         let scope = Scope::new(&configs.start, &spec.name);
         let config = scope.config();
+
         // The general setting doesn't apply where clients have another way to log in (KIP-684).
         let own_client_auth = scope.listener_override(key::ssl_client_auth);
         let client_auth = match spec.protocol {
@@ -134,12 +134,15 @@ impl Settings {
             None if spec.name == HTTP => own_client_auth.unwrap_or(ClientAuth::Requested),
             _ => config.ssl_client_auth,
         };
+
         let own_mechanisms: Option<Vec<String>> = scope.listener_override(key::sasl_enabled_mechanisms);
         let oauth = scope.for_mechanism(Mechanism::OAuthBearer.name());
         let has_issuer = oauth.is_set(key::sasl_oauthbearer_expected_issuer);
         let has_audience = oauth.is_set(key::sasl_oauthbearer_expected_audience);
+
         let tls =
             spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, configs, client_auth));
+
         let enabled = match spec.protocol {
             Some(protocol) if !protocol.has_sasl() => Vec::new(),
             None if spec.name == HTTP && own_mechanisms.is_none() => {
@@ -153,6 +156,7 @@ impl Settings {
             }
         };
         let issuer = enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(spec, configs));
+
         let lifetime =
             |mechanism: Mechanism| scope.for_mechanism(mechanism.name()).config().connections_max_reauth;
         Ok(Self {
@@ -238,6 +242,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
     let listener = &spec.name;
     let scope = Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name());
     let config = scope.config();
+
     let issuer = config
         .sasl_oauthbearer_expected_issuer
         .filter(|issuer| !issuer.is_empty())
@@ -248,6 +253,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
             "{AUDIENCE} is not set, so all of the issuer's tokens without an audience log in"
         );
     }
+
     let url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref().unwrap_or(&issuer);
     match url.split_once(':') {
         Some(("https" | "file", _)) => {}
@@ -256,6 +262,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
         }
         _ => return Err(SettingsError::KeysUrl(url.to_owned())),
     }
+
     let requests_certificates_by_default = spec.protocol.is_none() && !scope.is_set(key::ssl_client_auth);
     if url.starts_with("https:")
         && requests_certificates_by_default
@@ -268,7 +275,10 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
              OAuth issuer only, name that file among the options of {JAAS} instead, or else set {CLIENT_AUTH}"
         );
     }
+
+    // Read once now, so that an unusable truststore stops the start.
     issuer_roots(configs, listener)?;
+
     let configs = Arc::clone(configs);
     let listener = listener.clone();
     let source = KeySource {

@@ -42,7 +42,7 @@ pub(super) struct Tls {
     listener: String,
     configs: Arc<Reloadable>,
     pub has_keystore: bool,
-    /// Its setting and file.
+    /// The truststore's setting and file.
     truststore: Option<String>,
     crl_file: Option<PathBuf>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
@@ -57,7 +57,7 @@ struct Loaded {
     pair: Option<KeyPair>,
     trusted: Vec<CertificateDer<'static>>,
     revocations: Option<Arc<RevocationLists>>,
-    /// Of `trusted` alone.
+    /// Verifies against `trusted` alone, without the cluster's authority.
     verifier: Option<Arc<ClientVerifier>>,
     /// Built on demand, for `credentials`.
     config: Option<Arc<ServerConfig>>,
@@ -83,6 +83,7 @@ impl Tls {
         let config = Scope::new(&configs.start, listener).config();
         let crl_file = config.ssl_crl_location.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
         let files = FileWatch::new(files.chain(crl_file.clone()).chain(configs.files()).collect());
+
         let tls = Self {
             listener: listener.to_owned(),
             configs: Arc::clone(configs),
@@ -136,11 +137,13 @@ impl Tls {
             Some(pair) => Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))),
             None => loaded.credentials.as_ref()?.certificates(),
         };
+
         let own = loaded.credentials.iter().flat_map(|credentials| credentials.authority().roots());
         let own: Vec<_> = own.cloned().collect();
         if self.requires_certificate() && own.is_empty() && loaded.trusted.is_empty() {
             return None;
         }
+
         let builder = match self.client_auth {
             ClientAuth::None => self.builder.clone().with_no_client_auth(),
             _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, loaded)),
@@ -157,11 +160,26 @@ impl Tls {
     /// Takes each store that is usable, so that a broken keystore does not keep a removed authority trusted.
     fn read_stores(&self) -> Result<(), StoreError> {
         let (keystore, truststore) = stores(&self.configs.current()?, &self.listener)?;
-        let keys =
-            keystore.map_or(Ok(()), |store| store.load(SystemTime::now()).map(|pair| self.set_pair(pair)));
-        let trust = truststore.map_or(Ok(()), |store| store.certificates().map(|all| self.set_trusted(all)));
-        let lists = self.crl_file.as_deref().map(RevocationLists::read).transpose();
-        keys.and(trust).and(lists.map(|lists| self.set_revocations(lists.map(Arc::new))))
+
+        let mut first_error: Option<StoreError> = None;
+        if let Some(store) = keystore {
+            match store.load(SystemTime::now()) {
+                Ok(pair) => self.set_pair(pair),
+                Err(error) => first_error = Some(error),
+            }
+        }
+        if let Some(store) = truststore {
+            match store.certificates() {
+                Ok(trusted) => self.set_trusted(trusted),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        match self.crl_file.as_deref().map(RevocationLists::read).transpose() {
+            Ok(lists) => self.set_revocations(lists.map(Arc::new)),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+
+        first_error.map_or(Ok(()), Err)
     }
 
     fn set_pair(&self, pair: KeyPair) {
@@ -199,7 +217,8 @@ impl Tls {
     /// Reads the stores again if their files have changed, and reports the certificate's remaining time.
     /// Blocks.
     pub fn reload(&self) {
-        let (mut reloads, listener) = (self.reloads.lock(), &self.listener);
+        let mut reloads = self.reloads.lock();
+        let listener = &self.listener;
         if reloads.files.changed() || reloads.failure.is_some() {
             let failure = self.read_stores().err();
             match &failure {
@@ -211,6 +230,7 @@ impl Tls {
             }
             reloads.failure = failure;
         }
+
         self.report_expiry();
     }
 
@@ -218,8 +238,10 @@ impl Tls {
         let Loaded { pair: Some(pair), warned_days, .. } = &mut *self.current.lock() else { return };
         let left = pair.not_after.duration_since(SystemTime::now()).unwrap_or(Duration::ZERO).as_secs();
         CERTIFICATE_EXPIRES_SECONDS.with([("listener", self.listener.clone())]).set(left as f64);
+
         let days = WARNING_DAYS.into_iter().find(|days| left <= days * DAY_SECONDS);
-        if std::mem::replace(warned_days, days) != days && days.is_some() {
+        let last_warning = std::mem::replace(warned_days, days);
+        if days.is_some() && days != last_warning {
             let when =
                 if left == 0 { "has expired".to_owned() } else { format!("expires in {} h", left / 3600) };
             tracing::warn!(
@@ -244,15 +266,18 @@ fn builder(config: &ListenerConfig) -> Result<ConfigBuilder<ServerConfig, WantsV
     let name = |suite: &rustls::SupportedCipherSuite| {
         suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
     };
+
     let mut provider = default_provider();
     let supported: Vec<_> = provider.cipher_suites.iter().map(name).collect();
     provider.cipher_suites.retain(|suite| lists(&config.ssl_cipher_suites, &name(suite)));
+
     // A version without a suite would be negotiated, and then fail.
     let versions = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, version)| {
         lists(&config.ssl_enabled_protocols, name)
             && provider.cipher_suites.iter().any(|suite| suite.version() == *version)
     });
     let versions: Vec<_> = versions.map(|(_, version)| version).collect();
+
     ServerConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&versions)
         .map_err(|_| TlsError::NoCipherSuite(supported.join(", ")))

@@ -83,11 +83,13 @@ impl Users {
         if user.len() > NAME_BYTES_MAX {
             return;
         }
+
         let latest = async {
             let _turn = self.syncs.acquire().await;
             self.registry.session().get_latest(&access::entity_path(&ClientEntity::user(user))).await
         };
         let Ok(Ok(node)) = tokio::time::timeout(SYNC_DEADLINE, latest).await else { return };
+
         let latest = node.and_then(|node| ConfigRecord::from_bytes(&node.data).ok());
         let latest = latest.map(|record| record.config).unwrap_or_default();
         if Hash::ALL.into_iter().any(|hash| credential_in(&latest, hash) != self.credential(user, hash)) {
@@ -100,23 +102,28 @@ impl Users {
         if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }
+
         self.sync(user).await;
         let turn = Arc::clone(&self.hashing).acquire_owned().await;
         // Many clients of one user tend to arrive together.
         if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }
+
         let known = Hash::ALL.map(|hash| (hash, self.credential(user, hash)));
         let failure = match known {
             [(_, None), (_, None)] => Failure::unknown_user(user, Mechanism::Plain),
             _ => Failure::from(SaslError::WrongProof).of(user),
         };
+
+        // A decoy is hashed in place of a missing credential, so that an unknown user doesn't fail faster.
         let candidates = known.map(|(hash, known)| (hash, known.unwrap_or_else(|| self.decoy(user, hash))));
         let matching = loggos_scheduler::spawn_blocking(move || {
             let _turn = turn;
             candidates.into_iter().find(|(hash, credential)| credential.matches(*hash, password.expose()))
         });
         let (hash, credential) = matching.await.ok().flatten().ok_or(failure)?;
+
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();

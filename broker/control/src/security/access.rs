@@ -179,6 +179,7 @@ impl Access {
     pub fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
         let state = self.security.store.state();
         let basis = self.basis(&state.authorizer, operation, resource);
+
         let command = allow_command(self.principal().name(), operation, resource);
         let resource = Resource { name: &printable(resource.name), ..resource };
         let remedy = match (basis, command) {
@@ -195,6 +196,7 @@ impl Access {
             }
             (_, Some(command)) => command,
         };
+
         let code = Ruling::code_for(resource);
         let action = format!("{} {resource}", operation.word());
         Ruling { is_allowed: basis.is_allowed(), code, action, reason: printable(&basis.to_string()), remedy }
@@ -208,6 +210,7 @@ impl Access {
             reasons: vec![reason.clone()],
             ..self.event(kind, api)
         };
+
         match self.enforcement() {
             Enforcement::Off => {}
             _ if *is_allowed => self.security.audit.record(event(EventKind::Allowed)),
@@ -235,6 +238,7 @@ impl Access {
         if self.security.trust.mode() != Mode::Open {
             return;
         }
+
         let reason = match (self.principal(), self.identity.is_encrypted) {
             (Principal::Guest, true) => "has no login",
             (Principal::Guest, false) => "has neither TLS nor a login",

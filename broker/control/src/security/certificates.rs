@@ -65,6 +65,7 @@ impl Security {
                     }
                 }
             };
+
             tokio::select! {
                 () = recording => {}
                 _ = policies.changed() => {}
@@ -80,10 +81,10 @@ impl Security {
     ) -> Result<(), RegistryError> {
         let mut new = authority.seen().borrow().clone();
         new.retain(|fingerprint, _| !recorded.contains(fingerprint));
+
         for (fingerprint, certificate) in new {
-            if registry.record_certificate(&certificate).await?
-                && let Some(subject) = authority.identify(&[certificate.into()])
-            {
+            let is_first_use = registry.record_certificate(&certificate).await?;
+            if is_first_use && let Some(subject) = authority.identify(&[certificate.into()]) {
                 let after = Some(format!("SHA-256 {fingerprint}"));
                 let change = Transition::new(&format!("certificate of {subject}"), None, after);
                 self.audit.observed(format!("first use of a certificate of {subject}"), change);

@@ -30,6 +30,7 @@ impl SecurityConfig {
         if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
             return Err(SuperUsersError::Anonymous);
         }
+
         let has_authorizer = !configs.authorizer_class_name.is_empty();
         let seconds = configs.quota_window_num * configs.quota_window_size_seconds;
         Ok(Self {

@@ -75,6 +75,7 @@ impl Security {
             has_authorizer,
             has_default_listener,
         });
+
         let own = Arc::clone(&security);
         let registry_users = own.store.state().registry_users.clone();
         let work = async move {
@@ -120,6 +121,7 @@ impl Security {
         if !access.allows(operation, resource) {
             self.store.refresh().await;
         }
+
         let ruling = access.ruling(operation, resource);
         access.report("HTTP", &ruling);
         ruling.is_allowed || access.enforcement() != Enforcement::On

@@ -31,7 +31,7 @@ const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
 const METERS_MAX: usize = 100_000;
 /// Throttled clients that are reported.
 const REPORTED_MAX: usize = 100;
-/// For how long after their last throttle time.
+/// For how long after its last throttle time a client is reported.
 const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -83,12 +83,14 @@ impl Quotas {
         if !self.store.has_quotas() || matches!(principal, Principal::Server | Principal::Unauthenticated) {
             return Throttle::default();
         }
+
         let version = self.store.version();
         let user = principal.name();
         let mut cached = cached.lock();
-        if !cached.0.as_ref().is_some_and(|known| {
+        let is_current = cached.0.as_ref().is_some_and(|known| {
             known.version == version && known.user == user && known.client_id == client_id
-        }) {
+        });
+        if !is_current {
             let limits = self.limits(user, client_id);
             cached.0 = Some(Arc::new(Resolved {
                 version,
@@ -105,6 +107,7 @@ impl Quotas {
         let client = EntityName::new(Some(client_id));
         // Clients choose their ids, of up to 32 KiB.
         let short = EntityName::Named(printable(client_id));
+
         let state = self.store.state();
         let mut limits = BTreeMap::new();
         for entity in precedence(&user, &client) {
@@ -120,10 +123,12 @@ impl Quotas {
     /// A new connection begins with the bucket's debt, so that reconnecting gains nothing.
     fn limit(&self, quota: QuotaType, limit: f64, set_for: &ClientEntity, sharers: ClientEntity) -> Limit {
         let now = Instant::now();
-        let (mut meters, mut key) = (self.meters.lock(), (quota, sharers));
+        let mut meters = self.meters.lock();
+        let mut key = (quota, sharers);
         if meters.len() >= METERS_MAX && !meters.contains_key(&key) {
             key.1 = set_for.clone();
         }
+
         let shared = meters.entry(key).or_insert_with(|| {
             let bucket = TokenBucket::new(limit, self.window, now);
             let set_for = set_for.clone();
@@ -135,6 +140,7 @@ impl Quotas {
                 last_throttled_ms: 0,
             }))
         });
+
         let mut meter = shared.lock();
         meter.limit = limit;
         meter.set_for = set_for.clone();
@@ -149,7 +155,8 @@ impl Quotas {
     pub(super) async fn expire(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
-            let (now, since) = (Instant::now(), clock::now().raw() - REPORTED_FOR_MS);
+            let now = Instant::now();
+            let since = clock::now().raw() - REPORTED_FOR_MS;
             self.meters.lock().retain(|_, shared| {
                 let mut meter = shared.lock();
                 if meter.last_throttled_ms <= since {
@@ -165,15 +172,19 @@ impl Quotas {
         let mut throttled = Vec::new();
         for ((quota, sharers), shared) in self.meters.lock().iter() {
             let meter = shared.lock();
-            throttled.extend((!meter.throttled.is_zero()).then(|| Throttled {
+            if meter.throttled.is_zero() {
+                continue;
+            }
+            throttled.push(Throttled {
                 client: sharers.to_string(),
                 quota: quota.key().to_owned(),
                 limit: meter.limit,
                 set_for: meter.set_for.to_string(),
                 throttle_ms: meter.throttled.as_millis() as u64,
                 last_seen_ms: meter.last_throttled_ms,
-            }));
+            });
         }
+
         throttled.sort_by_key(|one| std::cmp::Reverse(one.throttle_ms));
         throttled.truncate(REPORTED_MAX);
         throttled
@@ -215,10 +226,16 @@ impl Throttle {
 
     /// Records usage, which may begin a throttle time.
     pub fn charge(&self, quota: QuotaType, amount: f64) {
-        let Some(limit) = self.of(quota).filter(|_| amount > 0.0) else { return };
-        let (mut meter, now) = (limit.meter.lock(), Instant::now());
+        let limit = match self.of(quota) {
+            Some(limit) if amount > 0.0 => limit,
+            _ => return,
+        };
+
+        let mut meter = limit.meter.lock();
+        let now = Instant::now();
         let until = now + capped(quota, meter.bucket.take(amount, now));
         let before = std::mem::replace(&mut *limit.until.lock(), until);
+
         if until > now {
             meter.throttled += until.saturating_duration_since(before.max(now));
             meter.last_throttled_ms = clock::now().raw();

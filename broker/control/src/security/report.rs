@@ -18,7 +18,7 @@ loggos_metrics::declare! {
 
 /// How soon a new client is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon new counts of known clients are.
+/// How soon new counts of known clients are reported.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
 const DENIALS_MAX: usize = 500;
 const REPORT_BYTES_MAX: usize = 256 << 10;
@@ -33,7 +33,7 @@ struct Tally {
     denials: HashMap<u64, Refusal>,
     /// When one was last dropped because the map was full.
     overflow_ms: i64,
-    /// Those that the metric doesn't have yet.
+    /// The number of denials that the metric doesn't have yet.
     uncounted: u64,
 }
 
@@ -42,11 +42,13 @@ impl UnenforcedDenials {
         let now = clock::now().raw();
         let mut tally = self.0.lock();
         tally.uncounted += 1;
+
         let key = tally.denials.hasher().hash_one(key);
         if tally.denials.len() >= DENIALS_MAX && !tally.denials.contains_key(&key) {
             tally.overflow_ms = now;
             return;
         }
+
         let denial = tally.denials.entry(key).or_insert_with(new);
         denial.count += 1;
         denial.last_seen_ms = now;
@@ -56,6 +58,7 @@ impl UnenforcedDenials {
         let since = clock::now().raw() - ClientReport::REFUSALS_KEPT_MS;
         let mut tally = self.0.lock();
         AUTHORIZATION_UNENFORCED_DENIALS_TOTAL.increment(std::mem::take(&mut tally.uncounted));
+
         tally.denials.retain(|_, denial| denial.last_seen_ms > since);
         let refusals = tally.denials.values().cloned().collect();
         ClientReport { refusals, is_truncated: tally.overflow_ms > since }

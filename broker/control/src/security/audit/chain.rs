@@ -42,7 +42,9 @@ impl Link {
     pub(super) fn append(&mut self, time_ms: i64, event: &impl Serialize, count: u64) -> String {
         let mut text = serde_json::to_string(&Entry { time_ms, event, count, link: self })
             .expect("an event is a plain struct");
+        // Removes the closing brace, which follows the hash.
         text.pop();
+
         self.sequence += 1;
         self.previous = hash(&text);
         format!("{text}{HASH_FIELD}{}\"}}", self.previous)
@@ -57,7 +59,7 @@ pub struct Chain {
     pub started_ms: i64,
     /// The first sequence number seen. Above 0 if retention has removed the beginning.
     pub first: u64,
-    /// The last one.
+    /// The last sequence number seen.
     pub last: u64,
     /// The last entry's hash.
     pub hash: String,
@@ -74,16 +76,16 @@ pub(super) const BATCH_ENTRIES: usize = 256;
 pub enum ChainError {
     #[error("not an audit entry")]
     NotAnEntry,
-    /// Its sequence number is not above the last one.
+    /// The entry's sequence number is not above the last one.
     #[error("entry {1} of broker {0} is out of place")]
     OutOfOrder(i32, u64),
-    /// Its hash doesn't match its text.
+    /// The entry's hash doesn't match its text.
     #[error("entry {1} of broker {0} was altered")]
     Altered(i32, u64),
     /// The entries of this inclusive range are missing before it.
     #[error("entries {1} to {2} of broker {0} are missing")]
     Missing(i32, u64, u64),
-    /// It names another predecessor.
+    /// The entry names another predecessor.
     #[error("entry {1} of broker {0} does not follow the one before it")]
     BrokenLink(i32, u64),
 }
@@ -107,12 +109,14 @@ impl Verifier {
             hash: previous.clone(),
             recent: BTreeMap::new(),
         });
+
         if chain.recent.get(&sequence) == Some(&own) {
             return Ok(());
         }
         if !chain.recent.is_empty() && sequence <= chain.last {
             return Err(ChainError::OutOfOrder(broker, sequence));
         }
+
         let result = if own != stated {
             Err(ChainError::Altered(broker, sequence))
         } else if sequence - chain.last > 1 {
@@ -122,6 +126,7 @@ impl Verifier {
         } else {
             Ok(())
         };
+
         chain.last = sequence;
         chain.hash = stated.to_owned();
         chain.recent.insert(sequence, own);

@@ -58,13 +58,17 @@ const COORDINATOR: &str = "COORDINATOR";
 
 /// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
 pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
-    resource == Resource::topic(TOPIC)
-        && (!matches!(
-            action.operation,
-            Operation::Read | Operation::Describe | Operation::DescribeConfigs | Operation::AlterConfigs
-        ) || !authorizer
-            .decide(Action { operation: Operation::Alter, ..action }, Resource::CLUSTER)
-            .is_allowed())
+    if resource != Resource::topic(TOPIC) {
+        return false;
+    }
+
+    match action.operation {
+        Operation::Read | Operation::Describe | Operation::DescribeConfigs | Operation::AlterConfigs => {
+            let alter = Action { operation: Operation::Alter, ..action };
+            !authorizer.decide(alter, Resource::CLUSTER).is_allowed()
+        }
+        _ => true,
+    }
 }
 
 /// How much is recorded.
@@ -113,6 +117,7 @@ impl Audit {
             // The policy that a new server starts with is no change.
             trust.take_notices();
         }
+
         let next = Mutex::new(Link::first(me.raw(), clock::now().raw()));
         Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
     }
@@ -185,10 +190,12 @@ impl Audit {
         if self.level == Level::Off || (self.level == Level::IfRequired && !modes.contains(&Mode::Required)) {
             return;
         }
+
         if old != new {
             let change = Transition::new("cluster secret", Some(old), Some(new));
             self.record_change(Event::observed("rotate the cluster secret".to_owned(), change));
         }
+
         let [before, after] = modes;
         if before != after {
             self.append_repeats(repeats);
@@ -201,6 +208,7 @@ impl Audit {
         let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
             .map(|list| std::mem::take(list).into_iter());
         let mut changes = std::mem::take(&mut event.changes).into_iter();
+
         while changes.len() > 0 || lists.iter().any(|list| !list.as_slice().is_empty()) {
             event.changes = changes.by_ref().take(CHANGES_MAX).collect();
             [event.actions, event.reasons, event.errors] = lists
@@ -215,9 +223,11 @@ impl Audit {
         let mut next = self.next.lock();
         let entry = next.append(clock::now().raw(), event, count);
         tracing::info!(target: "audit", "audit {entry}");
+
         self.queue.send_modify(|queue| {
             if queue.bytes + entry.len() > QUEUE_BYTES {
-                return count_dropped("queue_full");
+                count_dropped("queue_full");
+                return;
             }
             queue.bytes += entry.len();
             queue.entries.push_back(entry);
@@ -242,6 +252,7 @@ impl Audit {
     #[boxed]
     pub async fn flush(&self) {
         self.append_pending();
+
         let mut queue = self.queue.subscribe();
         if tokio::time::timeout(FLUSH_DEADLINE, queue.wait_for(|queue| queue.entries.is_empty()))
             .await

@@ -62,17 +62,22 @@ impl TopicWriter {
         let mut producer = new_producer();
         let mut failures = 0;
         let mut unacknowledged = None;
+
         while changes.wait_for(|queue| !queue.entries.is_empty()).await.is_ok() {
             let (count, batch) =
                 unacknowledged.take().unwrap_or_else(|| first_batch(&queue.borrow(), producer));
             let Err(error) = self.write(batch.clone()).await else {
+                // The ISR has the batch. Only this task removes entries, so they are still the first `count`.
                 failures = 0;
                 producer.base_sequence = producer.base_sequence.plus(count as i32);
                 queue.send_modify(|queue| {
-                    queue.bytes -= queue.entries.drain(..count).map(|entry| entry.len()).sum::<usize>()
+                    for entry in queue.entries.drain(..count) {
+                        queue.bytes -= entry.len();
+                    }
                 });
                 continue;
             };
+
             match error {
                 // As after an unclean election, this batch will never be accepted.
                 WriteError::Produce(PeerError::Rejected(code)) if !code.retriable() => {
@@ -81,6 +86,7 @@ impl TopicWriter {
                 // The leader may have it, and recognises only the same batch as a retry.
                 _ => unacknowledged = Some((count, batch)),
             }
+
             failures += 1;
             if failures == FAILURES_TOLERATED {
                 tracing::warn!(topic = TOPIC, %error, "can't write audit entries; queueing them and retrying");
@@ -96,7 +102,7 @@ impl TopicWriter {
     }
 }
 
-/// Its id is far above those that the registry gives out, so it needs no request.
+/// A producer whose id is far above those that the registry gives out, so it needs no request.
 fn new_producer() -> BatchProducer {
     let id = ProducerId::new(rand::random_range(1 << 62..i64::MAX));
     BatchProducer { id, epoch: ProducerEpoch::new(0), base_sequence: Sequence::new(0) }

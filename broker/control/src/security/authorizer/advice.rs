@@ -21,9 +21,10 @@ pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -
             && name != WILDCARD
             && !name.contains(printable::is_control)
     };
-    if !fits(user) || !fits(name) || resource_type == ResourceType::Topic && !TopicName::is_valid(name) {
+    if !fits(user) || !fits(name) || (resource_type == ResourceType::Topic && !TopicName::is_valid(name)) {
         return None;
     }
+
     // Without its type, such a name would be read as a whole principal, or as an option.
     let user_type = if user.contains(':') || user.starts_with('-') { USER_TYPE } else { "" };
     let literal = if name.ends_with(WILDCARD) { "--literal " } else { "" };
@@ -39,6 +40,7 @@ pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<&'static str> {
     let has_operation = entry.operation == Operation::All
         || pattern.resource_type.operations().contains(&entry.operation)
         || (pattern.resource_type, entry.operation) == (ResourceType::Cluster, Operation::Delete);
+
     if !entry.principal.starts_with(USER_TYPE) {
         Some("every principal begins with User:, in this letter case")
     } else if entry.host != WILDCARD && entry.host.parse::<IpAddr>().is_err() {
@@ -48,7 +50,9 @@ pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<&'static str> {
         && !TopicName::is_valid(&pattern.name)
     {
         Some("no topic has such a name; a pattern is a name, a prefix, or the literal * alone")
+    } else if !has_operation {
+        Some("this type of resource has no such operation")
     } else {
-        (!has_operation).then_some("this type of resource has no such operation")
+        None
     }
 }

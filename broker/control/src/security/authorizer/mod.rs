@@ -145,6 +145,7 @@ fn applies(entry: &AclEntry, action: Action<'_>) -> bool {
         }
         (stated, requested) => stated == requested,
     };
+
     let is_host = |host: IpAddr| host.to_canonical() == action.host.to_canonical();
     covers && (entry.host == WILDCARD || entry.host.parse().is_ok_and(is_host))
 }
@@ -185,6 +186,7 @@ impl Authorizer {
         for Acl { pattern, entry } in acls {
             patterns.entry(pattern).or_default().push(entry);
         }
+
         let mut authorizer = Self { policy, types: BTreeMap::new() };
         for (pattern, entries) in patterns {
             authorizer.set(pattern, entries);
@@ -200,10 +202,12 @@ impl Authorizer {
     pub fn set(&mut self, pattern: ResourcePattern, mut entries: Vec<AclEntry>) {
         entries.sort_by(|a, b| (user_of(a), a).cmp(&(user_of(b), b)));
         entries.dedup();
+
         let index = self.types.entry(pattern.resource_type).or_default();
         let name = pattern.name.clone();
         let pattern_type = pattern.pattern_type;
         let acls = (!entries.is_empty()).then_some(PatternAcls { pattern, entries });
+
         let names = match pattern_type {
             PatternType::Prefixed => index.prefixes.entry(name.len()).or_default(),
             _ if name == WILDCARD => {
@@ -212,6 +216,7 @@ impl Authorizer {
             }
             _ => &mut index.literals,
         };
+
         if let Some(acls) = acls {
             names.insert(name, acls);
         } else {
@@ -225,11 +230,14 @@ impl Authorizer {
         if self.policy.is_super_user(action.user) {
             return Decision::SuperUser;
         }
+
         let mut default = if self.policy.allow_if_no_acl { Decision::Unprotected } else { Decision::NoMatch };
         let Some(index) = self.types.get(&resource.resource_type) else { return default };
+
         let mut allowed = None;
         let literal = index.literals.get(resource.name).into_iter();
         for acls in literal.chain(index.prefixes_of(resource.name)).chain(&index.wildcard) {
+            // The resource has ACLs, if only for other users, so it is not unprotected.
             default = Decision::NoMatch;
             match acls.deciding(action).map(|entry| Decision::Acl(&acls.pattern, entry)) {
                 Some(decision) if !decision.is_allowed() => return decision,
@@ -246,6 +254,7 @@ impl Authorizer {
             Decision::NoMatch => {}
             decision => return decision.is_allowed(),
         }
+
         let Some(index) = self.types.get(&resource_type) else { return false };
         let is_denied =
             |name: &str| index.prefixes_of(name).any(|acls| acls.decides_as(Permission::Deny, action));

@@ -97,6 +97,7 @@ impl Store {
                 loaded => break loaded?,
             }
         };
+
         let state = SecurityState::new(policy, nodes);
         let shared = Arc::new(Shared {
             cluster_id,
@@ -109,6 +110,7 @@ impl Store {
             catch_up_requested: Notify::new(),
             writing: Mutex::new(()),
         });
+
         let watching = Box::pin(watcher::run(Arc::clone(&shared), registry.clone(), watches));
         Ok((Self { registry, shared }, watching))
     }
@@ -127,7 +129,7 @@ impl Store {
         self.state().users.get(user).cloned()
     }
 
-    /// Those of all users.
+    /// The credentials and quotas of all users.
     pub fn user_configs(&self) -> BTreeMap<String, Configs> {
         self.state().users.clone()
     }
@@ -153,7 +155,8 @@ impl Store {
         self.request_sync(&self.shared.refresh_requested).await;
     }
 
-    /// The same without the rate limit, for authorized requests. Returns whether the registry responded.
+    /// Like [`Store::refresh`] without the rate limit, for authorized requests. Returns whether the registry
+    /// responded.
     #[boxed]
     pub async fn catch_up(&self) -> bool {
         self.request_sync(&self.shared.catch_up_requested).await
@@ -178,7 +181,9 @@ impl Store {
         if path.len() > PATH_BYTES_MAX {
             return Err(AdminError::new(ErrorCode::INVALID_REQUEST, "The name is too long."));
         }
-        let (_writing, mut attempt) = (self.shared.writing.lock().await, 0);
+
+        let _writing = self.shared.writing.lock().await;
+        let mut attempt = 0;
         loop {
             // The parent of a user's client quotas has a version but no data.
             let node = self.registry.session().get_latest(&path).await?;
@@ -186,20 +191,24 @@ impl Store {
                 Some(node) => ConfigRecord::from_bytes(&node.data).map_err(RegistryError::from)?.config,
                 None => Configs::new(),
             };
+
             let mut configs = before.clone();
             change(&mut configs)?;
             if configs == before {
                 break;
             }
+
             self.registry.create_parents(&path).await?;
             match self.registry.set_configs(&path, &configs, node.map(|node| node.version)).await {
                 Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
                 written => {
                     written?;
-                    break log.configs(entity, &before, &configs);
+                    log.configs(entity, &before, &configs);
+                    break;
                 }
             }
         }
+
         self.catch_up().await;
         Ok(())
     }
@@ -217,11 +226,13 @@ impl Store {
         for Acl { pattern, entry } in acls {
             patterns.entry(pattern).or_default().insert(entry);
         }
+
         let _writing = self.shared.writing.lock().await;
         let writes = futures::stream::iter(patterns).map(|(pattern, entries)| async move {
             self.alter_pattern(change, &pattern, &entries, log).await.err().map(|error| (pattern, error))
         });
         let failures = writes.buffer_unordered(WRITES).filter_map(std::future::ready).collect().await;
+
         if let Err(error) = self.registry.purge_acl_notifications().await {
             tracing::debug!(%error, "old ACL notifications are left for the next change");
         }
@@ -244,14 +255,20 @@ impl Store {
             if after == before {
                 return Ok(());
             }
+
             let record = AclRecord::new(after.iter().cloned().collect());
             if change == AclChange::Create && record.to_bytes().len() > NODE_BYTES_MAX {
                 let message = format!("The ACLs of {pattern} would exceed {NODE_BYTES_MAX} bytes.");
                 return Err(AdminError::new(ErrorCode::POLICY_VIOLATION, message));
             }
+
             match self.registry.set_acls(pattern, &record, version).await {
                 Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
-                written => return Ok(written.map(|()| log.acls(pattern, &before, &after))?),
+                written => {
+                    written?;
+                    log.acls(pattern, &before, &after);
+                    return Ok(());
+                }
             }
         }
     }

@@ -55,8 +55,11 @@ impl SecurityState {
                     FORMER_REGISTRY_USERS => &mut self.former_registry_users,
                     _ => continue,
                 };
-                users.remove(name);
-                users.extend(data.map(|data| (name.to_owned(), data)));
+                if let Some(data) = data {
+                    users.insert(name.to_owned(), data);
+                } else {
+                    users.remove(name);
+                }
             }
         }
     }
@@ -67,6 +70,7 @@ impl SecurityState {
             QuotaType::from_key(key).zip(limit)
         };
         let quotas: BTreeMap<QuotaType, f64> = configs.iter().filter_map(quota).collect();
+
         if let ClientEntity::User(EntityName::Named(user)) = &entity {
             if configs.is_empty() {
                 self.users.remove(user);
@@ -74,6 +78,7 @@ impl SecurityState {
                 self.users.insert(user.clone(), configs);
             }
         }
+
         if quotas.is_empty() {
             self.quotas.remove(&entity);
         } else {

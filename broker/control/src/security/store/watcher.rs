@@ -33,6 +33,7 @@ pub(super) struct Watches {
 pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), RegistryError> {
     let session = registry.session();
     session.sync().await?;
+
     let mut watches = Watches { events: Vec::new(), is_polling: false };
     for root in access::ROOTS.into_iter().chain(REGISTRY_USER_ROOTS) {
         let watch = session.watch_tree(root).await?;
@@ -40,6 +41,7 @@ pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), Regist
         let next = |mut watch: TreeWatch| async move { Some((watch.changed().await, watch)) };
         watches.events.push(stream::unfold(watch, next).boxed());
     }
+
     let mut paths = registry.access_paths().await?;
     for root in REGISTRY_USER_ROOTS {
         paths.extend(session.children(root).await?.iter().map(|name| format!("{root}/{name}")));
@@ -68,6 +70,8 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
             () = refresh => None,
             () = shared.catch_up_requested.notified() => None,
         };
+
+        // Without a changed path, a sync was requested. It serves the tickets that were taken before it.
         let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
         if ticket.is_some() {
             if watches.is_polling {
@@ -78,6 +82,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
             registry.session().sync().await.ok()?;
             next_refresh = Instant::now() + REFRESH_INTERVAL;
         }
+
         let mut paths = BTreeSet::from_iter(changed);
         for events in &mut watches.events {
             while let Some(event) = tokio::task::unconstrained(events.next()).now_or_never() {
@@ -88,6 +93,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
             let nodes = registry.nodes(paths.into_iter().collect()).await.ok()?;
             shared.update(|state| state.apply(nodes));
         }
+
         if let Some(ticket) = ticket {
             shared.served.send_replace(ticket);
         }
@@ -104,6 +110,7 @@ async fn reload(shared: &Shared, registry: &Registry) -> Watches {
             registry.check_cluster(&shared.cluster_id).await?;
             load(registry).await
         };
+
         match loaded.await {
             Ok((watches, nodes)) => {
                 let policy = shared.state.read().authorizer.policy().clone();
@@ -112,7 +119,8 @@ async fn reload(shared: &Shared, registry: &Registry) -> Watches {
                 shared.served.send_replace(ticket);
                 return watches;
             }
-            Err(error) if !error.retriable() && !std::mem::replace(&mut is_logged, true) => {
+            Err(error) if !error.retriable() && !is_logged => {
+                is_logged = true;
                 tracing::warn!(%error, "can't read ACLs, users and quotas; keeping the known ones and retrying");
             }
             Err(_) => {}
