@@ -29,15 +29,19 @@ pub(crate) fn form(
 ) {
     // Every server must get the same list.
     voters.sort_by(|a, b| (a.id, &a.host, a.port).cmp(&(b.id, &b.host, b.port)));
+
     let hosts: BTreeSet<&String> = voters.iter().map(|voter| &voter.host).collect();
     // An image that sets the peer port does so on every machine.
-    let given = translator.given("peer-listen").and_then(host_and_port).map(|(_, port)| port);
-    let port = given.filter(|port| *port != 0 && hosts.len() == voters.len());
+    let given_port = translator.given("peer-listen").and_then(host_and_port).map(|(_, port)| port);
+    let has_one_voter_per_host = hosts.len() == voters.len();
+    let port = if has_one_voter_per_host { given_port.filter(|port| *port != 0) } else { None };
+
     let has_ids = own.is_some() && voters.iter().all(|voter| voter.id.is_some());
-    // An ensemble is founded by an odd number of servers.
+    // An ensemble is founded by an odd number of servers. The one with the highest id joins afterwards.
     if has_ids && voters.len().is_multiple_of(2) {
         voters.pop();
     }
+
     let addresses: Vec<_> =
         voters.iter().map(|voter| format!("{}:{}", voter.host, port.unwrap_or(voter.port))).collect();
     if voters.iter().any(|voter| ["", "0.0.0.0", "[::]"].contains(&voter.host.as_str())) {

@@ -33,7 +33,7 @@ pub use zookeeper::MAX_BUFFER_BYTES;
 /// Parses a file of Kafka or ZooKeeper. `None` if it is meant as TOML, whose keys are `toml_keys`.
 ///
 /// # Errors
-/// Its name says that it is such a file, and it is malformed.
+/// The file's name says that it is Kafka's or ZooKeeper's, and it is malformed.
 pub fn parse(path: &Path, bytes: &[u8], toml_keys: &[&str]) -> Result<Option<File>, PropertiesError> {
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     let is_named = extension == "properties" || path.ends_with("zoo.cfg");
@@ -43,6 +43,7 @@ pub fn parse(path: &Path, bytes: &[u8], toml_keys: &[&str]) -> Result<Option<Fil
         Err(error) if is_named => return Err(error),
         Err(_) => return Ok(None),
     };
+
     let is_toml = |key: &str| {
         let first = key.split('.').next().unwrap_or_default().trim_matches(['"', '\'']);
         let name = first.to_ascii_lowercase().replace('_', "-");
@@ -50,6 +51,7 @@ pub fn parse(path: &Path, bytes: &[u8], toml_keys: &[&str]) -> Result<Option<Fil
         is_option || key.starts_with('[')
     };
     let count = |is_key: fn(&str) -> bool| entries.iter().filter(|entry| is_key(&entry.key)).count();
+
     let dialect = match (count(kafka::is_key), count(zookeeper::is_key)) {
         // A valid TOML file begins with one of its own keys or tables.
         _ if entries.first().is_none_or(|entry| is_toml(&entry.key)) => return Ok(None),
@@ -67,6 +69,7 @@ pub fn translate(input: &Input<'_>) -> Translation {
     let mut translation = Translation::default();
     let kafkas = file(Dialect::Kafka);
     let zookeepers = file(Dialect::ZooKeeper);
+
     let is_zookeeper = zookeepers.is_some()
         || kafkas.is_none()
             && !input.given.options.contains_key("coordinator")
@@ -76,6 +79,7 @@ pub fn translate(input: &Input<'_>) -> Translation {
         Role::Coordinator => kafkas.is_some() || kafka::is_controller_image(input.variables),
         Role::Either => !is_zookeeper,
     };
+
     if is_zookeeper {
         let mut translator = Translator::new(input, &mut translation);
         zookeeper::translate(&mut translator, zookeepers, !is_broker);
@@ -85,6 +89,7 @@ pub fn translate(input: &Input<'_>) -> Translation {
         let is_controller = kafka::translate(&mut Translator::new(input, &mut translation), kafkas);
         translation.is_coordinator_only = is_controller;
     }
+
     translation.has_kafkas_file = kafkas.is_some();
     translation.findings.sort_by(|a, b| a.origin.cmp(&b.origin));
     translation

@@ -72,7 +72,7 @@ pub enum Role {
 /// What Loggos' own flags, variables and TOML file say. It takes precedence.
 #[derive(Default)]
 pub struct Given {
-    /// Those of [`OPTIONS`] that are neither empty nor false.
+    /// The values of the [`OPTIONS`] that are neither empty nor false.
     pub options: BTreeMap<&'static str, String>,
     /// The pairs of `--set`.
     pub configs: BTreeMap<String, String>,
@@ -276,6 +276,7 @@ pub(crate) fn system_properties(options: &str) -> impl Iterator<Item = (&str, &s
 pub(crate) fn is_service_link(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     let is_transport = |word: &str| ["TCP", "UDP", "SCTP"].contains(&word.to_ascii_uppercase().as_str());
+
     name.ends_with("_PORT") && value.split_once("://").is_some_and(|(scheme, _)| is_transport(scheme))
         || name.ends_with("_NAME") && value.starts_with('/')
         || words.get(1) == Some(&"ENV")

@@ -49,6 +49,7 @@ const TYPOS_MAX: usize = 2;
 
 /// Whether ignoring this key could let somebody in.
 pub(crate) fn looks_like_security(key: &str) -> bool {
+    // The key in lower case, with a dot between its words, also those of camelCase.
     let mut words = String::new();
     for (before, sign) in std::iter::once(' ').chain(key.chars()).zip(key.chars()) {
         if before.is_lowercase() && sign.is_uppercase() {
@@ -56,6 +57,7 @@ pub(crate) fn looks_like_security(key: &str) -> bool {
         }
         words.push(if sign.is_alphanumeric() { sign.to_ascii_lowercase() } else { '.' });
     }
+
     // Policies and interceptors are classes that reject requests.
     ["policy.class", "interceptor.class"].iter().any(|part| words.contains(part))
         || words.split('.').any(|word| SECURITY_WORDS.iter().any(|start| word.starts_with(start)))
@@ -69,12 +71,15 @@ pub(crate) fn report(
     known: impl Iterator<Item = &'static str>,
 ) {
     if key.starts_with([';', '/']) {
-        return translator.no_effect(origin, "it is meant as a comment");
+        translator.no_effect(origin, "it is meant as a comment");
+        return;
     }
+
     let lower = key.to_ascii_lowercase();
     let distances = known.map(|name| (strsim::osa_distance(&lower, &name.to_ascii_lowercase()), name));
     let similar = distances.min().filter(|(typos, _)| *typos <= TYPOS_MAX.min(key.len() / 4));
     let hint = similar.map(|(_, name)| format!("; did you mean {name}?")).unwrap_or_default();
+
     if looks_like_security(key) || similar.is_some_and(|(_, name)| looks_like_security(name)) {
         let text = "Loggos has no such security setting, and ignoring it could let clients in; remove it \
                     once the server is protected otherwise, as by --secure";

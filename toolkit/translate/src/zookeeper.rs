@@ -176,14 +176,20 @@ impl Keys<'_, '_> {
                 });
             }
         }
-        file.entries.iter().for_each(|entry| self.add(&entry.key, Setting::of_entry(&file.path, entry)));
+
+        for entry in &file.entries {
+            self.add(&entry.key, Setting::of_entry(&file.path, entry));
+        }
+
         let Some(dynamic) = self.take("dynamicConfigFile") else { return };
         let path = Path::new(&dynamic.value);
         let bytes = self.translator.input.machine.read(path);
         match bytes.and_then(|bytes| java_entries(&bytes).map_err(std::io::Error::other)) {
             Ok(entries) => {
                 self.translator.no_effect(&dynamic.origin, "its servers are read, and it is never written");
-                entries.iter().for_each(|entry| self.add(&entry.key, Setting::of_entry(path, entry)));
+                for entry in &entries {
+                    self.add(&entry.key, Setting::of_entry(path, entry));
+                }
             }
             Err(error) => {
                 self.translator.reject(&dynamic.origin, format!("can't read {}: {error}", dynamic.value))
@@ -232,17 +238,21 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
         let options = keys.translator.jvm_options(name);
         keys.add_jvm_options(&options, |key| Origin::Variable(format!("{name} ({key})")));
     }
+
     let data_dir = directories(&mut keys);
     let own_client_address = servers(&mut keys, data_dir);
     client_address(&mut keys, own_client_address);
     sessions(&mut keys);
+
     for (key, flag, min) in OPTIONS {
         let Some(setting) = keys.take(key) else { continue };
         let value = match min {
             Some(min) => keys.translator.number(&setting, min).map(|number| number.to_string()),
             None => Some(["true", "yes"].contains(&setting.value.to_ascii_lowercase().as_str()).to_string()),
         };
-        value.into_iter().for_each(|value| keys.translator.option(&setting.origin, flag, value));
+        if let Some(value) = value {
+            keys.translator.option(&setting.origin, flag, value);
+        }
     }
     if let Some(setting) = keys.take(MAX_BUFFER) {
         max_buffer(keys.translator, &setting);
@@ -250,6 +260,8 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
     if let Some(setting) = keys.take(SUPER_DIGEST) {
         keys.translator.option(&setting.origin, "super-digest", &setting.value);
     }
+
+    // The keys that are left have no translation.
     let Keys { translator, spellings, .. } = keys;
     for (key, setting) in std::mem::take(&mut translator.settings) {
         let origin = &setting.origin;
@@ -278,9 +290,10 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
 pub(crate) fn max_buffer(translator: &mut Translator<'_>, Setting { origin, value }: &Setting) {
     let parsed = value.strip_prefix("0x").map_or_else(|| value.parse(), |hex| usize::from_str_radix(hex, 16));
     let Ok(bytes) = parsed else {
-        return translator
-            .warn(origin, format!("'{value}' is no number, and is ignored; give --jute-maxbuffer"));
+        translator.warn(origin, format!("'{value}' is no number, and is ignored; give --jute-maxbuffer"));
+        return;
     };
+
     let (least, most) = MAX_BUFFER_BYTES.into_inner();
     translator.option(origin, "jute-maxbuffer", bytes.clamp(least, most));
     if !MAX_BUFFER_BYTES.contains(&bytes) {
@@ -298,6 +311,7 @@ fn directories(keys: &mut Keys<'_, '_>) -> Option<PathBuf> {
     if let Some(logs) = &logs {
         keys.translator.warn(&logs.origin, "Loggos keeps its log in the data directory too");
     }
+
     let all = data.iter().chain(&logs).map(|setting| (setting.origin.clone(), setting.value.clone()));
     keys.translator.translation.directories.extend(all);
     data.map(|setting| setting.value.into())
@@ -315,6 +329,7 @@ fn server(text: &str) -> Option<Server> {
     let (addresses, client) =
         text.split_once(';').map_or((text, None), |(peer, client)| (peer, Some(client)));
     let is_observer = addresses.ends_with(":observer");
+
     // Of several addresses, the first is used.
     let first = addresses.split('|').next()?.trim_end_matches(":observer").trim_end_matches(":participant");
     let (rest, election) = host_and_port(first)?;
@@ -332,12 +347,16 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
     for setting in given_id.iter().chain(&all_ips) {
         translator.no_effect(&setting.origin, "it only decides where this server listens");
     }
+
     for (id, setting) in &keys.servers {
         match server(&setting.value) {
-            Some(server) => drop(servers.insert(*id, (&setting.origin, server))),
+            Some(server) => {
+                servers.insert(*id, (&setting.origin, server));
+            }
             None => translator.reject(&setting.origin, "expected HOST:PORT:PORT, as in zoo1:2888:3888"),
         }
     }
+
     let first = servers.values().next()?.0;
     let dirs = data_dir.into_iter().chain(translator.given("data-dir").map(PathBuf::from));
     let stored = dirs.filter_map(|dir| translator.read(&dir.join("myid")).ok()).next();
@@ -346,6 +365,7 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
     let client = own.and_then(|(origin, server)| {
         Some(Setting { origin: (*origin).clone(), value: server.client.clone()? })
     });
+
     if servers.len() == 1 {
         translator.no_effect(first, "the ensemble has one server");
         return client;
@@ -353,24 +373,33 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
     if ensemble::is_given(translator, first) {
         return client;
     }
-    // Containers write their own line so, and the others know them by their host names.
-    let wildcard = own.filter(|(_, server)| server.host == "0.0.0.0");
+
+    // Containers write 0.0.0.0 in their own line, and the others know them by their host names.
     let has_names = servers.values().any(|(_, server)| server.host.contains(char::is_alphabetic));
-    let own_name = wildcard.filter(|_| has_names).and_then(|(origin, _)| {
-        let name = translator.input.variables.get("HOSTNAME")?.clone();
+    let mut own_name: Option<String> = None;
+    if let Some((origin, server)) = own
+        && server.host == "0.0.0.0"
+        && has_names
+        && let Some(name) = translator.input.variables.get("HOSTNAME").cloned()
+    {
         translator.warn(origin, format!("the ensemble forms only if the others name this server {name}"));
-        Some(name)
-    });
+        own_name = Some(name);
+    }
+
     let voters = servers.iter().filter(|(_, (_, server))| !server.is_observer);
     let voters = voters.map(|(number, (_, server))| Voter {
         id: Some(*number),
-        host: own_name.clone().filter(|_| id == Some(*number)).unwrap_or(server.host.clone()),
+        host: match &own_name {
+            Some(name) if id == Some(*number) => name.clone(),
+            _ => server.host.clone(),
+        },
         port: server.ports[0],
     });
     ensemble::form(translator, first, voters.collect(), id);
     for (origin, _) in servers.values().filter(|(origin, _)| *origin != first) {
         translator.no_effect(origin, format!("the ensemble is translated at {}", first.location()));
     }
+
     let Some((origin, own)) = own else {
         if translator.given("peer-listen").is_none() {
             translator.reject(first, "the file myid in dataDir must hold the number of one of the servers");
@@ -381,6 +410,7 @@ fn servers(keys: &mut Keys<'_, '_>, data_dir: Option<PathBuf>) -> Option<Setting
         translator
             .warn(origin, "there are no observers: this server joins as a voter or a spare (--grow-to)");
     }
+
     let host = if all_ips.is_some_and(|setting| !setting.is_false()) { "" } else { own.host.as_str() };
     if let Some(mut address) = translator.listen_address(origin, host, own.ports[0]) {
         translator.option(origin, "peer-listen", address);
@@ -397,15 +427,20 @@ fn client_address(keys: &mut Keys<'_, '_>, of_server: Option<Setting>) {
     if let Some(host) = &host {
         translator.no_effect(&host.origin, "it is a part of --coordinator-listen");
     }
-    if let (Some(port), Some(_)) = (&port, &of_server) {
+    if let Some(port) = &port
+        && of_server.is_some()
+    {
         translator.no_effect(&port.origin, "this server's line has the client port");
     }
+
     let Some(setting) = of_server.or(port) else { return };
     let general = host.as_ref().map_or("", |host| host.value.as_str());
     let parsed = host_and_port(&setting.value).or_else(|| Some((general, setting.value.parse().ok()?)));
     let Some((host, port)) = parsed else {
-        return translator.reject(&setting.origin, format!("expected a port, found '{}'", setting.value));
+        translator.reject(&setting.origin, format!("expected a port, found '{}'", setting.value));
+        return;
     };
+
     if let Some(address) = translator.listen_address(&setting.origin, host, port) {
         translator.option(&setting.origin, "coordinator-listen", address);
     }
@@ -420,8 +455,10 @@ fn sessions(keys: &mut Keys<'_, '_>) {
         match (set, &tick) {
             (Some((ms @ 1.., origin)), _) => keys.translator.option(&origin, flag, ms),
             (set, tick) => {
-                set.into_iter()
-                    .for_each(|(_, origin)| keys.translator.no_effect(&origin, "tickTime decides"));
+                if let Some((_, origin)) = set {
+                    keys.translator.no_effect(&origin, "tickTime decides");
+                }
+
                 let derived = tick.as_ref().map(|(ms, origin)| (ms.saturating_mul(ticks), origin));
                 // Left to the default, brokers keep their shorter sessions.
                 let is_default = |ms| flag == "session-min-ms" && ms == USUAL_SESSION_MIN_MS;
@@ -432,7 +469,8 @@ fn sessions(keys: &mut Keys<'_, '_>) {
             }
         }
     }
-    if let Some((_, origin)) = tick.filter(|_| !is_tick_used) {
+
+    if !is_tick_used && let Some((_, origin)) = tick {
         keys.translator.no_effect(&origin, LEASES);
     }
 }

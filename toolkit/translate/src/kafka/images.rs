@@ -46,11 +46,13 @@ pub(super) fn add_variables(translator: &mut Translator<'_>) {
     ours.sort_by_key(|(name, _)| {
         name.starts_with(BITNAMI) || SECRET_FILES.iter().any(|(own, _)| own == name)
     });
+
     for (name, value) in ours {
         let mut setting = Setting::of_variable(name, value);
         let rest = name.strip_prefix(BITNAMI).unwrap_or(&name[PREFIX.len()..]);
         let find =
             |table: &[(&str, &'static str)]| table.iter().find(|(own, _)| own == name).map(|row| row.1);
+
         // Container files write an absent value as an empty one.
         if setting.value.is_empty() && rest != "SSL_ENDPOINT_IDENTIFICATION_ALGORITHM" {
             translator.no_effect(&setting.origin, "it is empty");
@@ -70,10 +72,12 @@ pub(super) fn add_variables(translator: &mut Translator<'_>) {
             translator.add(&find(&RENAMED).map_or_else(|| key(rest), str::to_owned), setting);
         }
     }
+
     // Other programs have variables of these names too.
     if !translator.settings.keys().any(|key| super::is_key(key)) {
         return;
     }
+
     let set =
         |name: &str| Some(Setting::of_variable(name, variables.get(name).filter(|text| !text.is_empty())?));
     if let Some(id) = set("CLUSTER_ID") {

@@ -63,22 +63,21 @@ pub(super) fn translate(
     if let Some(setting) = properties.get(zookeeper::MAX_BUFFER) {
         zookeeper::max_buffer(translator, setting);
     }
+
     if !listeners.clients.iter().any(Listener::has_tls) {
         return;
     }
+
     if let Some(file) = properties.remove("java.security.properties") {
         let path = Path::new(file.value.trim_start_matches("file:"));
-        match translator
-            .input
-            .machine
-            .read(path)
-            .and_then(|bytes| java_entries(&bytes).map_err(std::io::Error::other))
-        {
+        let bytes = translator.input.machine.read(path);
+        match bytes.and_then(|bytes| java_entries(&bytes).map_err(std::io::Error::other)) {
             Ok(entries) => properties
                 .extend(entries.iter().map(|entry| (entry.key.clone(), Setting::of_entry(path, entry)))),
             Err(error) => translator.reject(&file.origin, format!("can't read {}: {error}", file.value)),
         }
     }
+
     properties.retain(|_, setting| !setting.is_false() && !setting.value.is_empty());
     for (name, remedy) in REFUSED {
         if let Some(setting) = properties.get(name) {
@@ -97,6 +96,7 @@ fn revocation(translator: &mut Translator<'_>, origin: &Origin, listeners: &List
             && value(CRL).is_none()
             && value("ssl.client.auth").is_none_or(|auth| !auth.eq_ignore_ascii_case("none"))
     };
+
     match listeners.clients.iter().find(is_unchecked) {
         Some(Listener { name, .. }) => translator.reject(
             origin,

@@ -69,6 +69,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
     let own = |key: &str| input.given.configs.get(key);
     let map = translator.take(MAP);
     let protocols = protocols(translator, map.as_ref(), own(MAP));
+
     let mut listed = translator.take(LISTENERS);
     let mut advertised = translator.take(ADVERTISED);
     old_keys(translator, &mut listed, &mut advertised);
@@ -86,7 +87,9 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         INTER_BROKER.iter().filter_map(|key| Some((*key, translator.take(key)?))).collect();
     if !has_broker {
         let unused = map.iter().chain(&advertised).chain(inter_broker.iter().map(|(_, setting)| setting));
-        unused.for_each(|setting| translator.no_effect(&setting.origin, "this server runs no broker"));
+        for setting in unused {
+            translator.no_effect(&setting.origin, "this server runs no broker");
+        }
         if let Some(listed) = &listed {
             translator.no_effect(&listed.origin, "only the controller's listener counts");
         }
@@ -102,10 +105,12 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         }
     }
     check_clients(translator, &found, listed.as_ref());
-    let is_reduced = !found.clients.is_empty() && own(LISTENERS).is_none() && {
+
+    let mut is_reduced = false;
+    if !found.clients.is_empty() && own(LISTENERS).is_none() {
         fit_listen(translator, &mut found, &mut announced, listed.is_some());
-        fit_advertise(translator, &mut found, &mut announced)
-    };
+        is_reduced = fit_advertise(translator, &mut found, &mut announced);
+    }
     if !found.clients.is_empty() {
         translator.config(&found.origin, LISTENERS, joined(&found.clients));
     }
@@ -113,6 +118,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         // The broker reports its mistakes.
         found.clients = value.split(',').filter_map(|item| listener(item, &protocols)).collect();
     }
+
     announced.retain(|listener| found.has(&listener.name));
     match advertised {
         Some(all) if announced.is_empty() => {
@@ -124,11 +130,13 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
     if let Some(map) = &map {
         translate_map(translator, map, &found);
     }
+
     let has_own = INTER_BROKER.iter().any(|key| own(key).is_some());
     for (key, setting) in inter_broker {
-        match found.has(&setting.value) && !is_reduced && !has_own {
-            true => translator.config(&setting.origin, key, &setting.value),
-            false => translator.no_effect(&setting.origin, "other settings decide where brokers connect"),
+        if found.has(&setting.value) && !is_reduced && !has_own {
+            translator.config(&setting.origin, key, &setting.value);
+        } else {
+            translator.no_effect(&setting.origin, "other settings decide where brokers connect");
         }
     }
     found
@@ -146,10 +154,12 @@ fn split_off_controller(
     if let Some(names) = &names {
         translator.no_effect(&names.origin, "the ensemble takes the place of these listeners");
     }
+
     let is_secured = |name: &String| protocols.get(name).is_some_and(|protocol| protocol != LISTENER);
     let is_controller_secured = controller_names.iter().any(is_secured);
     let controller =
         clients.iter().find(|listener| controller_names.first() == Some(&listener.name)).cloned();
+
     controller_names.push("CONTROLLER".to_owned());
     clients.retain(|listener| !controller_names.contains(&listener.name));
     Listeners { origin, clients, controller, is_controller_secured, controller_names }
@@ -164,7 +174,10 @@ fn check_clients(translator: &mut Translator<'_>, found: &Listeners, listed: Opt
         );
         translator.reject(&found.origin, text);
     }
-    if let Some(listed) = listed.filter(|_| found.clients.is_empty()) {
+
+    if let Some(listed) = listed
+        && found.clients.is_empty()
+    {
         translator.reject(&listed.origin, "a broker needs a listener besides the controller's");
     }
 }
@@ -173,9 +186,10 @@ fn check_clients(translator: &mut Translator<'_>, found: &Listeners, listed: Opt
 fn translate_map(translator: &mut Translator<'_>, map: &Setting, found: &Listeners) {
     let mapped = found.clients.iter().filter(|listener| listener.name != listener.protocol);
     let mapped: Vec<_> = mapped.map(|listener| format!("{}:{}", listener.name, listener.protocol)).collect();
-    match mapped.is_empty() {
-        true => translator.no_effect(&map.origin, "each listener is named as its protocol"),
-        false => translator.config(&map.origin, MAP, mapped.join(",")),
+    if mapped.is_empty() {
+        translator.no_effect(&map.origin, "each listener is named as its protocol");
+    } else {
+        translator.config(&map.origin, MAP, mapped.join(","));
     }
 }
 
@@ -194,6 +208,7 @@ fn protocols(
     {
         translator.reject(&map.origin, format!("'{item}' is not NAME:PROTOCOL"));
     }
+
     let pairs =
         own.or(map.map(|map| &map.value)).into_iter().flat_map(|text| text.split(',')).filter_map(pair);
     PROTOCOLS.into_iter().map(|name| (name.to_owned(), name.to_owned())).chain(pairs).collect()
@@ -210,6 +225,7 @@ fn old_keys(translator: &mut Translator<'_>, listed: &mut Option<Setting>, adver
         (text(&host), own_port.clone()),
         (text(&advertised_host).or(text(&host)), text(&advertised_port).unwrap_or(own_port)),
     ];
+
     let keys =
         [(LISTENERS, listed, [host, port]), (ADVERTISED, advertised, [advertised_host, advertised_port])];
     for ((key, list, old), (host, port)) in keys.into_iter().zip(addresses) {
@@ -255,16 +271,23 @@ fn implied(
     has_file: bool,
     protocols: &BTreeMap<String, String>,
 ) -> Vec<Listener> {
-    let derives = |all: &Setting| matches!(&all.origin, Origin::Variable(name) if !name.starts_with(BITNAMI) && name.ends_with("LISTENERS"));
+    let derives = |all: &Setting| match &all.origin {
+        Origin::Variable(name) => !name.starts_with(BITNAMI) && name.ends_with("LISTENERS"),
+        _ => false,
+    };
     if advertised.is_some_and(derives) || announced.iter().any(|listener| listener.name != LISTENER) {
         return announced
             .iter()
             .map(|listener| Listener { host: String::new(), ..listener.clone() })
             .collect();
     }
+
     let is_secured = protocols.get(LISTENER).is_some_and(|protocol| protocol != LISTENER);
     let is_meant = has_file || advertised.is_some() || is_secured;
-    listener(&format!("{LISTENER}://:{DEFAULT_PORT}"), protocols).filter(|_| is_meant).into_iter().collect()
+    if !is_meant {
+        return Vec::new();
+    }
+    listener(&format!("{LISTENER}://:{DEFAULT_PORT}"), protocols).into_iter().collect()
 }
 
 /// `--listen` is the address of the listener with its port, or else of the first. That keeps its protocol.
@@ -297,13 +320,16 @@ fn fit_advertise(
             .reject(&all.origin, format!("--{flag} is for a single listener without TLS or SASL; remove it"));
         return false;
     }
+
     if all.clients.len() > 1 {
         let text = format!("--{flag} is given, so only {} is opened", all.clients[0].name);
         translator.warn(&all.origin, text);
     }
     all.clients.truncate(1);
     announced.retain(|listener| listener.name == all.clients[0].name && flag != "advertise");
-    all.clients.iter_mut().chain(announced).for_each(|listener| listener.name = LISTENER.to_owned());
+    for listener in all.clients.iter_mut().chain(announced) {
+        listener.name = LISTENER.to_owned();
+    }
     true
 }
 

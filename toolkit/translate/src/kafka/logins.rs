@@ -32,12 +32,14 @@ pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners, 
     jaas_file(translator, listeners, jaas);
     bitnami_users(translator, listeners);
     exclude_scram_users(translator, listeners);
+
     if listeners.clients.iter().any(Listener::has_tls) && value(translator, CLIENT_AUTH).is_none() {
         // Here the default is to request a certificate, which would make its subject the user.
         let value = if is_bitnami { "required" } else { "none" }.to_owned();
         translator.add(CLIENT_AUTH, Setting { origin: Origin::Default(CLIENT_AUTH), value });
     }
     super_users(translator, listeners);
+
     let decides = ["authorizer.class.name", "allow.everyone.if.no.acl.found"];
     if (listeners.is_controller_secured || listeners.is_any_secured() && translator.given("secure").is_some())
         && decides.iter().all(|key| value(translator, key).is_none())
@@ -58,6 +60,7 @@ fn drop_unused(translator: &mut Translator<'_>, listeners: &Listeners) {
         _ if key.starts_with("sasl.") && !has_sasl && setting.value.contains("GSSAPI") => true,
         _ => (key.starts_with("sasl.") || key.starts_with("ssl.")) && !listeners.is_any_secured(),
     };
+
     for (_, setting) in translator.settings.extract_if(.., is_unused).collect::<Vec<_>>() {
         translator.warn(&setting.origin, "no listener uses it, so it is ignored, as by Kafka");
     }
@@ -96,12 +99,14 @@ fn mechanisms(translator: &mut Translator<'_>, listeners: &Listeners, is_bitnami
             translator.reject(&Origin::Default(ENABLED), text);
         }
     }
+
     for key in keys_of(translator, listeners, ENABLED) {
         let is_known = |name: &&str| MECHANISMS.iter().any(|known| known.eq_ignore_ascii_case(name));
         let Some(unknown) = translator.settings[&key].items().find(|name| !is_known(name)) else { continue };
-        let text = match unknown.eq_ignore_ascii_case("GSSAPI") {
-            true => format!("GSSAPI: {NO_KERBEROS}"),
-            false => format!("{unknown} is not one of {}", MECHANISMS.join(", ")),
+        let text = if unknown.eq_ignore_ascii_case("GSSAPI") {
+            format!("GSSAPI: {NO_KERBEROS}")
+        } else {
+            format!("{unknown} is not one of {}", MECHANISMS.join(", "))
         };
         if let Some(setting) = translator.take(&key) {
             translator.reject(&setting.origin, text);
@@ -116,6 +121,7 @@ fn inline_modules(translator: &mut Translator<'_>, listeners: &Listeners) {
         if module(translator, &setting.origin, &setting.value).is_none() {
             continue;
         }
+
         // `listener.name.LISTENER.MECHANISM.sasl.jaas.config`
         if key.split('.').count() >= 7 {
             translator.add(&key, setting);
@@ -142,18 +148,24 @@ fn module(translator: &mut Translator<'_>, origin: &Origin, text: &str) -> Optio
 fn jaas_file(translator: &mut Translator<'_>, listeners: &Listeners, named: Option<Setting>) {
     let Some(Setting { origin, value: path }) = named else { return };
     if !listeners.clients.iter().any(Listener::has_sasl) {
-        return translator.warn(&origin, "no listener has SASL, so its JAAS file is ignored, as by Kafka");
+        translator.warn(&origin, "no listener has SASL, so its JAAS file is ignored, as by Kafka");
+        return;
     }
+
     let sections = match translator.read(Path::new(&path)) {
         Ok(text) => sections(&text),
-        Err(error) => return translator.reject(&origin, format!("can't read {path}: {error}")),
+        Err(error) => {
+            translator.reject(&origin, format!("can't read {path}: {error}"));
+            return;
+        }
     };
     translator.no_effect(&origin, format!("only the users for PLAIN in {path} apply"));
+
     for listener in listeners.clients.iter().filter(|listener| listener.has_sasl()) {
         let own = sections.get(&format!("{}.KafkaServer", listener.name.to_ascii_lowercase()));
         for text in own.or(sections.get("KafkaServer")).into_iter().flatten() {
-            if let Some(module) =
-                module(translator, &origin, text).filter(|module| module.class == PLAIN_MODULE)
+            if let Some(module) = module(translator, &origin, text)
+                && module.class == PLAIN_MODULE
             {
                 let users = module.options.iter().filter(|(name, _)| name.starts_with("user_"));
                 let users = users.map(|(name, password)| (name.clone(), password.expose()));
@@ -166,9 +178,10 @@ fn jaas_file(translator: &mut Translator<'_>, listeners: &Listeners, named: Opti
 /// The login modules of each section of a JAAS file, without comments.
 fn sections(text: &str) -> BTreeMap<String, Vec<String>> {
     let mut sections = BTreeMap::<_, Vec<_>>::new();
-    let mut name = None;
+    let mut name: Option<String> = None;
     let mut piece = String::new();
     let mut rest = text;
+
     while let Some(sign) = rest.chars().next() {
         let mut length = sign.len_utf8();
         match sign {
@@ -187,10 +200,14 @@ fn sections(text: &str) -> BTreeMap<String, Vec<String>> {
             '{' => name = Some(std::mem::take(&mut piece).trim().trim_matches('"').to_owned()),
             ';' | '}' => {
                 let module = std::mem::take(&mut piece);
-                if let Some(name) = name.clone().filter(|_| !module.trim().is_empty()) {
-                    sections.entry(name).or_default().push(module);
+                if let Some(name) = &name
+                    && !module.trim().is_empty()
+                {
+                    sections.entry(name.clone()).or_default().push(module);
                 }
-                name = name.filter(|_| sign == ';');
+                if sign == '}' {
+                    name = None;
+                }
             }
             _ => piece.push(sign),
         }
@@ -205,6 +222,7 @@ fn bitnami_users(translator: &mut Translator<'_>, listeners: &Listeners) {
     let Some(origin) = users.as_ref().or(passwords.as_ref()).map(|setting| setting.origin.clone()) else {
         return;
     };
+
     let words = |setting: &Option<Setting>| -> Vec<String> {
         let words = setting.iter().flat_map(|setting| setting.value.split([',', ';', ' ']));
         words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
@@ -212,14 +230,17 @@ fn bitnami_users(translator: &mut Translator<'_>, listeners: &Listeners) {
     let names = words(&users);
     let secrets = words(&passwords);
     if names.len() != secrets.len() {
-        return translator
+        translator
             .reject(&origin, "give one password in KAFKA_CLIENT_PASSWORDS for each of KAFKA_CLIENT_USERS");
+        return;
     }
+
     for listener in listeners.clients.iter().filter(|listener| listener.has_sasl()) {
         let users =
             names.iter().zip(&secrets).map(|(name, secret)| (format!("user_{name}"), secret.as_str()));
         add_users(translator, &origin, listener, users);
     }
+
     translator
         .warn(&origin, "these users log in by PLAIN on a SASL listener; for SCRAM, run `loggos user create`");
     if let Some(passwords) = passwords {
@@ -271,6 +292,7 @@ fn super_users(translator: &mut Translator<'_>, listeners: &Listeners) {
     if !all_log_in && value(translator, "authorizer.class.name").is_some() {
         return;
     }
+
     let Some(mut setting) = translator.take("super.users") else { return };
     let users: Vec<_> = setting.value.split(';').map(str::trim).collect();
     if users.contains(&ANONYMOUS) {

@@ -51,18 +51,20 @@ pub(crate) fn is_key(name: &str) -> bool {
 /// Returns whether the node is only a controller.
 pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) -> bool {
     if let Some(file) = file {
-        file.entries
-            .iter()
-            .for_each(|entry| translator.add(&entry.key, Setting::of_entry(&file.path, entry)));
+        for entry in &file.entries {
+            translator.add(&entry.key, Setting::of_entry(&file.path, entry));
+        }
     }
     images::add_variables(translator);
     let unresolved = providers::resolve(translator);
+
     let roles = quorum::roles(translator);
     let has_broker = roles.is_broker && translator.input.role != Role::Coordinator;
     let id = identity(translator, has_broker);
     directories(translator);
     let listeners = listeners::translate(translator, file.is_some(), has_broker);
     quorum::translate(translator, roles, id, &listeners);
+
     if has_broker {
         let mut properties = jvm::properties(translator);
         let jaas = properties.remove("java.security.auth.login.config");
@@ -70,6 +72,7 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
         jvm::translate(translator, &listeners, properties);
     }
     flush_policy(translator);
+
     for (key, setting) in std::mem::take(&mut translator.settings) {
         config(translator, &key, &setting, &listeners, has_broker);
     }
@@ -101,6 +104,7 @@ fn identity(translator: &mut Translator<'_>, has_broker: bool) -> Option<i32> {
         (Some(setting), Some(_)) => translator.no_effect(&setting.origin, "an ensemble numbers its servers"),
         _ => {}
     }
+
     for (key, flag) in [
         ("broker.rack", "rack"),
         ("cluster.id", "cluster-id"),
@@ -109,7 +113,12 @@ fn identity(translator: &mut Translator<'_>, has_broker: bool) -> Option<i32> {
         let Some(setting) = translator.take(key) else { continue };
         if !has_broker {
             translator.no_effect(&setting.origin, "this server runs no broker");
-        } else if !key.ends_with(".ms") || translator.number(&setting, 1).is_some() {
+            continue;
+        }
+
+        // `number` reports a timeout that is invalid.
+        let is_valid = !key.ends_with(".ms") || translator.number(&setting, 1).is_some();
+        if is_valid {
             translator.option(&setting.origin, flag, &setting.value);
         }
     }
@@ -121,10 +130,13 @@ fn directories(translator: &mut Translator<'_>) {
         translator.no_effect(&origin, "the coordinator keeps the metadata in the data directory");
         translator.translation.directories.push((origin, value));
     }
+
     let Some(setting) = translator.take_first(&["log.dirs", "log.dir"]) else { return };
     let Some(first) = setting.items().next() else {
-        return translator.reject(&setting.origin, "it names no directory");
+        translator.reject(&setting.origin, "it names no directory");
+        return;
     };
+
     translator.option(&setting.origin, "data-dir", first);
     if setting.items().count() > 1 && translator.given("data-dir").is_none() {
         translator.warn(&setting.origin, "Loggos has one data directory, and uses only the first");
@@ -145,19 +157,35 @@ fn config(
     let value = setting.value.as_str();
     let scoped = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     if scoped.is_some_and(|(name, _)| listeners.is_controller(name)) {
-        return translator.no_effect(origin, "the ensemble takes the place of the controller listener");
+        translator.no_effect(origin, "the ensemble takes the place of the controller listener");
+        return;
     }
     if key == "remote.log.storage.system.enable" && !setting.is_false() && translator.given("tier").is_none()
     {
-        return translator.warn(origin, "Loggos takes no storage plug-in; name the bucket with --tier URL");
+        translator.warn(origin, "Loggos takes no storage plug-in; name the bucket with --tier URL");
+        return;
     }
+
     let known = match Verdict::of_broker_key(key, value) {
         Verdict::Honoured(known) => known,
-        Verdict::Harmless(why) => return translator.no_effect(origin, why),
-        Verdict::LeftBehind(why) => return translator.warn(origin, why),
-        Verdict::Refused(why) => return translator.reject(origin, why),
-        Verdict::Unknown => return unknown::report(translator, origin, key, names()),
+        Verdict::Harmless(why) => {
+            translator.no_effect(origin, why);
+            return;
+        }
+        Verdict::LeftBehind(why) => {
+            translator.warn(origin, why);
+            return;
+        }
+        Verdict::Refused(why) => {
+            translator.reject(origin, why);
+            return;
+        }
+        Verdict::Unknown => {
+            unknown::report(translator, origin, key, names());
+            return;
+        }
     };
+
     let value = match value {
         "kafka.security.auth.SimpleAclAuthorizer" => loggos_config::STANDARD_AUTHORIZER,
         other => other,
@@ -165,6 +193,7 @@ fn config(
     let is_for_logins = known.name.starts_with("ssl.") || known.name.starts_with("sasl.");
     let is_meant_empty =
         ["log.cleanup.policy", "ssl.endpoint.identification.algorithm"].contains(&known.name);
+
     match known.validate(value) {
         _ if value.is_empty() && !is_meant_empty => translator.no_effect(origin, "it is empty"),
         _ if translator.input.given.configs.contains_key(key) => translator.config(origin, key, value),

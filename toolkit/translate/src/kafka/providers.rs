@@ -30,14 +30,15 @@ enum ProviderError {
 pub(super) struct Unresolved(Vec<(Origin, ProviderError)>);
 
 impl Unresolved {
-    /// Rejects those that the translation has used.
+    /// Rejects the unresolved settings that the translation has used, and withdraws what they became.
     pub fn report(self, translator: &mut Translator<'_>) {
         for (origin, why) in self.0 {
             let is_used = |finding: &mut Finding| {
                 finding.origin == origin
                     && !matches!(finding.outcome, Outcome::NoEffect(_) | Outcome::Warning(_))
             };
-            if translator.translation.findings.extract_if(.., is_used).count() > 0 {
+            let withdrawn = translator.translation.findings.extract_if(.., is_used).count();
+            if withdrawn > 0 {
                 translator.reject(&origin, why);
             }
         }
@@ -47,11 +48,15 @@ impl Unresolved {
 pub(super) fn resolve(translator: &mut Translator<'_>) -> Unresolved {
     let own: BTreeMap<_, _> =
         translator.settings.extract_if(.., |key, _| key.starts_with(PROVIDERS)).collect();
-    own.values().for_each(|setting| translator.no_effect(&setting.origin, "it only resolves placeholders"));
+    for setting in own.values() {
+        translator.no_effect(&setting.origin, "it only resolves placeholders");
+    }
+
     let class = |name| Some((name, own.get(&format!("{PROVIDERS}.{name}.class"))?.value.as_str()));
     let classes: BTreeMap<_, _> =
         own.get(PROVIDERS).into_iter().flat_map(Setting::items).filter_map(class).collect();
     drop_sources(translator);
+
     let mut unresolved = Vec::new();
     for (key, setting) in translator.settings.clone().into_iter().filter(|(_, one)| one.value.contains("${"))
     {
@@ -59,12 +64,15 @@ pub(super) fn resolve(translator: &mut Translator<'_>) -> Unresolved {
         let literal = setting.items().next().unwrap_or_default();
         let holds_data =
             key.starts_with("log.dir") && translator.read(&Path::new(literal).join("lock")).is_ok();
+
         match substitute(translator, &classes, &setting.value) {
             _ if holds_data => translator.warn(
                 &setting.origin,
                 format!("a directory named {literal} holds this server's data; stop it, and move that"),
             ),
-            Ok(value) => drop(translator.settings.insert(key, Setting { value, ..setting })),
+            Ok(value) => {
+                translator.settings.insert(key, Setting { value, ..setting });
+            }
             Err(_) if own.is_empty() => translator
                 .warn(&setting.origin, format!("without {PROVIDERS} it is taken literally, as by Kafka")),
             Err(why) if INDIRECT.contains(&key.as_str()) => translator.reject(&setting.origin, why),
@@ -112,6 +120,7 @@ fn substitute(
 fn look_up(translator: &Translator<'_>, class: &str, location: &str) -> Result<String, ProviderError> {
     let (path, key) = location.split_once(':').unwrap_or(("", location));
     let unreadable = |error: std::io::Error| ProviderError::Unreadable(location.to_owned(), error);
+
     match class.strip_prefix(PACKAGE) {
         Some("EnvVarConfigProvider") => {
             translator.input.variables.get(key).cloned().ok_or(ProviderError::Unset(key.to_owned()))

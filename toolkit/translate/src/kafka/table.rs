@@ -99,6 +99,7 @@ impl Verdict {
         {
             return Self::Harmless(why);
         }
+
         match key {
             "log.flush.interval.ms" => DELAYS,
             "create.topics" => {
