@@ -13,7 +13,7 @@ const EXTENSION: &str = ".properties";
 /// A cluster, and how to connect to it.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Its addresses, and the client's id.
+    /// The cluster's addresses, and the client's id.
     pub cluster: ClusterConfig,
     pub security: Security,
 }
@@ -94,9 +94,10 @@ pub fn default_profile(bootstrap: &[String]) -> Result<Option<ClientConfigFile>,
     if !path.exists() {
         return Ok(None);
     }
+
     let file = read(Some(&path))?;
     let is_own = |own: String| bootstrap.iter().all(|given| own.split(',').any(|address| address == given));
-    Ok(file.bootstrap().is_none_or(is_own).then_some(file))
+    if file.bootstrap().is_none_or(is_own) { Ok(Some(file)) } else { Ok(None) }
 }
 
 /// Reads the file, if one is named.

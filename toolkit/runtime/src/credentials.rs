@@ -62,8 +62,8 @@ impl Credentials {
         self.resolve_or(|| Ok(None))
     }
 
-    /// The same for a tool that connects to brokers, at `bootstrap` if that isn't empty: it also takes the
-    /// default profile.
+    /// Reads the files that the options name, or else the default profile. It is for a tool that connects to
+    /// brokers, at `bootstrap` if that isn't empty.
     pub fn resolve_for(&self, bootstrap: &[String]) -> Result<Access, Failure> {
         self.resolve_or(|| client_config::default_profile(bootstrap))
     }
@@ -76,8 +76,12 @@ impl Credentials {
             return Access::of_server(directory)
                 .map_err(|error| Failure::Usage(format!("--data-dir: {error}")));
         }
-        let file = self.source.read().transpose().or_else(|| fallback().transpose());
-        Ok(match file.transpose().map_err(Failure::usage)? {
+
+        let file = match self.source.read().map_err(Failure::usage)? {
+            None => fallback().map_err(Failure::usage)?,
+            named => named,
+        };
+        Ok(match file {
             Some(file) => Access { file, ..Access::default() },
             None => Access::guess().unwrap_or_default(),
         })
@@ -88,6 +92,7 @@ impl Access {
     fn of_server(directory: &Path) -> Result<Self, TrustError> {
         let secret = directory.join(SECRET_FILE);
         let addresses = std::fs::read(directory.join(data_dir::ADDRESSES_FILE));
+
         let mut access = Self::default();
         // A server that listens only on loopback has addresses but no secret.
         if secret.exists() || addresses.is_err() {
@@ -101,7 +106,7 @@ impl Access {
 
     fn guess() -> Option<Self> {
         let access = default_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
-        access.server.is_some().then_some(Self { is_guess: true, ..access })
+        if access.server.is_some() { Some(Self { is_guess: true, ..access }) } else { None }
     }
 
     /// The address of the local server's `kafka`, `coordinator` or `http` port.

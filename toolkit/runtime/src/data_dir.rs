@@ -49,20 +49,25 @@ pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError
     if dir.join(IMPORT_IN_PROGRESS).exists() {
         return Err(ClaimError::UnfinishedImport(dir.to_owned()));
     }
+
     FsDisk.create_dir_durably(dir).map_err(|error| ClaimError::Create(dir.to_owned(), error))?;
     let lock = FsDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => ClaimError::InUse(dir.to_owned()),
         _ => ClaimError::NotWritable(dir.to_owned(), error),
     })?;
+
     match read_format(dir) {
         Some(Format { format, oldest_version }) if format > FORMAT.0 => {
             return Err(ClaimError::NewerFormat { dir: dir.to_owned(), format, oldest_version });
         }
         Some(Format { format, .. }) if format == FORMAT.0 => {}
         // A server must start on a full disk, so that topics can be deleted.
-        _ => spend_reserves_on(dir, || write_format(dir)).unwrap_or_else(|error| {
-            tracing::warn!(%error, "can't record the data directory's format; retrying at the next start");
-        }),
+        _ => {
+            let written = spend_reserves_on(dir, || write_format(dir));
+            if let Err(error) = written {
+                tracing::warn!(%error, "can't record the data directory's format; retrying at the next start");
+            }
+        }
     }
     Ok(lock)
 }
@@ -87,10 +92,12 @@ fn read_format(dir: &Path) -> Option<Format> {
 fn write_format(dir: &Path) -> io::Result<()> {
     let line =
         serde_json::to_string(&Format { format: FORMAT.0, oldest_version: FORMAT.1.to_owned() })? + "\n";
+
     let temporary = dir.join(FORMAT_FILE).with_extension("new");
     let mut file = fs::File::create(&temporary)?;
     file.write_all(with_checksum(&line).as_bytes())?;
     file.sync_data()?;
+
     fs::rename(temporary, dir.join(FORMAT_FILE))?;
     FsDisk.sync_dir(dir)
 }

@@ -26,12 +26,12 @@ pub trait DescribedConfigs {
 
     /// How long a topic keeps records, if it deletes them for their age.
     fn retention_ms(&self) -> Option<i64> {
-        self.limit("retention.ms").filter(|_| self.deletes())
+        if self.deletes() { self.limit("retention.ms") } else { None }
     }
 
     /// How long a topic keeps tombstones, if it is compacted.
     fn tombstone_ms(&self) -> Option<i64> {
-        self.value("delete.retention.ms")?.parse().ok().filter(|_| self.compacts())
+        if self.compacts() { self.value("delete.retention.ms")?.parse().ok() } else { None }
     }
 
     /// Whether the broker replaces the producers' timestamps.

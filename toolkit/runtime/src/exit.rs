@@ -19,7 +19,7 @@ pub enum Failure {
     Usage(String),
     /// It didn't work: exit code 1.
     Failed(String),
-    /// The same, with a line for each item that failed.
+    /// It didn't work, with a line for each item that failed: exit code 1.
     Listed(String, Vec<String>),
     /// The reader closed stdout: exit code 0.
     BrokenPipe,
@@ -81,6 +81,7 @@ impl Failure {
             Self::Failed(message) => (message, 1),
             Self::Usage(message) => (message, 2),
         };
+
         complain(&message);
         ExitCode::from(code)
     }
@@ -128,6 +129,7 @@ fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failu
         Ok(runtime) => runtime,
         Err(error) => return Failure::Failed(format!("can't start the runtime: {error}")).report(),
     };
+
     let outcome = runtime.block_on(command);
     // Reading stdin leaves a blocked thread behind: don't wait for the user's next line.
     runtime.shutdown_background();

@@ -28,6 +28,7 @@ impl Exposition {
     fn begin(&mut self, family: Descriptor, labels: &Labels<'_>) -> &mut String {
         let (_, lines) = self.0.entry(family.name).or_insert((family, String::new()));
         lines.push_str(family.name);
+
         for (index, (name, value)) in labels.iter().enumerate() {
             lines.extend([if index == 0 { "{" } else { "," }, name, "=\""]);
             for character in value.chars() {

@@ -30,6 +30,8 @@ fn source_address_for(server: &str) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any, 0)).ok()?;
     // Connecting a datagram socket only consults the routing table.
     socket.connect(at).ok()?;
+
     let own = socket.local_addr().ok()?.ip();
-    (!own.is_loopback() && !own.is_unspecified() && own != at.ip()).then_some(own)
+    let is_local = own.is_loopback() || own.is_unspecified() || own == at.ip();
+    if is_local { None } else { Some(own) }
 }

@@ -80,8 +80,12 @@ pub fn position(text: &str, now: Timestamp) -> Result<OffsetSpec, ParseError> {
 /// Refuses an offset beyond `end` that reads as a time of the last ten years. Only the log can tell the two
 /// apart, since busy partitions have offsets of ten digits.
 pub fn check_offset(offset: Offset, end: Offset, now: Timestamp) -> Result<(), ParseError> {
+    if offset <= end {
+        return Ok(());
+    }
+
     let recent = now.raw().saturating_sub(3_653 * DAY_MS)..now.raw().saturating_add(366 * DAY_MS);
-    match reading(offset.raw(), &recent).filter(|_| offset > end) {
+    match reading(offset.raw(), &recent) {
         Some((suffix, unit, in_unit)) => {
             Err(ParseError::OffsetOrTime { number: offset.raw(), end, unit, suffix, in_unit })
         }
@@ -107,6 +111,7 @@ pub fn time_in(text: &str, now: Timestamp, east_minutes: i32) -> Result<Timestam
     let text = text.trim();
     let invalid = || ParseError::Time(text.to_owned());
     let (is_marked, rest) = text.strip_prefix('@').map_or((false, text), |rest| (true, rest));
+
     let millis = if is_number(rest) {
         let number = rest.parse().map_err(|_| invalid())?;
         match reading(number, &PLAUSIBLE) {
@@ -114,7 +119,8 @@ pub fn time_in(text: &str, now: Timestamp, east_minutes: i32) -> Result<Timestam
             Some((suffix, unit, in_unit)) => {
                 return Err(ParseError::AmbiguousUnit { number, unit, suffix, in_unit });
             }
-            None => is_marked.then_some(number),
+            None if is_marked => Some(number),
+            None => None,
         }
     } else if rest.eq_ignore_ascii_case("now") {
         Some(now.raw())
@@ -123,6 +129,7 @@ pub fn time_in(text: &str, now: Timestamp, east_minutes: i32) -> Result<Timestam
     } else {
         ago(rest, now).or_else(|| calendar(rest, east_minutes))
     };
+
     millis.filter(|millis| *millis >= 0).map(Timestamp::new).ok_or_else(invalid)
 }
 
@@ -139,7 +146,11 @@ fn since_1970(text: &str) -> Option<i64> {
 
 fn ago(text: &str, now: Timestamp) -> Option<i64> {
     let text = text.strip_prefix("now-").or_else(|| text.strip_prefix('-')).unwrap_or(text);
-    let span = duration(text.strip_suffix(" ago").unwrap_or(text)).ok().filter(|_| !text.starts_with('+'))?;
+    if text.starts_with('+') {
+        return None;
+    }
+
+    let span = duration(text.strip_suffix(" ago").unwrap_or(text)).ok()?;
     Some(now.raw().saturating_sub(i64::try_from(span.as_millis()).unwrap_or(i64::MAX)).max(0))
 }
 
@@ -148,13 +159,18 @@ fn calendar(text: &str, east_minutes: i32) -> Option<i64> {
     if let Ok(time) = DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis());
     }
+
     // A year of two digits could as well be a day.
-    text.get(..4).filter(|year| is_number(year))?;
+    if !text.get(..4).is_some_and(is_number) {
+        return None;
+    }
+
     let text = text.to_ascii_uppercase();
     let in_utc = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z'));
     let east_ms = if in_utc.is_some() { 0 } else { i64::from(east_minutes) * 60_000 };
     let text = in_utc.unwrap_or(&text).trim_end().replacen('T', " ", 1);
     let text = if text.contains(' ') { text } else { text + " 00:00" };
+
     ["%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%d %H:%M"].iter().find_map(|format| {
         let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z"));
         let plain = NaiveDateTime::parse_from_str(&text, format);
@@ -170,10 +186,11 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
         Some(iso) => {
             // Before the T, an M means months, which have no fixed length.
             let (days, clock) = iso.split_once('t').unwrap_or((&iso, ""));
-            sum_of_terms(&[days, clock].concat()).filter(|_| !days.contains('m'))
+            if days.contains('m') { None } else { sum_of_terms(&[days, clock].concat()) }
         }
         None => sum_of_terms(text.strip_prefix('+').unwrap_or(text)),
     };
+
     let whole =
         |nanos: u128| Some(Duration::new(u64::try_from(nanos / SECOND).ok()?, (nanos % SECOND) as u32));
     nanos.and_then(whole).ok_or(ParseError::Duration)
@@ -188,6 +205,7 @@ fn sum_of_terms(mut text: &str) -> Option<u128> {
         let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
         let (_, nanos) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
         sum = sum.checked_add(scaled(number, *nanos)?)?;
+
         text = rest.trim_start();
         if text.is_empty() {
             return Some(sum);
@@ -201,6 +219,7 @@ pub(crate) fn scaled(number: &str, unit: u128) -> Option<u128> {
     if !is_number(whole) || !is_number(fraction) {
         return None;
     }
+
     let digits: u128 = [whole, fraction].concat().parse().ok()?;
     Some(digits.checked_mul(unit)? / 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?)
 }

@@ -24,6 +24,7 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut fields = Fields(Map::new());
         event.record(&mut fields);
+
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         let level = event.metadata().level().as_str();
@@ -43,6 +44,7 @@ fn line(time: &str, level: &str, target: &str, mut fields: Map<String, Value>) -
         (name, value)
     });
     let pairs = own.chain(theirs).map(|(name, value)| format!("{}:{value}", Value::String(name)));
+
     let mut line = String::from("{");
     for character in pairs.collect::<Vec<_>>().join(",").chars() {
         // JSON need not escape C1 and bidirectional controls, but logs are read in terminals.

@@ -42,6 +42,7 @@ pub fn filter(directives: &[&str]) -> String {
         directives.iter().map(|text| text.split_at(text.find(['[', '=']).unwrap_or(text.len()))).collect();
     // Of two directives with the same target the later one counts, so the more specific origin comes later.
     given.sort_by_key(|(target, _)| target.len());
+
     let mut all = Vec::new();
     for (old, new) in MOVED {
         let has_own = given.iter().any(|(target, _)| new.starts_with(target) && !old.starts_with(target));
@@ -53,6 +54,7 @@ pub fn filter(directives: &[&str]) -> String {
             }
         }
     }
+
     all.extend(directives.iter().map(ToString::to_string));
     all.join(",")
 }

@@ -48,6 +48,7 @@ fn address(text: &str) -> Result<String, String> {
     if text.contains('/') || text.contains(char::is_whitespace) {
         return Err("it must be HOST:PORT, without a protocol or a path".to_owned());
     }
+
     match host_and_port(text) {
         Some((_, 1..)) => Ok(text.to_owned()),
         _ => Err("it must be HOST:PORT".to_owned()),
@@ -79,6 +80,7 @@ impl Bootstrap {
             access = Access::default();
             cluster = self.reach(&access).await;
         }
+
         match cluster {
             Err(error) if error.is_login_failure() && access.file.security.settings().sasl.is_none() => {
                 Err(Failure::Failed(format!(

@@ -106,10 +106,12 @@ impl<'a> Line<'a> {
             &mut self.value_message,
             &mut self.value_bytes,
         );
+
         for (decoded, data, id, error, name, bytes) in [key, value] {
             match decoded {
                 Some(Decoded::Json { schema_id, json, message, skipped }) => {
-                    *bytes = data.replace(Data::Json(json)).filter(|_| skipped.is_some());
+                    let original = data.replace(Data::Json(json));
+                    *bytes = if skipped.is_some() { original } else { None };
                     *id = Some(*schema_id);
                     *error = skipped.as_deref();
                     *name = message.as_deref();
@@ -203,6 +205,7 @@ pub fn parse(line: &[u8]) -> Result<Parsed, JsonError> {
     if !object.contains_key("value") && !object.contains_key("value_base64") {
         return Err(JsonError::NoValue);
     }
+
     let message = Message {
         key: take_bytes(&mut object, "key", "key_encoding")?,
         value: take_bytes(&mut object, "value", "value_encoding")?,
@@ -210,6 +213,7 @@ pub fn parse(line: &[u8]) -> Result<Parsed, JsonError> {
         // -1 stands for a record without a timestamp.
         timestamp: take::<i64>(&mut object, "timestamp")?.filter(|raw| *raw >= 0).map(Timestamp::new),
     };
+
     let uncommitted = match take::<String>(&mut object, "transaction")?.as_deref() {
         None | Some("committed") => None,
         Some("aborted") => Some(Uncommitted::Aborted),
@@ -218,6 +222,7 @@ pub fn parse(line: &[u8]) -> Result<Parsed, JsonError> {
     };
     let topic = take(&mut object, "topic")?;
     let partition = take::<i32>(&mut object, "partition")?.filter(|raw| *raw >= 0).map(PartitionId::new);
+
     match object.keys().find(|name| !IGNORED.contains(&name.as_str())) {
         Some(name) => Err(JsonError::UnknownField(name.clone())),
         None => Ok(Parsed { message, topic, partition, uncommitted }),
@@ -241,6 +246,7 @@ fn take_bytes(
         Some(field) => (field, take::<String>(object, encoding)?),
         None => (object.remove(&format!("{name}_base64")).unwrap_or_default(), Some("base64".to_owned())),
     };
+
     match (field, encoding.as_deref()) {
         (Value::Null, _) => Ok(None),
         (Value::String(text), Some("base64")) => {
@@ -269,6 +275,7 @@ fn headers(field: Value) -> Result<Vec<RecordHeader>, JsonError> {
         let key = bytes(key, "header's name")?.ok_or(JsonError::Headers)?;
         Ok(RecordHeader { key, value: bytes(value, "header's value")? })
     };
+
     let mut items = match field {
         Value::Null => return Ok(Vec::new()),
         Value::Object(object) => {
@@ -277,6 +284,7 @@ fn headers(field: Value) -> Result<Vec<RecordHeader>, JsonError> {
         Value::Array(items) => items.into_iter(),
         _ => return Err(JsonError::Headers),
     };
+
     let mut headers = Vec::new();
     while let Some(item) = items.next() {
         headers.push(match item {
@@ -287,7 +295,10 @@ fn headers(field: Value) -> Result<Vec<RecordHeader>, JsonError> {
             Value::Object(mut object) => {
                 let key = take_bytes(&mut object, "key", "key_encoding")?.ok_or(JsonError::Headers)?;
                 let value = take_bytes(&mut object, "value", "encoding")?;
-                object.is_empty().then_some(RecordHeader { key, value }).ok_or(JsonError::Headers)?
+                if !object.is_empty() {
+                    return Err(JsonError::Headers);
+                }
+                RecordHeader { key, value }
             }
             // kcat lists names and values in turn.
             key => pair(key, items.next().ok_or(JsonError::Headers)?)?,

@@ -22,6 +22,7 @@ pub async fn connect(
         let options = SessionOptions::new(timeout, security);
         Registry::connect_with(ensemble, options).await.map_err(Failure::failed)
     };
+
     match (file, &access.server) {
         (Some(file), _) => open(RegistrySecurity::from_file(file).map_err(Failure::Usage)?).await,
         (None, None) => open(RegistrySecurity::default()).await,
@@ -33,6 +34,7 @@ pub async fn connect(
             {
                 return Ok(registry);
             }
+
             let trust = Trust::fixed(Mode::Required, server.secret().clone());
             open(RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?).await
         }

@@ -5,7 +5,7 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 /// One of several processes that divide the partitions among them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// Its number, from 1.
+    /// This process's number, from 1.
     pub index: u32,
     pub count: u32,
 }

@@ -42,7 +42,7 @@ pub async fn next() -> std::io::Result<&'static str> {
     Ok(Shutdown::handle()?.signal().await)
 }
 
-/// The same without the name; never returns if the handlers can't be installed.
+/// Waits for a shutdown signal; never returns if the handlers can't be installed.
 pub async fn wait() {
     if next().await.is_err() {
         std::future::pending().await
@@ -78,6 +78,7 @@ pub fn handle_as_pid_1() {
     if std::process::id() != 1 {
         return;
     }
+
     let exit_on_signal = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(async {
@@ -88,6 +89,7 @@ pub fn handle_as_pid_1() {
             Ok::<_, std::io::Error>(())
         })
     };
+
     // Everything else works without this thread.
     let _ = std::thread::Builder::new().name("signals".to_owned()).spawn(exit_on_signal);
 }

@@ -12,6 +12,7 @@ pub fn print<const N: usize>(out: &mut impl Write, rows: &[[String; N]]) -> io::
     let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| printable::escape(cell))).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..N).map(width).collect();
+
     for row in &rows {
         let cells: Vec<String> =
             row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();

@@ -65,6 +65,7 @@ impl<'a> LogOptions<'a> {
                 return Err(LogFilterError::UnknownWord(word.to_owned()));
             }
         }
+
         if directives.is_empty() {
             directives.push(DEFAULT_FILTER);
         }
@@ -118,6 +119,7 @@ pub fn levels(targets: &[&str]) -> BTreeMap<String, LevelFilter> {
     let given = Vec::from_iter(current.split(','));
     let filter = log_targets::filter(&given);
     let named = given.iter().filter_map(|directive| Some(target_and_level(directive)?.0));
+
     let levels = named.chain(targets.iter().copied()).map(|target| {
         let parents =
             filter.split(',').filter_map(target_and_level).filter(|(parent, _)| target.starts_with(parent));
@@ -135,6 +137,7 @@ pub fn set_level(target: &str, level: Option<LevelFilter>) {
     let others =
         before.split(',').filter(|one| target_and_level(one).is_none_or(|(other, _)| other != target));
     let directives = others.chain(added.as_deref().map(|added| added.trim_start_matches('='))).collect();
+
     if let Err(error) = apply(&LogOptions { directives, json: false }, &mut current) {
         tracing::error!(%error, "can't change a log level");
     }
@@ -154,6 +157,7 @@ fn start(filter: EnvFilter, json: bool) {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(crate::systemd::Stderr::detect());
     // A failed write would be reported on stderr again, which panics when its disk is full.
     let lines = lines.log_internal_errors(false);
+
     if json {
         let lines = lines.event_format(JsonLines).with_filter_reloading();
         keep(lines.reload_handle());
@@ -189,7 +193,8 @@ pub fn complain(message: &str) {
     complain_with_list(message, &[]);
 }
 
-/// The same, with a line below it for each item. Control characters are shown as text.
+/// Prints a message for the user on stderr, with a line below it for each item. Control characters are shown
+/// as text.
 #[expect(clippy::print_stderr, reason = "the one place where the binary speaks to its user about errors")]
 pub fn complain_with_list(message: &str, items: &[String]) {
     eprintln!("loggos: {}", printable::escape(message));

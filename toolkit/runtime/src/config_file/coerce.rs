@@ -27,6 +27,7 @@ pub fn match_keys<'a, 'k>(table: &'a Node, known: &[&'k str]) -> Result<Vec<(&'k
     let Value::Table(entries) = &table.value else {
         return Err(table.expected(format!("a table, as in [{}]", table.key)));
     };
+
     let mut matched: Vec<(&str, &Node)> = Vec::new();
     for (name, node) in entries {
         let name = canonical(name);
@@ -155,6 +156,7 @@ impl<'de> Deserializer<'de> for &Node {
         {
             return only.deserialize_struct(name, fields, visitor);
         }
+
         self.locate(visitor.visit_map(Fields { rest: match_keys(self, fields)?.into_iter(), current: self }))
     }
 

@@ -46,11 +46,13 @@ impl Node {
             [0, 1..=0xff, ..] => UTF_16BE,
             _ => UTF_8,
         };
+
         // A byte-order mark overrides the guess.
         let (text, _, lossy) = encoding.decode(bytes);
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         // Files that were concatenated have further marks.
         let text = text.replace("\n\u{feff}", "\n");
+
         let source =
             Source { text: &text, newlines: text.match_indices('\n').map(|(at, _)| at).collect(), lossy };
         let root = DeTable::parse(&text).map_err(|error| source.syntax_error(&error))?;
@@ -139,6 +141,7 @@ impl Source<'_> {
         let line = self.line_at(error.span().map_or(0, |span| span.start));
         let text = self.text.lines().nth(line - 1).unwrap_or_default();
         let (key, value) = text.split_once('=').unwrap_or((text, ""));
+
         let hint = if text.contains(['“', '”', '„', '‘', '’']) {
             "; use straight quotes instead of typographic ones"
         } else if text.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
@@ -152,6 +155,7 @@ impl Source<'_> {
         } else {
             ""
         };
+
         let key = key.trim().chars().take(QUOTED_CHARACTERS).collect();
         Error { message: format!("this is not TOML: {}{hint}", error.message()), location: Some((line, key)) }
     }

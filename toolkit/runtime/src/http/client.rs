@@ -67,6 +67,7 @@ pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Erro
             Some(json) => request.header(CONTENT_TYPE, "application/json").body(Body::from(json))?,
             None => request.body(Body::empty())?,
         };
+
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let response = async move {
             let (head, body) = sender.send_request(request).await?.into_parts();
@@ -76,12 +77,14 @@ pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Erro
                 body: String::from_utf8_lossy(&body).into(),
             })
         };
+
         // When the connection fails, the request may only learn that it was cancelled.
         match tokio::join!(response, connection) {
             (Err(_), Err(cause)) => Err(cause.into()),
             (response, _) => response,
         }
     };
+
     exchange.await.map_err(|error: BoxError| match error.downcast_ref::<hyper::Error>() {
         Some(error) if error.is_parse() => Error::NotHttp,
         _ => Error::Exchange(error),

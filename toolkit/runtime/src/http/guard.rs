@@ -36,7 +36,10 @@ struct Unauthenticated;
 
 impl Guard for Unauthenticated {
     fn open(&self, tcp: TcpStream, _: SocketAddr) -> BoxFuture<'_, Option<(Stream, Peer)>> {
-        Box::pin(async { (!starts_with_tls(&tcp).await.ok()?).then(|| (tcp.into(), Peer::default())) })
+        Box::pin(async {
+            let wants_tls = starts_with_tls(&tcp).await.ok()?;
+            if wants_tls { None } else { Some((Stream::from(tcp), Peer::default())) }
+        })
     }
 
     fn check(&self, _: Peer, request: Request, next: Next) -> BoxFuture<'_, Response> {

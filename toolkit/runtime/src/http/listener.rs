@@ -30,8 +30,10 @@ const APPLICATIONS_FACTOR: usize = 4;
 pub struct Listener {
     socket: TcpListener,
     guard: Arc<dyn Guard>,
+    /// The limit of opening connections, and separately of open ones.
     most: usize,
     opening: JoinSet<Option<(Stream, Peer)>>,
+    /// The tasks of `opening`, the oldest first.
     newest: VecDeque<AbortHandle>,
     open: VecDeque<Weak<Stream>>,
 }
@@ -55,6 +57,7 @@ impl Listener {
         {
             oldest.abort();
         }
+
         // The events of a stream must not wait for the acknowledgement of the previous one.
         let _ = tcp.set_nodelay(true);
         let guard = Arc::clone(&self.guard);
@@ -71,6 +74,7 @@ impl Listener {
             // It fails only if the connection has ended already.
             let _ = rustix::net::shutdown(oldest.tcp(), rustix::net::Shutdown::Both);
         }
+
         let stream = Arc::new(stream);
         self.open.push_back(Arc::downgrade(&stream));
         Connection(stream)

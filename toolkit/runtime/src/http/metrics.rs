@@ -37,6 +37,7 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
         builder = builder
             .set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), &LATENCY_BUCKETS_SECONDS)?;
     }
+
     let recorder = builder.install_recorder()?;
     for metric in declared {
         // The recorder keeps one text for a name, whatever its kind.
@@ -61,6 +62,7 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
         record_disk(dir);
     }
     recorder.run_upkeep();
+
     // A gauge can't be removed, so NaN stands for a value that is unknown.
     let known: String =
         recorder.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect();

@@ -15,9 +15,9 @@ use serde_json::json;
 /// The names that this server has, besides its addresses and `localhost`.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    /// Its own, as far as it knows them.
+    /// The server's own names, as far as it knows them.
     pub own: Vec<String>,
-    /// Those that `--http-host` adds, such as a proxy's: pages from these origins are accepted too.
+    /// The names that `--http-host` adds, such as a proxy's: pages from these origins are accepted too.
     pub given: Vec<String>,
 }
 
@@ -49,6 +49,7 @@ impl Names {
         {
             return Err(Rejection::UnknownHost(host.to_owned()));
         }
+
         let Some(origin) = origin else { return Ok(()) };
         let page = origin.split_once("://").map_or("", |(_, page)| page);
         let is_own = host.is_some_and(|host| !page.is_empty() && page.eq_ignore_ascii_case(host));
@@ -85,6 +86,7 @@ pub async fn guard(State(names): State<Arc<Names>>, request: Request, next: Next
         (Ok(host), Ok(origin)) => names.check(host, origin),
         _ => Err(Rejection::InvalidHeaders),
     };
+
     match checked {
         Ok(()) => next.run(request).await,
         Err(error) => (error.status(), Json(json!({ "error": error.to_string() }))).into_response(),

@@ -82,14 +82,13 @@ pub struct Readiness {
 impl Readiness {
     /// Makes `/readyz` respond with 503 and `why`. An empty `why` means ready.
     pub fn wait(&self, why: &'static str) {
-        if std::mem::replace(&mut *self.why.lock(), why) == why {
+        let previous = std::mem::replace(&mut *self.why.lock(), why);
+        if previous == why {
             return;
         }
-        crate::systemd::notify(&if why.is_empty() {
-            "READY=1\nSTATUS=ready".to_owned()
-        } else {
-            format!("STATUS={why}")
-        });
+
+        let state = if why.is_empty() { "READY=1\nSTATUS=ready".to_owned() } else { format!("STATUS={why}") };
+        crate::systemd::notify(&state);
     }
 
     /// Has each request check `condition` too, which then counts even while no task of the roles can run.
@@ -156,7 +155,7 @@ impl<T> Default for Slot<T> {
 /// The part of the port that a role adds when it has started.
 struct Role {
     routes: Router,
-    /// Those routes, as `/` lists them.
+    /// The paths of `routes` with their meanings, as `/` lists them.
     pages: &'static [(&'static str, &'static str)],
     /// Messages about problems that do not affect readiness.
     troubles: fn() -> Vec<String>,
@@ -219,9 +218,11 @@ impl Shared {
         if let Some(api) = self.api.get() {
             role.routes = role.routes.merge(Router::clone(&api));
         }
+
         let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
         // Without `with_state`, each request would build its route again.
         role.routes = role.routes.fallback(unknown).with_state(());
+
         self.role.set(role);
         self.ready.wait("");
     }
@@ -250,13 +251,17 @@ impl Port {
         let shared = Shared { guard, trust, ..Shared::new(Some(data_dir))? };
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
-        let theirs = shared.clone();
+
+        let thread_shared = shared.clone();
         let start = || {
             let listener = listener.into_std()?;
             let serve = move || {
                 let _end: oneshot::Sender<()> = end;
                 Builder::new_current_thread().enable_all().build()?.block_on(async {
-                    serve_until(TcpListener::from_std(listener)?, theirs, async { drop(stopped.await) }).await
+                    serve_until(TcpListener::from_std(listener)?, thread_shared, async {
+                        drop(stopped.await)
+                    })
+                    .await
                 })
             };
             std::thread::Builder::new().name("http".to_owned()).spawn(move || {
@@ -266,6 +271,7 @@ impl Port {
             })
         };
         start().map_err(HttpError::Start)?;
+
         Ok(Self { address, shared, names: Arc::new(names), ended, stop })
     }
 
@@ -289,7 +295,7 @@ impl Port {
         self.shared.api.set(routes.route_layer(guard).with_state(()));
     }
 
-    /// Serves only those routes and the probes on a second listener, until the runtime ends.
+    /// Serves only the routes for applications and the probes on a second listener, until the runtime ends.
     pub fn serve_api(&self, listener: TcpListener) {
         let guard = Arc::clone(&self.shared.guard);
         let listener = Listener::new(listener, Arc::clone(&guard)).for_applications();
@@ -302,6 +308,7 @@ impl Port {
             .layer(from_fn_with_state(guard, check))
             .with_state(self.shared.clone())
             .into_make_service_with_connect_info::<Peer>();
+
         crate::essential::spawn("api-listener", axum::serve(listener, app).into_future());
     }
 
@@ -348,6 +355,7 @@ async fn serve_until(
         .layer(from_fn_with_state(Arc::clone(&shared.guard), check))
         .with_state(shared)
         .into_make_service_with_connect_info::<Peer>();
+
     let upkeep = async {
         loop {
             tokio::time::sleep(UPKEEP_EVERY).await;
@@ -369,6 +377,7 @@ pub fn serve_status(
     let shared = Shared::new(None)?;
     let routes = Router::new().route("/status", get(move || async move { axum::Json(status()) }));
     shared.start(Role { routes, pages: &[("/status", "how far it is, as JSON")], troubles: Vec::new });
+
     let stop = async move {
         // A dropped sender also means stop.
         let _ = stopped.wait_for(|stop| *stop).await;
@@ -408,6 +417,7 @@ async fn check(
 
 async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
     let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
+
     // The set cancels the request when its client leaves.
     let mut task = JoinSet::new();
     task.spawn_on(role.routes.clone().call(request), &shared.runtime);
@@ -436,15 +446,13 @@ fn not_ready(why: &str) -> (StatusCode, String) {
 async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     let vary = [(header::VARY, "Accept")];
     let mut pages = [&PAGES[..], shared.role.get().map_or(&[][..], |role| role.pages)].concat();
-    pages.extend(
-        shared
-            .console
-            .get()
-            .map(|_| ("/metrics/kafka", "the cluster's numbers under kafka_exporter's names")),
-    );
+    if shared.console.get().is_some() {
+        pages.push(("/metrics/kafka", "the cluster's numbers under kafka_exporter's names"));
+    }
     if shared.api.get().is_some() {
         pages.extend([("/subjects", "the schema registry"), ("/topics", "records over HTTP")]);
     }
+
     if shared.console.get().is_some_and(|console| console.pages.is_some()) {
         let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
         if accepted.is_some_and(|types| types.contains("text/html")) {
@@ -455,6 +463,7 @@ async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
             ("/api/now", "its pages as JSON; also topics, groups, brokers"),
         ]);
     }
+
     let lines: String = pages.iter().map(|(path, meaning)| format!("{path:<20}{meaning}\n")).collect();
     (vary, format!("Loggos {}\n\n{lines}", env!("CARGO_PKG_VERSION"))).into_response()
 }
@@ -508,10 +517,18 @@ async fn show_readiness(State(shared): State<Shared>, request: Request) -> (Stat
     if !reasons.is_empty() {
         return not_ready(&reasons.join("; "));
     }
+
     // Problems elsewhere are no reason to send clients away from here.
-    let troubles = shared.role.get().filter(|_| shows_details).into_iter().flat_map(|role| (role.troubles)());
-    // Still ready, or a rolling restart that adds the flag would stop at the first server.
-    let troubles =
-        shared.trust.is_open_despite_flag().then(|| OPEN_DESPITE_FLAG.to_owned()).into_iter().chain(troubles);
-    (StatusCode::OK, format!("ready\n{}", troubles.map(|trouble| trouble + "\n").collect::<String>()))
+    let role = shared.role.get();
+    let mut troubles = Vec::new();
+    if shared.trust.is_open_despite_flag() {
+        // Still ready, or a rolling restart that adds the flag would stop at the first server.
+        troubles.push(OPEN_DESPITE_FLAG.to_owned());
+    }
+    if shows_details && let Some(role) = role {
+        troubles.extend((role.troubles)());
+    }
+
+    let lines: String = troubles.into_iter().map(|trouble| trouble + "\n").collect();
+    (StatusCode::OK, format!("ready\n{lines}"))
 }

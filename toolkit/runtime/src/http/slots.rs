@@ -24,10 +24,13 @@ impl Slots {
     pub fn take(&self, user: Option<String>) -> Option<Slot> {
         let mut taken = self.taken.lock();
         taken.retain(|slot| slot.strong_count() > 0);
-        let own = taken.iter().filter_map(Weak::upgrade).filter(|holder| **holder == user).count();
-        if taken.len() >= self.total || user.is_some() && own >= self.total / 2 {
+
+        let held_by_user = taken.iter().filter_map(Weak::upgrade).filter(|holder| **holder == user).count();
+        let is_share_used_up = user.is_some() && held_by_user >= self.total / 2;
+        if taken.len() >= self.total || is_share_used_up {
             return None;
         }
+
         let user = Arc::new(user);
         taken.push(Arc::downgrade(&user));
         Some(Slot { _user: user })

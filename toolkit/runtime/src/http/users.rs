@@ -20,9 +20,9 @@ pub struct User {
     pub principal: Principal,
     /// Where the request came from, which ACLs may depend on.
     pub host: IpAddr,
-    /// The rights on the cluster, for what doesn't pass through a broker.
+    /// The right to Describe on the cluster, for what doesn't pass through a broker.
     pub may_describe_cluster: bool,
-    /// Likewise, for Alter.
+    /// The right to Alter on the cluster, for what doesn't pass through a broker.
     pub may_alter_cluster: bool,
 }
 
@@ -81,6 +81,7 @@ impl SharedClusters {
         if let Some((cluster, _)) = clusters.get(user) {
             return Ok(cluster.clone());
         }
+
         if clusters.len() >= USERS_MAX {
             clusters.clear();
         }
