@@ -33,11 +33,12 @@ impl Inspector {
             broker.responds = self.responsive.contains_key(&broker.broker);
             broker.state =
                 balance.and_then(|status| status.brokers.get(&broker.broker)).map(|known| known.broker.state);
-            if let Some((address, advertised)) =
-                broker.address.as_mut().zip(self.advertised.get(&broker.broker))
+            if let Some(address) = &mut broker.address
+                && let Some(advertised) = self.advertised.get(&broker.broker)
             {
                 address.clone_from(advertised);
             }
+
             if let Some(dirs) = dirs.get(&broker.broker) {
                 broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
                 broker.disk = dirs.disk;
@@ -47,6 +48,7 @@ impl Inspector {
             if let Some(forecast) = forecasts.remove(&broker.broker) {
                 broker.set_forecast(forecast, self.now);
             }
+
             let Some(facts) = facts.remove(&broker.broker) else { continue };
             let rates = facts.traffic.values().flat_map(|partitions| partitions.values());
             broker.rates = self.has_rates(broker.broker).then(|| rates.sum());
@@ -62,6 +64,7 @@ impl Inspector {
         let unknown =
             || ClientError::refused(format!("broker {id} is not there"), ErrorCode::BROKER_ID_NOT_REGISTERED);
         let summary = brokers.into_iter().find(|broker| broker.broker == id).ok_or_else(unknown)?;
+
         let replicas = self.metadata.topics.iter().flat_map(|(name, topic)| {
             topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id)).map(
                 |(number, known)| Replica {
@@ -110,12 +113,14 @@ impl Inspector {
     async fn moves_by_sizes(&self) -> Option<Moves> {
         let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
         let moving = moving.filter(|moving| !moving.is_empty())?;
+
         let mut sizes = BTreeMap::<TopicPartition, BTreeMap<BrokerId, i64>>::new();
         for (broker, dirs) in self.log_dirs().await {
             for (partition, size) in dirs.replicas {
                 sizes.entry(partition).or_default().insert(broker, size);
             }
         }
+
         let mut moves = Moves { bytes: Some(0), missing_bytes: Some(0), ..Moves::default() };
         for (partition, reassignment) in moving {
             let sizes = sizes.remove(&partition).unwrap_or_default();

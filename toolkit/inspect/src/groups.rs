@@ -23,9 +23,9 @@ const SEEN_GROUPS_MAX: usize = 20_000;
 #[derive(Clone, Copy)]
 pub enum Scope<'a> {
     All,
-    /// Some that a broker coordinates.
+    /// Some of the groups that a broker coordinates.
     Coordinator(BrokerId, &'a [GroupId]),
-    /// Those that read a topic, with that topic's partitions only.
+    /// The groups that read a topic, with that topic's partitions only.
     Topic(&'a TopicName),
 }
 
@@ -55,13 +55,18 @@ impl Inspector {
             _ => join_all(self.responsive.keys().map(|id| self.groups_of(*id))).await,
         };
         let mut groups: Vec<Group> = found.into_iter().flatten().collect();
+
         // While a group moves, two brokers may list it.
         groups.sort_by(|a, b| a.summary.group.cmp(&b.summary.group));
         groups.dedup_by(|a, b| a.summary.group == b.summary.group);
+
         if let Scope::Topic(topic) = scope {
-            groups.iter_mut().for_each(|group| group.partitions.retain(|row| row.id.topic == *topic));
+            for group in &mut groups {
+                group.partitions.retain(|row| row.id.topic == *topic);
+            }
             groups.retain(|group| !group.partitions.is_empty());
         }
+
         self.measure(&mut groups).await;
         groups
     }
@@ -73,9 +78,11 @@ impl Inspector {
         let found = found.ok_or_else(|| error_of(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
         let code = found.as_ref().err().and_then(ClientError::code).unwrap_or(ErrorCode::NONE);
         let coordinator = self.accept(found, "groups").ok_or_else(|| error_of(code))?;
+
         let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
         self.measure(&mut groups).await;
         self.diagnose(&mut groups).await;
+
         let is_certain = self.responsive.contains_key(&coordinator) && self.missing().is_empty();
         let absent =
             if is_certain { ErrorCode::GROUP_ID_NOT_FOUND } else { ErrorCode::COORDINATOR_NOT_AVAILABLE };
@@ -88,6 +95,7 @@ impl Inspector {
         let is_listed = listed.is_some();
         let ids: Vec<GroupId> = listed.into_iter().flatten().map(|(group, _)| group.id).collect();
         let groups = if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await };
+
         // A group may also have been deleted in between, which leaves no note.
         let is_partial = groups.len() < ids.len() && !self.missing().is_empty();
         self.lacks_groups.fetch_or(!is_listed || is_partial, Ordering::Relaxed);
@@ -103,9 +111,11 @@ impl Inspector {
                 Query { groups: some.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
             facts.extend(self.facts(broker, &query).await.unwrap_or_default().groups);
         }
+
         let without_facts =
             described.iter().filter(|one| one.kind != "share" && !facts.contains_key(&one.id));
         let mut fetched = self.fetch_offsets(broker, without_facts.map(|one| one.id.clone()).collect()).await;
+
         let group = |described: GroupDescription| match facts.remove(&described.id) {
             Some(facts) => Some(Group::from_facts(described, facts)),
             None if described.kind == "share" => Some(Group::new(described, BTreeMap::new())),
@@ -116,9 +126,11 @@ impl Inspector {
         groups
     }
 
+    /// Describes groups of any kind. Each kind's request is sent for those that the earlier ones left over.
     async fn describe(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<GroupDescription> {
         let mut results =
             self.call(broker, |admin| admin.describe_classic_groups(ids)).await.unwrap_or_default();
+
         let others = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_other_kind));
         let others: Vec<GroupId> = others.map(|(id, _)| id.clone()).collect();
         if !others.is_empty() {
@@ -126,6 +138,7 @@ impl Inspector {
                 self.call(broker, |admin| admin.describe_consumer_groups(&others)).await.unwrap_or_default(),
             );
         }
+
         let others = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_other_kind));
         let others: Vec<GroupId> = others.map(|(id, _)| id.clone()).collect();
         if !others.is_empty() {
@@ -133,6 +146,7 @@ impl Inspector {
                 self.call(broker, |admin| admin.describe_share_groups(&others)).await.unwrap_or_default(),
             );
         }
+
         results.retain(|_, result| !result.as_ref().is_err_and(is_other_kind));
         let others: Vec<GroupId> = ids.iter().filter(|id| !results.contains_key(*id)).cloned().collect();
         if !others.is_empty() {
@@ -140,6 +154,7 @@ impl Inspector {
                 self.call(broker, |admin| admin.describe_streams_groups(&others)).await.unwrap_or_default(),
             );
         }
+
         results.into_values().filter_map(|result| self.accept(result, "groups")).collect()
     }
 
@@ -151,6 +166,7 @@ impl Inspector {
         if ids.is_empty() {
             return BTreeMap::new();
         }
+
         let found = self.accept_all(self.call(broker, |admin| admin.fetch_offsets(&ids)).await, "groups");
         let plain =
             |offsets: CommittedOffsets| offsets.into_iter().map(|(id, one)| (id, one.offset)).collect();
@@ -165,8 +181,10 @@ impl Inspector {
             group.partitions.retain(|row| self.metadata.topics.contains_key(&row.id.topic));
             ids.extend(group.partitions.iter().map(|row| row.id.clone()));
         }
+
         let ids = Vec::from_iter(ids);
         let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
+
         for group in groups {
             let set_range =
                 if group.is_share() { PartitionLag::set_share_range } else { PartitionLag::set_range };
@@ -189,10 +207,12 @@ impl Inspector {
                 self.recall_commits(group);
             }
         }
+
         self.probe_records(groups).await;
         self.probe_transactions(groups).await;
         self.probe_progress(groups).await;
         self.probe_shares(groups).await;
+
         for group in groups {
             group.sum_up();
             stuck::diagnose(group, self.now);
@@ -205,12 +225,17 @@ impl Inspector {
         if seen.len() > SEEN_GROUPS_MAX {
             seen.clear();
         }
+
         let seen = seen.entry(group.summary.group.clone()).or_default();
         for row in &mut group.partitions {
-            let Some(offset) = row.committed.filter(|_| row.lag != Some(0)) else {
-                seen.remove(&row.id);
-                continue;
+            let offset = match row.committed {
+                Some(offset) if row.lag != Some(0) => offset,
+                _ => {
+                    seen.remove(&row.id);
+                    continue;
+                }
             };
+
             let commit = seen.entry(row.id.clone()).or_insert(Commit::new(offset, self.now));
             commit.update(offset, self.now);
             row.commit = Some(*commit);

@@ -40,13 +40,13 @@ pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Comm
 pub struct Inspector {
     pub cluster: Cluster,
     pub(super) admin: Admin,
-    /// Its brokers and topics.
+    /// The cluster's brokers and topics.
     pub metadata: Arc<Metadata>,
     /// The brokers' time if they report it, or else the local time.
     pub now: Timestamp,
     /// The brokers that respond, with their basic facts.
     pub(super) responsive: BTreeMap<BrokerId, Option<Facts>>,
-    /// The extra facts of those that have them.
+    /// The extra facts of the brokers that have them.
     pub(super) extra: BTreeMap<BrokerId, ExtraFacts>,
     /// Whether a broker has failed to list or describe its groups.
     pub(super) lacks_groups: AtomicBool,
@@ -75,6 +75,7 @@ impl Inspector {
             balance: OnceCell::new(),
             missing: Mutex::default(),
         };
+
         // As tasks, so that a slow connection is there for the next inspection.
         let brokers = inspector.metadata.brokers.keys();
         let mut pings: FuturesUnordered<_> =
@@ -86,6 +87,7 @@ impl Inspector {
                 deadline = deadline.min(Instant::now() + timeout);
             }
         }
+
         for node in
             inspector.metadata.brokers.values().filter(|node| !inspector.responsive.contains_key(&node.id))
         {
@@ -118,9 +120,14 @@ impl Inspector {
 
     fn note_response(&mut self, id: BrokerId, response: &DescribeClusterResponse) {
         let facts = facts_of(response);
-        self.now = facts.as_ref().map_or(self.now, |facts| facts.now);
+        if let Some(facts) = &facts {
+            self.now = facts.now;
+        }
         self.responsive.insert(id, facts);
-        self.extra.extend(extra_facts_of(response).map(|extra| (id, extra)));
+        if let Some(extra) = extra_facts_of(response) {
+            self.extra.insert(id, extra);
+        }
+
         for broker in &response.brokers {
             let id = BrokerId::new(broker.broker_id.0);
             let host = broker.host.to_string();
@@ -149,7 +156,12 @@ impl Inspector {
 
     /// The value of a result. A rejection is noted as by [`is_ok`](Self::is_ok).
     pub(super) fn accept<T>(&self, result: Result<T, ClientError>, what: &str) -> Option<T> {
-        result.map_err(|error| error.code().map(|code| self.is_ok(code, what))).ok()
+        if let Err(error) = &result
+            && let Some(code) = error.code()
+        {
+            self.is_ok(code, what);
+        }
+        result.ok()
     }
 
     /// The successful items of a batched call.
@@ -167,7 +179,7 @@ impl Inspector {
         self.extra.iter().filter(|(_, extra)| extra.lacks_quorum).map(|(id, _)| *id).collect()
     }
 
-    /// Whether that is true of all that respond.
+    /// Whether brokers respond, and none of them reaches a quorum of the coordination servers.
     pub fn lacks_quorum(&self) -> bool {
         !self.responsive.is_empty() && self.cut_off().len() == self.responsive.len()
     }
@@ -182,6 +194,7 @@ impl Inspector {
     pub(super) fn leaderless_since(&self) -> BTreeMap<TopicPartition, Timestamp> {
         let mut known: Vec<_> =
             self.responsive.values().flatten().flat_map(|facts| facts.leaderless.clone()).collect();
+        // The map keeps a partition's last entry, which is then the earliest time.
         known.sort_by_key(|(_, since)| std::cmp::Reverse(*since));
         known.into_iter().collect()
     }
@@ -192,7 +205,10 @@ impl Inspector {
         broker: BrokerId,
         call: impl FnOnce(BrokerAdmin<'a>) -> F,
     ) -> Option<Result<T, ClientError>> {
-        self.responsive.get(&broker)?;
+        if !self.responsive.contains_key(&broker) {
+            return None;
+        }
+
         match call(self.admin.broker(broker).with_timeout(REQUEST_TIMEOUT)).await {
             Err(error) if error.code().is_none() || error.is_login_failure() => {
                 self.note_missing(format!("broker {broker}: {error}"));
@@ -229,13 +245,19 @@ impl Inspector {
 
     #[boxed]
     pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
-        self.responsive.get(&broker)?.as_ref()?;
+        let has_facts = matches!(self.responsive.get(&broker), Some(Some(_)));
+        if !has_facts {
+            return None;
+        }
         facts_of(&self.send(broker, &facts_request(query)).await?)
     }
 
     #[boxed]
     pub async fn extra_facts(&self, broker: BrokerId, query: &Query) -> Option<ExtraFacts> {
-        self.extra.get(&broker)?;
+        if !self.extra.contains_key(&broker) {
+            return None;
+        }
+
         let request =
             DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
         extra_facts_of(&self.send(broker, &request).await?)
@@ -284,7 +306,7 @@ impl Inspector {
             .collect()
     }
 
-    /// The same with the records' times. It takes one request for each leader.
+    /// The offset of each partition at a time, with its record's time. It takes one request for each leader.
     pub(super) async fn timed_offsets(
         &self,
         partitions: &[TopicPartition],
@@ -299,6 +321,7 @@ impl Inspector {
                 }
             }
         }
+
         let calls = by_leader.iter().map(|(leader, ids)| {
             self.call(*leader, move |admin| admin.list_offsets(ids, at, Isolation::ReadUncommitted))
         });

@@ -31,6 +31,7 @@ impl Inspector {
             self.tiering(&problems),
             self.voters()
         );
+
         let responding = self.responsive.keys().copied().collect();
         let mut findings =
             Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
@@ -105,6 +106,7 @@ fn group_findings(groups: &[GroupSummary]) -> Vec<Finding> {
             None => listed.push((finding.clone(), Vec::new())),
         }
     }
+
     let complete = |(mut finding, others): (Finding, Vec<&GroupId>)| {
         if !others.is_empty() {
             finding.message += &format!(" It also holds up group {}.", some_of(&others));

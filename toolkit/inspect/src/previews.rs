@@ -47,21 +47,26 @@ impl Inspector {
             offsets.map(|offset| Probe { partition: id.clone(), offset, client: None })
         };
         let results = self.probe_all(ranges.iter().copied().flat_map(probes).collect()).await;
+
         let mut times = BTreeSet::new();
         let mut is_known = true;
         for &one in &ranges {
             for probe in probes(one) {
                 match results.get(&probe).map(|result| result.next).unwrap_or_default() {
                     NextRecord::Found { offset, timestamp } => {
-                        times.extend((offset < one.1.end && timestamp.raw() >= 0).then_some(timestamp));
+                        let is_in_range = offset < one.1.end;
+                        if is_in_range && timestamp.raw() >= 0 {
+                            times.insert(timestamp);
+                        }
                     }
                     NextRecord::None => {}
                     NextRecord::Unknown => is_known = false,
                 }
             }
         }
+
         let lengths = ranges.iter().map(|(_, range)| range.end.raw().saturating_sub(range.start.raw()));
-        let written = times.first().copied().zip(times.last().copied()).filter(|_| is_known);
+        let written = if is_known { times.first().copied().zip(times.last().copied()) } else { None };
         Span { records: lengths.fold(0, i64::saturating_add), written }
     }
 
@@ -103,17 +108,22 @@ impl Inspector {
                 }
             }
         }
+
         let mut sentences = Vec::new();
         for (verb, ranges) in [("Skips", skipped), ("Replays", replayed)] {
             let span = self.span(&ranges).await;
-            sentences.extend((span.records > 0).then(|| format!("{verb} {}.", span.text(self.now))));
+            if span.records > 0 {
+                sentences.push(format!("{verb} {}.", span.text(self.now)));
+            }
         }
         if !fresh.is_empty() {
             let unread = self.span(&unread).await.text(self.now);
             sentences
                 .push(format!("In {}, where it has no offset yet, it will read {unread}.", some_of(&fresh)));
         }
-        if let unknown @ 1.. = targets.len() - ranges.len() {
+
+        let unknown = targets.len() - ranges.len();
+        if unknown > 0 {
             sentences
                 .push(format!("What is skipped or replayed in {} is unknown.", count(unknown, "partition")));
         } else if sentences.is_empty() {
@@ -136,16 +146,23 @@ impl Inspector {
             None => self.fallback(Some(owner), name).await,
         };
         if let Some((name, setting)) = &setting {
-            preview.sentences.extend(value.is_none().then(|| format!("Then {name}={setting} applies.")));
+            if value.is_none() {
+                preview.sentences.push(format!("Then {name}={setting} applies."));
+            }
             preview.sentences.extend(impact::meaning(name, setting));
         }
+
         let Some((key, _)) = impact::retention_key(name) else { return preview };
         let owners = self.topics_of(Some(owner));
         let configs = self.configs(&owners, &RETENTION_KEYS).await;
-        let Some((name, value)) = setting.filter(|_| configs.len() == owners.len()) else {
-            preview.add_loss("This may delete records; how many is unknown.".to_owned());
-            return preview;
+        let (name, value) = match setting {
+            Some(setting) if configs.len() == owners.len() => setting,
+            _ => {
+                preview.add_loss("This may delete records; how many is unknown.".to_owned());
+                return preview;
+            }
         };
+
         let mut changes: BTreeMap<Stricter, Vec<TopicName>> = BTreeMap::new();
         for (topic, configs) in configs {
             let is_own = configs.iter().any(|one| one.name == key && one.source == "topic");
@@ -154,6 +171,7 @@ impl Inspector {
                 changes.entry(before.with(&name, &value).beyond(before)).or_default().push(topic.into());
             }
         }
+
         changes.remove(&Stricter::default());
         if changes.is_empty() {
             preview.sentences.push("No record is deleted sooner than before.".to_owned());
@@ -273,6 +291,7 @@ impl Inspector {
             Some(ConfigOwner::Broker(id)) => (*id, id.to_string(), 4, &[2][..]),
             None => (self.any_broker(), self.any_broker().to_string(), 4, &[2, 3][..]),
         };
+
         let resource = DescribeConfigsResource::default()
             .with_resource_type(kind)
             .with_resource_name(wire_text(&resource))
@@ -280,6 +299,7 @@ impl Inspector {
         let request =
             DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
         let config = self.send(broker, &request).await?.results.pop()?.configs.pop()?;
+
         let next =
             config.synonyms.iter().find(|one| !own_sources.contains(&one.source) && one.value.is_some());
         if let Some(next) = next {
@@ -287,6 +307,7 @@ impl Inspector {
         } else if impact::retention_key(name)?.0 != "retention.ms" {
             return None;
         }
+
         // Kafka doesn't list the defaults in other units as synonyms.
         let configs = self.all_configs(ConfigOwner::Broker(broker)).await;
         ["log.retention.minutes", "log.retention.hours"].into_iter().find_map(|name| {
@@ -301,6 +322,7 @@ impl Inspector {
         let ranges = self.ranges(&ids).await;
         let of = some_of(topics);
         let all = self.span(&ranges).await;
+
         if stricter.compacts {
             let now = all.text(self.now);
             preview.sentences.push(format!(
@@ -308,9 +330,11 @@ impl Inspector {
             ));
             preview.deletes |= all.records > 0;
         }
+
         if stricter.millis.is_none() && stricter.bytes.is_none() {
             return;
         }
+
         let expired = self.expired(stricter, &ranges).await;
         let span = self.span(&expired).await;
         if span.records > 0 {
@@ -318,18 +342,22 @@ impl Inspector {
             let deleted = span.text(self.now);
             preview.add_loss(format!("The next retention check deletes {deleted}. {share} of {of}."));
         }
-        if let unknown @ 1.. = ids.len() - expired.len() {
+        let unknown = ids.len() - expired.len();
+        if unknown > 0 {
             preview
                 .add_loss(format!("What is deleted in {} of {of} is unknown.", count(unknown, "partition")));
         } else if span.records == 0 {
             preview.sentences.push(format!("No record of {of} is deleted now."));
         }
-        preview.sentences.extend(stricter.millis.map(|millis| {
-            format!("From then on, records are deleted at an age of {}.", humanize::duration(millis))
-        }));
-        preview.sentences.extend(stricter.bytes.map(|bytes| {
-            format!("From then on, each partition keeps about {}.", humanize::bytes(bytes as f64))
-        }));
+
+        if let Some(millis) = stricter.millis {
+            let age = humanize::duration(millis);
+            preview.sentences.push(format!("From then on, records are deleted at an age of {age}."));
+        }
+        if let Some(bytes) = stricter.bytes {
+            let size = humanize::bytes(bytes as f64);
+            preview.sentences.push(format!("From then on, each partition keeps about {size}."));
+        }
     }
 
     /// The part of each range that is beyond the limits, where that is known. Brokers delete only whole
@@ -343,6 +371,7 @@ impl Inspector {
             None => None,
         };
         let sizes = self.usage().await.bytes;
+
         let expired = |(id, log): &OffsetRange| {
             let mut end = log.start;
             if let Some(young) = &young {

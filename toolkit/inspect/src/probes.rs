@@ -8,7 +8,7 @@ use loggos_client::admin::BrokerAdmin;
 use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_protocol::facts::{ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
-use loggos_protocol::ids::{BrokerId, Offset, ProducerId, Timestamp, TopicPartition};
+use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TopicPartition};
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::model::group::{Group, OpenTransaction};
@@ -25,6 +25,7 @@ impl Inspector {
         let probes =
             groups.iter().flat_map(|group| &group.partitions).filter_map(|row| row.probe()).collect();
         let results = self.probe_all(probes).await;
+
         for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
             if let Some(result) = row.probe().and_then(|probe| results.get(&probe)) {
                 row.set_probed(result, self.now);
@@ -39,28 +40,34 @@ impl Inspector {
         };
         let mut groups =
             Vec::from_iter(groups.iter_mut().filter(|group| !group.is_share() && is_stalled(group)));
+
         let mut queries: BTreeMap<BrokerId, Query> = BTreeMap::new();
         for group in groups.iter().filter(|group| !group.members.is_empty()) {
             queries.entry(group.summary.broker).or_default().groups.push(group.summary.group.clone());
         }
         let extra = join_all(queries.iter().map(|(broker, query)| self.extra_facts(*broker, query))).await;
         let mut paces: BTreeMap<_, _> = extra.into_iter().flatten().flat_map(|extra| extra.paces).collect();
+
         let mut finished = Vec::new();
         for (index, group) in groups.iter_mut().enumerate() {
             let paces = paces.remove(&group.summary.group).map(BTreeMap::from_iter);
             for row in &mut group.partitions {
                 row.pace = paces.as_ref().map(|paces| paces.get(&row.id).copied().unwrap_or_default());
             }
+
             // The age of the last record tells a finished backlog from traffic that the group keeps up with.
             for (number, row) in group.partitions.iter().enumerate() {
-                let end =
-                    row.committed.filter(|_| row.lag == Some(0) && progress::is_recent(group, row, self.now));
-                let probe =
-                    |end: Offset| Probe { partition: row.id.clone(), offset: end.plus(-1), client: None };
-                finished
-                    .extend(end.filter(|end| Some(*end) > row.first).map(|end| (index, number, probe(end))));
+                if let Some(end) = row.committed
+                    && row.lag == Some(0)
+                    && progress::is_recent(group, row, self.now)
+                    && Some(end) > row.first
+                {
+                    let probe = Probe { partition: row.id.clone(), offset: end.plus(-1), client: None };
+                    finished.push((index, number, probe));
+                }
             }
         }
+
         let results = self.probe_all(finished.iter().map(|(.., probe)| probe.clone()).collect()).await;
         for (index, number, probe) in finished {
             if let Some(NextRecord::Found { timestamp, .. }) = results.get(&probe).map(|result| result.next) {
@@ -77,13 +84,15 @@ impl Inspector {
                 by_leader.entry(leader).or_default().push(probe);
             }
         }
+
         let each = by_leader.into_iter().map(|(leader, probes)| self.probe(leader, probes));
         join_all(each).await.into_iter().flatten().collect()
     }
 
     async fn probe(&self, leader: BrokerId, probes: Vec<Probe>) -> Vec<(Probe, ProbeResult)> {
         let mut results = Vec::new();
-        if matches!(self.responsive.get(&leader), Some(None)) {
+        let lacks_facts = matches!(self.responsive.get(&leader), Some(None));
+        if lacks_facts {
             for probe in probes.into_iter().take(FETCHED_PROBES_MAX) {
                 let fetched = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_next(leader, &probe)).await;
                 let Ok(next) = fetched else { break };
@@ -91,6 +100,7 @@ impl Inspector {
             }
             return results;
         }
+
         for chunk in probes.chunks(ITEMS_MAX) {
             let query = Query { probes: chunk.to_vec(), ..Query::default() };
             let facts = self.facts(leader, &query).await.unwrap_or_default();
@@ -105,7 +115,9 @@ impl Inspector {
         for _ in 0..FETCHES_MAX {
             let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };
             let consumer = SimpleConsumer::with_cluster(self.cluster.clone(), config);
-            let fetched = consumer.fetch_from(leader, &from, Duration::ZERO).await.ok()?.pop()?.1.ok()?;
+            let mut responses = consumer.fetch_from(leader, &from, Duration::ZERO).await.ok()?;
+            let fetched = responses.pop()?.1.ok()?;
+
             match fetched.records.first() {
                 Some(record) => {
                     return Some(NextRecord::Found { offset: record.offset, timestamp: record.timestamp });
@@ -113,7 +125,8 @@ impl Inspector {
                 None if fetched.next > from[0].offset => from[0].offset = fetched.next,
                 // This is the end, unless an open transaction hides what follows.
                 None if isolation == Isolation::ReadCommitted => isolation = Isolation::ReadUncommitted,
-                None => return (fetched.next >= fetched.high_watermark).then_some(NextRecord::None),
+                None if fetched.next >= fetched.high_watermark => return Some(NextRecord::None),
+                None => return None,
             }
         }
         None
@@ -130,6 +143,7 @@ impl Inspector {
                 by_leader.entry(leader).or_default().insert(row.id.clone());
             }
         }
+
         let mut open = BTreeMap::new();
         for (leader, ids) in by_leader {
             open.extend(self.open_transactions(leader, &Vec::from_iter(ids)).await);
@@ -137,6 +151,7 @@ impl Inspector {
         if open.is_empty() {
             return;
         }
+
         self.name_transactions(&mut open).await;
         for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
             row.transaction = open.get(&row.id).cloned();
@@ -168,6 +183,7 @@ impl Inspector {
             admin.describe_transactions(&Vec::from_iter(listed.into_iter().map(|one| one.id))).await
         };
         let results = join_all(self.responsive.keys().map(|broker| self.call(*broker, describe))).await;
+
         let described = results.into_iter().flatten().flat_map(|results| results.into_values().flatten());
         for found in described.filter(|found| found.listing.state == "Ongoing") {
             for transaction in open.values_mut().filter(|one| one.producer == found.listing.producer_id.raw())

@@ -18,6 +18,7 @@ impl Inspector {
         // A broker without a quorum would respond only at its timeout.
         let cut_off = self.cut_off();
         let broker = self.responsive.keys().find(|id| !cut_off.contains(id))?;
+
         let log = TopicData::default()
             .with_topic_name(wire_text(METADATA_TOPIC))
             .with_partitions(vec![PartitionData::default()]);
@@ -27,6 +28,7 @@ impl Inspector {
 
         let quorum = response.topics.first()?.partitions.first()?;
         let leader = quorum.current_voters.iter().find(|voter| voter.replica_id == quorum.leader_id)?;
+
         // The leader's own timestamp is the present, on the same clock as the others.
         let age = |timestamp: i64| {
             (timestamp >= 0).then(|| leader.last_caught_up_timestamp.saturating_sub(timestamp))

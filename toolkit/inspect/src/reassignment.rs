@@ -173,7 +173,9 @@ async fn draw(bar: &ProgressBar, admin: &Admin) {
         return;
     };
     let Some(moves) = inspector.moves().await else { return };
-    let Some((bytes, missing_bytes)) = moves.bytes.zip(moves.missing_bytes) else { return };
+    let Some(bytes) = moves.bytes else { return };
+    let Some(missing_bytes) = moves.missing_bytes else { return };
+
     let total = bar.length().unwrap_or(0).max(bytes.unsigned_abs());
     bar.set_length(total);
     bar.set_position(total.saturating_sub(missing_bytes.unsigned_abs()));

@@ -34,9 +34,12 @@ impl ResetPlan {
         let starts = look_up(partitions, OffsetSpec::Earliest).await;
         // The ends before the target: a record that arrives in between must not be skipped.
         let ends = look_up(starts.keys().cloned().collect(), OffsetSpec::Latest).await;
+
         let wanted = match target {
             ResetTarget::Position(OffsetSpec::Exactly(offset)) => {
-                ends.values().max().map_or(Ok(()), |end| check_offset(offset, *end, now))?;
+                if let Some(end) = ends.values().max() {
+                    check_offset(offset, *end, now)?;
+                }
                 ends.keys().map(|id| (id.clone(), offset)).collect()
             }
             ResetTarget::Position(spec) => look_up(ends.keys().cloned().collect(), spec).await,
@@ -45,10 +48,14 @@ impl ResetPlan {
                 .map(|(id, at)| (id.clone(), Offset::new(at.raw().saturating_add(by))))
                 .collect(),
         };
+
         let mut plan = Self::default();
         for (id, end) in ends {
-            let Some((&wanted, &start)) = wanted.get(&id).zip(starts.get(&id)) else { continue };
-            plan.short.extend((end < wanted).then(|| (id.clone(), end)));
+            let Some(&wanted) = wanted.get(&id) else { continue };
+            let Some(&start) = starts.get(&id) else { continue };
+            if end < wanted {
+                plan.short.insert(id.clone(), end);
+            }
             plan.offsets.insert(id, wanted.max(start).min(end));
         }
         Ok(plan)

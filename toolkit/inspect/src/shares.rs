@@ -27,6 +27,7 @@ impl Inspector {
         if ids.is_empty() {
             return;
         }
+
         let found = self.call(broker, |admin| admin.share_group_offsets(&ids)).await;
         let mut found = BTreeMap::from_iter(self.accept_all(found, "groups"));
         for group in groups.iter_mut().filter(|group| group.is_share()) {
@@ -44,25 +45,30 @@ impl Inspector {
             for row in &group.partitions {
                 let leader = self.metadata.leader(&row.id.topic, row.id.partition).unwrap_or(BrokerId::NONE);
                 by_leader.entry(leader).or_default().insert(group.summary.group.clone());
-                lagging.extend((row.lag > Some(0)).then(|| row.id.topic.clone()));
+                if row.lag > Some(0) {
+                    lagging.insert(row.id.topic.clone());
+                }
             }
         }
+
         let each = by_leader.into_iter().map(|(leader, ids)| async move {
-            Some((
-                leader,
-                self.extra_facts(leader, &Query { groups: Vec::from_iter(ids), ..Query::default() }).await?,
-            ))
+            let query = Query { groups: Vec::from_iter(ids), ..Query::default() };
+            Some((leader, self.extra_facts(leader, &query).await?))
         });
         let mut facts: BTreeMap<GroupId, BTreeMap<_, _>> = BTreeMap::new();
         let mut queues: BTreeMap<GroupId, BTreeMap<BrokerId, QueueFacts>> = BTreeMap::new();
         for (leader, extra) in join_all(each).await.into_iter().flatten() {
-            extra.shares.into_iter().for_each(|(group, rows)| facts.entry(group).or_default().extend(rows));
+            for (group, rows) in extra.shares {
+                facts.entry(group).or_default().extend(rows);
+            }
             for (group, queue) in extra.queues {
                 queues.entry(group).or_default().insert(leader, queue);
             }
         }
+
         let owners = Vec::from_iter(lagging.into_iter().map(ConfigOwner::Topic));
         let configs = self.configs(&owners, &["cleanup.policy", "retention.ms"]).await;
+
         for group in &mut groups {
             let mut facts = facts.remove(&group.summary.group).unwrap_or_default();
             let queues = queues.remove(&group.summary.group).unwrap_or_default();
@@ -70,13 +76,16 @@ impl Inspector {
                 BTreeMap::from_iter(queues.values().flat_map(|queue| queue.expired.iter().cloned()));
             // Members that hold records are at work, and one that fetches anywhere comes to all partitions.
             let idle_ms = facts.values().map(|one| if one.acquired > 0 { 0 } else { one.idle_ms }).min();
+
             if let Some(topic) = queues.values().find_map(|queue| queue.dead_letter_topic.as_ref()) {
                 group.dead_letter_topic = Some(topic.clone());
                 group.dead_letters = self.dead_letters(&group.summary.group, topic).await;
             }
+
             for row in &mut group.partitions {
                 row.share = facts.remove(&row.id);
                 row.expired = expired.get(&row.id).copied().unwrap_or(0);
+
                 let queue =
                     self.metadata.leader(&row.id.topic, row.id.partition).and_then(|id| queues.get(&id));
                 // The group as a whole is the partition's one fetcher.
@@ -86,6 +95,7 @@ impl Inspector {
                     idle_ms: idle_ms.unwrap_or(i64::MAX),
                     read_committed: queue.read_committed,
                 }));
+
                 let hold_ms = queue.and_then(|queue| queue.hold_ms.get(&row.id.topic)).copied().unwrap_or(0);
                 let value = |name: &str| {
                     configs.get(row.id.topic.as_str())?.iter().find(|one| one.name == name)?.value.as_deref()
@@ -138,6 +148,7 @@ impl Inspector {
             (0..count).map(|index| TopicPartition::new(topic.clone(), PartitionId::new(index))),
         );
         let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
+
         let mut done = BTreeMap::new();
         if firsts != ends {
             let progress = [GroupId::new(format!("{group}{}", redrive::GROUP_SUFFIX))];
@@ -146,6 +157,7 @@ impl Inspector {
             done =
                 self.call(broker, |admin| admin.share_group_offsets(&progress)).await?.pop_first()?.1.ok()?;
         }
+
         let left = |id| {
             let from = firsts.get(id).copied().max(done.get(id).and_then(|done| done.start))?;
             Some((ends.get(id)?.raw() - from.raw()).max(0))

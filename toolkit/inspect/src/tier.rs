@@ -15,6 +15,7 @@ impl Inspector {
         if !self.has_facts() {
             return all;
         }
+
         let request =
             DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query.to_bytes());
         for (broker, response) in self.send_to_all(&request).await {

@@ -41,6 +41,7 @@ impl Inspector {
         let ids = |topic: &TopicSummary| self.partitions(&topic.topic).unwrap_or_default();
         let all: Vec<TopicPartition> = topics.iter().flat_map(ids).collect();
         let (firsts, nexts) = tokio::join!(self.offsets(&all, EARLIEST), self.offsets(&all, LATEST));
+
         for summary in topics {
             let records = |id| topic::records(firsts.get(&id).copied(), nexts.get(&id).copied());
             summary.records = ids(summary).into_iter().map(records).sum();
@@ -54,11 +55,14 @@ impl Inspector {
         if !self.knows_all_groups() {
             return;
         }
+
         let mut by_name: BTreeMap<_, _> =
             topics.iter_mut().map(|topic| (topic.topic.clone(), topic)).collect();
         for group in groups {
             for (name, lag) in group.lag_by_topic() {
-                if let Some(topic) = by_name.get_mut(name).filter(|topic| topic.lag < Some(lag.records)) {
+                if let Some(topic) = by_name.get_mut(name)
+                    && topic.lag < Some(lag.records)
+                {
                     topic.lag = Some(lag.records);
                     topic.lagging_group = Some(group.summary.group.clone());
                 }
@@ -101,6 +105,7 @@ impl Inspector {
             bytes: None,
             rates: None,
         });
+
         Ok(Topic {
             topic: name.clone(),
             id: metadata.id.to_string(),
@@ -135,6 +140,7 @@ impl Inspector {
             partition.bytes = usage.bytes.get(id).copied();
             partition.rates = usage.rates_of(id, partition.leader);
         }
+
         let TopicSummary { bytes, rates, marks, .. } =
             TopicSummary::new(name, &self.metadata.topics[name], &usage);
         Ok(Topic {
@@ -152,6 +158,7 @@ impl Inspector {
         if self.responsive.len() < self.metadata.brokers.len() {
             return Vec::new();
         }
+
         let statuses = self.admin.describe_compaction(name).await.unwrap_or_default();
         statuses
             .into_iter()
@@ -171,11 +178,13 @@ impl Inspector {
         let tiered = TierQuery::partitions_of(None);
         let (dirs, facts, tiering) =
             tokio::join!(self.log_dirs(), self.all_facts(traffic), self.tiering(&tiered));
+
         let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
         for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
             let largest = bytes.entry(id).or_default();
             *largest = size.max(*largest);
         }
+
         for (topic, partitions) in &tiering.topics {
             // A log that is whole has the exact size, also after compaction.
             for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
@@ -183,12 +192,14 @@ impl Inspector {
                 bytes.insert(TopicPartition::new(topic.clone(), *id), size.unwrap_or(i64::MAX));
             }
         }
+
         let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
         for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
             for (partition, of_broker) in partitions {
                 rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
             }
         }
+
         Usage {
             bytes,
             tiered: tiering.topics,

@@ -51,7 +51,7 @@ pub struct Broker {
     #[serde(flatten)]
     pub summary: BrokerSummary,
     pub replicas: Vec<Replica>,
-    /// Those that differ from the defaults.
+    /// The configs that differ from the defaults.
     pub configs: BTreeMap<String, Option<String>>,
 }
 
@@ -85,6 +85,7 @@ pub fn slope(points: &[(Timestamp, f64)], span_min_ms: i64) -> Option<f64> {
     let middle = points.iter().map(|(at, _)| seconds(*at)).sum::<f64>() / points.len() as f64;
     let covariance: f64 = points.iter().map(|(at, value)| (seconds(*at) - middle) * (value - base)).sum();
     let variance: f64 = points.iter().map(|(at, _)| (seconds(*at) - middle).powi(2)).sum();
+
     (elapsed_ms(start, end) >= span_min_ms && variance > 0.0).then(|| covariance / variance)
 }
 
@@ -93,7 +94,7 @@ pub struct LogDirs {
     /// The fullest of its disks.
     pub disk: Option<Disk>,
     pub is_offline: bool,
-    /// That of the first disk that isn't healthy.
+    /// The health of the first disk that isn't healthy.
     pub health: DiskHealth,
     pub replicas: Vec<(TopicPartition, i64)>,
 }
@@ -107,6 +108,7 @@ impl LogDirs {
             let id = |index| TopicPartition::new(topic.name.as_str(), PartitionId::new(index));
             topic.partitions.iter().map(move |one| (id(one.partition_index), one.partition_size))
         });
+
         Self {
             disk: disks.filter(|disk| disk.total > 0).max_by_key(Disk::percent),
             is_offline: dirs.iter().any(|dir| dir.error_code != 0),
@@ -132,6 +134,7 @@ pub fn summaries(metadata: &Metadata) -> Vec<BrokerSummary> {
             ..BrokerSummary::default()
         }
     };
+
     let mut brokers: BTreeMap<BrokerId, BrokerSummary> =
         metadata.brokers.keys().map(|id| (*id, new(*id))).collect();
     for partition in metadata.topics.values().flat_map(|topic| topic.partitions.values()) {
@@ -142,6 +145,7 @@ pub fn summaries(metadata: &Metadata) -> Vec<BrokerSummary> {
             broker.leads += usize::from(partition.leader == Some(*id));
         }
     }
+
     let mut brokers: Vec<_> = brokers.into_values().collect();
     brokers.sort_by_key(|broker| broker.address.is_none());
     brokers

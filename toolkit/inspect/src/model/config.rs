@@ -92,6 +92,7 @@ impl Config {
                 .replace_all(result.documentation.as_deref().unwrap_or_default(), "")
                 .into_owned(),
         };
+
         let mut configs: Vec<Self> = results.iter().map(config).collect();
         configs.sort_by(|a, b| (a.is_default(), &a.name).cmp(&(b.is_default(), &b.name)));
         configs
@@ -135,7 +136,7 @@ impl Config {
         Some(humanize::count(value / millis, unit))
     }
 
-    /// Its value, if that is a number and not negative.
+    /// The config's value, if that is a number and not negative.
     pub fn number(&self) -> Option<usize> {
         self.value.as_ref()?.parse().ok()
     }

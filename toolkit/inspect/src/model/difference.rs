@@ -23,6 +23,7 @@ pub fn difference<'a>(old: &'a str, new: &'a str) -> Vec<Line<'a>> {
     let is_change = |line: &Line<'_>| !matches!(line, Line::Same(_));
     let is_near =
         |at: usize| all[at.saturating_sub(CONTEXT)..all.len().min(at + CONTEXT + 1)].iter().any(is_change);
+
     let mut shown: Vec<_> = (0..all.len()).map(|at| if is_near(at) { all[at] } else { Line::Gap }).collect();
     shown.dedup_by(|line, previous| (*line, *previous) == (Line::Gap, Line::Gap));
     if shown == [Line::Gap] { Vec::new() } else { shown }
@@ -42,6 +43,8 @@ fn aligned<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
     let mut i = 0;
     let mut j = 0;
     if old.len().saturating_mul(new.len()) <= PAIRS_MAX {
+        // `common[i * width + j]` is the length of the longest common subsequence of `old[i..]` and
+        // `new[j..]`.
         let width = new.len() + 1;
         let mut common = vec![0_u16; (old.len() + 1) * width];
         for (i, j) in (0..old.len()).rev().flat_map(|i| (0..new.len()).rev().map(move |j| (i, j))) {
@@ -52,19 +55,24 @@ fn aligned<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
                 common[at + width].max(common[at + 1])
             };
         }
+
         while i < old.len() && j < new.len() {
-            let (line, next) =
-                match (old[i] == new[j], common[(i + 1) * width + j] >= common[i * width + j + 1]) {
-                    (true, _) => (Line::Same(old[i]), (i + 1, j + 1)),
-                    (false, true) => (Line::Removed(old[i]), (i + 1, j)),
-                    (false, false) => (Line::Added(new[j]), (i, j + 1)),
-                };
-            lines.push(line);
-            (i, j) = next;
+            if old[i] == new[j] {
+                lines.push(Line::Same(old[i]));
+                i += 1;
+                j += 1;
+            } else if common[(i + 1) * width + j] >= common[i * width + j + 1] {
+                lines.push(Line::Removed(old[i]));
+                i += 1;
+            } else {
+                lines.push(Line::Added(new[j]));
+                j += 1;
+            }
         }
     }
-    lines
-        .extend(old[i..].iter().copied().map(Line::Removed).chain(new[j..].iter().copied().map(Line::Added)));
+
+    lines.extend(old[i..].iter().copied().map(Line::Removed));
+    lines.extend(new[j..].iter().copied().map(Line::Added));
     lines.extend(after.iter().copied().map(Line::Same));
     lines
 }

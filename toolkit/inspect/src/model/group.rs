@@ -19,12 +19,12 @@ pub struct GroupSummary {
     pub group: GroupId,
     pub state: String,
     pub protocol: String,
-    /// Its coordinator.
+    /// The group's coordinator.
     pub broker: BrokerId,
     pub member_count: usize,
     /// The sum over the partitions with a committed offset.
     pub lag: Option<i64>,
-    /// The maximum over the same.
+    /// The maximum over the partitions with a committed offset.
     pub lag_seconds: Option<i64>,
     /// The last samples of `lag`.
     pub trend: Points,
@@ -38,7 +38,7 @@ pub struct Group {
     pub summary: GroupSummary,
     pub assignor: String,
     pub members: Vec<Member>,
-    /// Those that are assigned or have a committed offset.
+    /// The partitions that are assigned or have a committed offset.
     pub partitions: Vec<PartitionLag>,
     pub rebalances: Option<u64>,
     pub departures: Vec<Departure>,
@@ -59,7 +59,7 @@ pub struct Member {
     pub instance: Option<String>,
     pub client_id: String,
     pub host: String,
-    /// How many it is assigned.
+    /// How many partitions the member is assigned.
     pub partitions: usize,
 }
 
@@ -91,7 +91,7 @@ pub struct PartitionLag {
     /// Whether it is assigned in a share group, where `member` names nobody.
     #[serde(skip)]
     pub is_shared: bool,
-    /// With the group's hold. Known only where a share group lags.
+    /// The topic's retention plus the group's hold. Known only where a share group lags.
     #[serde(skip)]
     pub retention_ms: Option<i64>,
     #[serde(skip)]
@@ -101,7 +101,8 @@ pub struct PartitionLag {
     /// Known only while the group stands still in some partition.
     #[serde(skip)]
     pub pace: Option<Pace>,
-    /// The time of the last committed record; likewise, and only if nothing follows it.
+    /// The time of the last committed record. Known only while the group stands still in some partition, and
+    /// only if no record follows it.
     #[serde(skip)]
     pub last_written: Option<Timestamp>,
     #[serde(skip)]
@@ -132,7 +133,7 @@ pub struct OpenTransaction {
     pub producer: i64,
     pub first_offset: Offset,
     pub since: Timestamp,
-    /// Its transactional id, if a coordinator shows it.
+    /// The transactional id, if a coordinator shows it.
     pub id: Option<String>,
     pub timeout_ms: Option<i64>,
 }
@@ -146,8 +147,8 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// The lag of those with a committed offset; `None` if any is unknown, because a partial sum would hide
-    /// lag.
+    /// The lag of the rows with a committed offset; `None` if there is none, or if any lag is unknown,
+    /// because a partial sum would hide lag.
     fn of(rows: &[PartitionLag]) -> Option<Self> {
         let mut committed = rows.iter().filter(|row| row.committed.is_some()).peekable();
         committed.peek()?;
@@ -167,6 +168,7 @@ impl Group {
         let committed =
             |(id, offset): (TopicPartition, Offset)| (id.clone(), PartitionLag::new(id, Some(offset)));
         let mut rows: BTreeMap<_, _> = offsets.into_iter().map(committed).collect();
+
         let mut members = Vec::new();
         for member in described.members {
             for id in &member.partitions {
@@ -182,6 +184,7 @@ impl Group {
                 partitions: member.partitions.len(),
             });
         }
+
         let summary = GroupSummary {
             group: described.id,
             state: described.state,
@@ -208,7 +211,7 @@ impl Group {
         }
     }
 
-    /// The same from its coordinator's facts.
+    /// A group whose lag isn't measured yet, with the commits and the history of its coordinator's facts.
     pub fn from_facts(described: GroupDescription, mut facts: GroupFacts) -> Self {
         let commits = std::mem::take(&mut facts.commits);
         let offsets = commits.iter().flat_map(|(topic, commits)| {
@@ -217,11 +220,13 @@ impl Group {
                 .map(|(partition, commit)| (TopicPartition::new(topic.clone(), *partition), commit.offset))
         });
         let mut group = Self::new(described, offsets.collect());
+
         for row in &mut group.partitions {
             row.commit =
                 commits.get(&row.id.topic).and_then(|commits| commits.get(&row.id.partition)).copied();
             row.committed_at = row.commit.map(|commit| commit.since);
         }
+
         group.summary.trend = std::mem::take(&mut facts.trend);
         group.departures = std::mem::take(&mut facts.departures);
         Self { rebalances: Some(facts.rebalances), facts: Some(facts), ..group }
@@ -248,12 +253,12 @@ impl Group {
         self.summary.lag_seconds = lag.and_then(|lag| lag.seconds);
     }
 
-    /// Its partitions, one topic at a time.
+    /// The group's partitions, one topic at a time.
     pub fn by_topic(&self) -> impl Iterator<Item = (&TopicName, &[PartitionLag])> {
         self.partitions.chunk_by(|a, b| a.id.topic == b.id.topic).map(|rows| (&rows[0].id.topic, rows))
     }
 
-    /// Its lag in each topic for which that is known.
+    /// The group's lag in each topic for which that is known.
     pub fn lag_by_topic(&self) -> impl Iterator<Item = (&TopicName, Lag)> {
         self.by_topic().filter_map(|(topic, rows)| Some((topic, Lag::of(rows)?)))
     }
@@ -296,17 +301,22 @@ impl PartitionLag {
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
     }
 
-    /// The same in a share group, whose coordinator knows which records after the start are finished.
+    /// Sets the offsets of a share group's partition. The lag that the coordinator has reported is preferred,
+    /// since it leaves out the finished records after the start.
     pub fn set_share_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
         let reported = self.lag;
         self.set_range(first, end);
-        self.lag = reported.or(self.lag).filter(|_| self.committed.is_some());
+        self.lag = if self.committed.is_some() { reported.or(self.lag) } else { None };
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
     }
 
     /// The probe for the leader, if there is lag.
     pub fn probe(&self) -> Option<Probe> {
-        let offset = self.committed.max(self.first).filter(|_| self.lag > Some(0))?;
+        if self.lag? <= 0 {
+            return None;
+        }
+
+        let offset = self.committed.max(self.first)?;
         Some(Probe { partition: self.id.clone(), offset, client: self.client.clone() })
     }
 

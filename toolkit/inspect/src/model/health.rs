@@ -65,18 +65,21 @@ pub fn quorum_finding(
 ) -> Option<Finding> {
     if cut_off.is_empty() {
         return None;
-    } else if cut_off.len() < responding.len() {
+    }
+    if cut_off.len() < responding.len() {
         let message = format!(
             "Broker {} can't reach a quorum of the coordination servers, although other brokers can.",
             some_of(cut_off)
         );
         return Some(Finding::new(Warning, "broker_cut_off", message, "Check its network and its log."));
     }
+
     // Without a quorum no ISR can shrink, so a single lost replica stops a partition.
     let is_writable = |partition: &PartitionMetadata| {
         partition.leader.is_some() && partition.isr.iter().all(|id| responding.contains(id))
     };
     let stopped = partitions(metadata).filter(|(_, partition)| !is_writable(partition)).count();
+
     let writes = match stopped {
         0 => "Writes go on at best until a replica fails".to_owned(),
         _ => format!(
@@ -103,6 +106,7 @@ pub fn outages(
             partition.replicas.iter().partition(|broker| metadata.brokers.contains_key(broker));
         down.sort();
         let since = since.get(&id).copied();
+
         // With a dead broker in the ISR, the live ones may only be waiting for their election.
         let is_isr_live = partition.isr.iter().all(|broker| live.contains(broker));
         let offline = if is_isr_live { partition.isr.clone() } else { Vec::new() };
@@ -127,6 +131,7 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Fi
         .since
         .map_or("no leader".to_owned(), |since| format!("had no leader for {}", elapsed(since, now)));
     let replica = if outage.has_live_replica { "in-sync replica" } else { "replica" };
+
     let (cause, mut remedy) = match &outage.down[..] {
         _ if !outage.offline.is_empty() => (
             format!("{its} {replica} on broker {} is offline", some_of(&outage.offline)),
@@ -142,12 +147,14 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Fi
             "Start them again.".to_owned(),
         ),
     };
+
     let mut topics = BTreeSet::new();
     if outage.has_live_replica {
         remedy +=
             " An unclean election restores service now, and loses the records that the new leader lacks.";
         topics.extend(ids.iter().map(|id| id.topic.clone()));
     }
+
     Finding::new(Critical, "no_leader", format!("{} {has} {state}: {cause}.", some_of(ids)), &remedy)
         .with(topics.into_iter().take(ELECTIONS_MAX).map(|topic| Fix::ElectUnclean { topic }))
 }
@@ -172,8 +179,13 @@ pub fn replication_findings(
 
         out_of_sync.extend(lagging);
         let is_below_min_isr = min_isr.get(&id.topic).is_some_and(|min| partition.isr.len() < *min);
-        if is_below_min_isr { &mut below_min_isr } else { &mut degraded }.push(id);
+        if is_below_min_isr {
+            below_min_isr.push(id);
+        } else {
+            degraded.push(id);
+        }
     }
+
     let remedy = format!(
         "Check broker {}, or let it catch up after a restart.",
         some_of(&Vec::from_iter(out_of_sync))

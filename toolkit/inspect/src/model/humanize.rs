@@ -52,15 +52,17 @@ pub fn elapsed_ms(from: Timestamp, to: Timestamp) -> i64 {
     to.raw().saturating_sub(from.raw())
 }
 
-/// The same as text.
+/// The duration from one time to another, as text.
 pub fn elapsed(from: Timestamp, to: Timestamp) -> String {
     duration(elapsed_ms(from, to))
 }
 
 /// A time in UTC, in a `strftime` format. One that no calendar has is shown as its number.
 pub fn time(at: Timestamp, format: &str) -> String {
-    let time = chrono::DateTime::from_timestamp_millis(at.raw()).filter(|_| at.raw() >= 0);
-    time.map_or_else(|| at.to_string(), |time| time.format(format).to_string())
+    match chrono::DateTime::from_timestamp_millis(at.raw()) {
+        Some(time) if at.raw() >= 0 => time.format(format).to_string(),
+        _ => at.to_string(),
+    }
 }
 
 /// `a, b, c`.

@@ -8,7 +8,7 @@ use super::humanize::{count, duration, elapsed};
 /// Some records of a topic.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Span {
-    /// Their offsets, which include transaction markers and records that compaction has removed.
+    /// The number of offsets, which include transaction markers and records that compaction has removed.
     pub records: i64,
     /// The times of the first and the last, if they are known in all partitions.
     pub written: Option<(Timestamp, Timestamp)>,
@@ -69,12 +69,15 @@ impl Retention {
         }
     }
 
-    /// Those of its limits that are stricter than `before`'s.
+    /// The limits that are stricter than those of `before`.
     pub fn beyond(self, before: Self) -> Stricter {
         let stricter = |limit: Option<i64>, old: Option<i64>| {
-            limit
-                .filter(|limit| self.deletes && old.filter(|_| before.deletes).is_none_or(|old| *limit < old))
+            // A limit counts only while the cleanup policy deletes.
+            let limit = if self.deletes { limit } else { None };
+            let old = if before.deletes { old } else { None };
+            limit.filter(|limit| old.is_none_or(|old| *limit < old))
         };
+
         Stricter {
             millis: stricter(self.millis, before.millis),
             bytes: stricter(self.bytes, before.bytes),
@@ -99,6 +102,7 @@ pub fn meaning(name: &str, value: &str) -> Vec<String> {
     let millis = unit.and_then(|(_, unit)| value.parse::<i64>().ok().filter(|n| *n >= 0)?.checked_mul(unit));
     let time =
         millis.map(|millis| if millis < 1000 { count(millis, "millisecond") } else { duration(millis) });
+
     let risk = match (name.trim_start_matches("log.cleaner."), value) {
         ("delete.retention.ms", _) => Some(
             "A compacted topic deletes tombstones after that time: a slower consumer misses the deletion.",
@@ -115,6 +119,7 @@ pub fn meaning(name: &str, value: &str) -> Vec<String> {
         ("loggos.expose", "appended") => Some("A power cut may lose acknowledged records."),
         _ => None,
     };
+
     time.map(|time| format!("That is {time}.")).into_iter().chain(risk.map(str::to_owned)).collect()
 }
 

@@ -5,7 +5,7 @@
 //! | `topic`, `group`, `broker`, `config`, `moves`, `tier` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
 //! | `progress`, `stuck` | whether a group makes progress; why it does not |
-//! | `share` | the same for share groups |
+//! | `share` | why a share group makes no progress |
 //! | `suspects` | the records on which a group may hang |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |

@@ -17,11 +17,11 @@ const SAMPLE_INTERVAL_MS: i64 = 1000;
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Moves {
     pub partitions: usize,
-    /// The size that their new replicas must reach.
+    /// The size that the moving partitions' new replicas must reach.
     pub bytes: Option<i64>,
-    /// What those still lack.
+    /// The bytes that the new replicas still lack.
     pub missing_bytes: Option<i64>,
-    /// How fast that shrinks; `None` at first, and while it does not.
+    /// How fast `missing_bytes` shrinks; `None` at first, and while it does not.
     pub bytes_per_second: Option<f64>,
     pub done_at: Option<Timestamp>,
 }
@@ -53,6 +53,7 @@ impl Moves {
         if history.last().is_none_or(|(at, _)| elapsed_ms(*at, now) >= SAMPLE_INTERVAL_MS) {
             history.push((now, missing));
         }
+
         self.bytes_per_second =
             slope(history, SAMPLE_INTERVAL_MS).map(|growth| -growth).filter(|rate| *rate >= 1.0);
         self.done_at = self

@@ -13,7 +13,7 @@ use super::humanize::elapsed_ms;
 const STALL_MS: i64 = 20_000;
 /// A longer pause between two commits was idleness, not the consumer's commit interval.
 const COMMIT_INTERVAL_MAX_MS: i64 = 65_000;
-/// The same for consumers that commit without joining, as Flink does at its checkpoints.
+/// The longest commit interval of consumers that commit without joining, as Flink does at its checkpoints.
 const CHECKPOINT_INTERVAL_MAX_MS: i64 = 330_000;
 /// A standstill of this many stall times needs no other evidence. By default that exceeds
 /// `max.poll.interval.ms`.
@@ -29,9 +29,9 @@ const CHURN_MS: i64 = 600_000;
 /// What it means that a partition's records have waited too long for a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Its member is working through a backlog in another partition.
+    /// The partition's member is working through a backlog in another partition.
     Queued,
-    /// Its member may be slow or blocked.
+    /// The partition's member may be slow or blocked.
     Unsure,
     Stuck,
 }
@@ -66,12 +66,15 @@ pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i
         NextRecord::Unknown if row.lag > Some(1) => None,
         _ => return None,
     };
+
     // New members get time to start, unless they keep being replaced.
-    let rebalanced =
-        rebalanced_at(group).filter(|_| !group.members.is_empty() && churn(group, now).is_none());
+    let has_settled_members = !group.members.is_empty() && churn(group, now).is_none();
+    let rebalanced = if has_settled_members { rebalanced_at(group) } else { None };
+
     let commit = known_commit(group, row);
-    let waited = elapsed_ms(written.max(rebalanced).max(commit.map(|commit| commit.since))?, now);
-    (waited >= allowed_ms(group, commit)).then_some(waited)
+    let waiting_since = written.max(rebalanced).max(commit.map(|commit| commit.since))?;
+    let waited = elapsed_ms(waiting_since, now);
+    if waited >= allowed_ms(group, commit) { Some(waited) } else { None }
 }
 
 /// Without facts, a commit's time is when we first saw it, which matters only if a consumer might commit.
@@ -82,8 +85,12 @@ fn known_commit(group: &Group, row: &PartitionLag) -> Option<Commit> {
 /// When a record arrived. Its timestamp may be that of an older event, which shows if the group has had no
 /// lag since.
 fn arrival(group: &Group, row: &PartitionLag, timestamp: Timestamp, now: Timestamp) -> Timestamp {
+    if row.committed.is_none() {
+        return timestamp;
+    }
+
     let trend = &group.summary.trend;
-    match trend.iter().rposition(|(_, lag)| *lag <= 0.0).filter(|_| row.committed.is_some()) {
+    match trend.iter().rposition(|(_, lag)| *lag <= 0.0) {
         Some(index) if timestamp < trend[index].0 => trend.get(index + 1).map_or(now, |(at, _)| *at),
         _ => timestamp,
     }
@@ -108,8 +115,11 @@ pub fn backlog_commit(group: &Group, row: &PartitionLag) -> Option<Commit> {
         NextRecord::Found { timestamp, .. } => Some(timestamp),
         _ => None,
     };
-    let (written, commit) = row.last_written.or(written).zip(known_commit(group, row))?;
-    (elapsed_ms(written, commit.since) >= stall_ms(group) / 2).then_some(commit)
+    let written = row.last_written.or(written)?;
+    let commit = known_commit(group, row)?;
+
+    let is_in_backlog = elapsed_ms(written, commit.since) >= stall_ms(group) / 2;
+    if is_in_backlog { Some(commit) } else { None }
 }
 
 /// Whether a partition's last commit could still explain why its member leaves others waiting.
@@ -123,7 +133,7 @@ pub fn is_recent(group: &Group, row: &PartitionLag, now: Timestamp) -> bool {
 #[derive(Default)]
 struct Work {
     lag: i64,
-    /// Its latest commit in a backlog.
+    /// The member's latest commit in a backlog.
     backlog_commit: Option<Commit>,
     /// The longest pause that it has lately come back from.
     pause_ms: i64,
@@ -137,19 +147,24 @@ pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
     if waits.iter().all(Option::is_none) {
         return vec![None; waits.len()];
     }
+
     let mut members: BTreeMap<Option<&str>, Work> = BTreeMap::new();
     for row in &group.partitions {
         let work = members.entry(row.member.as_deref()).or_default();
         work.lag = work.lag.saturating_add(row.lag.unwrap_or(0));
         work.pause_ms = work.pause_ms.max(pause_ms(group, row, now));
+
         // Without facts, an offset that was seen only once may be of any age.
         let commit = backlog_commit(group, row).filter(|one| group.facts.is_some() || one.interval_ms > 0);
         work.backlog_commit = work.backlog_commit.into_iter().chain(commit).max_by_key(|one| one.since);
-        if let Some((commit, step)) = row.commit.zip(step(group, row)) {
+        if let Some(commit) = row.commit
+            && let Some(step) = step(group, row)
+        {
             let batch = work.batches.entry(commit.since).or_default();
             *batch = batch.saturating_add(step);
         }
     }
+
     let standstill = |(row, waited): (&PartitionLag, Option<i64>)| {
         let waited_ms = waited?;
         Some(Standstill {
@@ -188,10 +203,12 @@ fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: 
     if elsewhere.is_some() && idle_ms < allowed_ms(group, elsewhere) {
         return Verdict::Queued;
     }
+
     // Brokers that keep no paces give nothing more to go by.
     if row.pace.is_none() || row.member.is_none() || churn(group, now).is_some() {
         return Verdict::Stuck;
     }
+
     let is_unusual = idle_ms >= work.pause_ms.saturating_mul(2);
     let is_long = idle_ms >= stall_ms(group).saturating_mul(CERTAIN_STALLS);
     let is_stuck = is_unusual && (is_long || broke_off(group, row, work, now) == Some(true));
@@ -201,11 +218,15 @@ fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: 
 /// Whether the member stopped in mid-work: the next record was there at its last commit, and as many have
 /// been waiting as that commit covered.
 fn broke_off(group: &Group, row: &PartitionLag, work: &Work, now: Timestamp) -> Option<bool> {
-    let (NextRecord::Found { timestamp, .. }, Some(commit)) = (row.next, row.commit) else { return None };
+    let NextRecord::Found { timestamp, .. } = row.next else { return None };
+    let commit = row.commit?;
+    // Without this partition's step, the size of the last batch is unknown.
+    step(group, row)?;
+
     let [from, to] =
         [-BATCH_SPREAD_MS, BATCH_SPREAD_MS].map(|ms| Timestamp::new(commit.since.raw().saturating_add(ms)));
-    step(group, row)?;
     let batch = work.batches.range(from..=to).map(|(_, offsets)| *offsets).fold(0, i64::saturating_add);
+
     let earlier = group.summary.trend.iter().rfind(|(at, _)| elapsed_ms(*at, now) >= stall_ms(group) / 2);
     let has_waited = earlier.is_none_or(|(_, lag)| *lag >= batch as f64);
     Some(timestamp <= commit.since && work.lag >= batch && has_waited)

@@ -19,7 +19,7 @@ pub fn oldest_open_seconds(row: &PartitionLag, now: Timestamp) -> Option<i64> {
     Some(elapsed_ms(delivered, now).max(0) / 1000)
 }
 
-/// The client that holds that record, or its member id if the group no longer lists it.
+/// The client that holds the oldest unfinished record, or its member id if the group no longer lists it.
 pub fn holder(group: &Group, row: &PartitionLag) -> Option<String> {
     let id = row.share.as_ref()?.oldest.as_ref()?.holder.as_ref()?;
     let member = group.members.iter().find(|member| member.member == *id);
@@ -48,7 +48,11 @@ fn target_failing(row: &PartitionLag) -> Option<Finding> {
 fn retention_near(row: &PartitionLag) -> Option<Finding> {
     let age_ms = row.lag_seconds?.saturating_mul(1000);
     let retention_ms = row.retention_ms?;
-    (row.lag > Some(0) && age_ms / RETENTION_PERCENT >= retention_ms / 100).then_some(())?;
+    let is_in_danger = row.lag > Some(0) && age_ms / RETENTION_PERCENT >= retention_ms / 100;
+    if !is_in_danger {
+        return None;
+    }
+
     let message = format!(
         "The oldest unfinished record of {} is {} old, and the topic keeps records for {}.",
         row.id,
@@ -77,13 +81,17 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
             "See in the members' logs why they fail.",
         ));
     }
-    facts.is_window_full.then_some(())?;
+    if !facts.is_window_full {
+        return None;
+    }
+
     let oldest = facts.oldest.as_ref().zip(holder(group, row));
     let oldest = oldest.map(|(record, holder)| format!(" The oldest, {}, is with {holder}.", record.offset));
     let held = count(facts.acquired, "record");
     let message =
         format!("Members hold {held} of {}, which is all they may.{}", row.id, oldest.unwrap_or_default());
     let remedy = "If they are slow, let each fetch fewer. Otherwise raise share.partition.max.record.locks.";
+
     // A busy group fills its window too, so it is stuck only if a record stays open.
     let is_stuck = oldest_open_seconds(row, now).is_some_and(|seconds| seconds * 1000 >= stall_ms(group));
     Some(Finding::new(if is_stuck { Warning } else { Info }, "window_full", message, remedy))
@@ -91,7 +99,7 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
 
 /// The group whose redrives this one keeps the progress of. It never has members.
 pub(super) fn redriven_group(group: &Group) -> Option<&str> {
-    group.summary.group.as_str().strip_suffix(redrive::GROUP_SUFFIX).filter(|_| group.is_share())
+    if group.is_share() { group.summary.group.as_str().strip_suffix(redrive::GROUP_SUFFIX) } else { None }
 }
 
 pub(super) fn dead_letters(group: &Group) -> Option<Finding> {

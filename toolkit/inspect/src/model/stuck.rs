@@ -29,9 +29,9 @@ const HOT_PERCENT: i64 = 80;
 
 /// The partitions that stand still.
 struct Stalled<'a> {
-    /// Those whose member is busy with another.
+    /// The partitions whose member is busy with another partition.
     queued: Vec<&'a PartitionLag>,
-    /// The rest that have a committed offset.
+    /// The other stalled partitions that have a committed offset.
     halted: Vec<&'a PartitionLag>,
 }
 
@@ -39,6 +39,7 @@ struct Stalled<'a> {
 pub fn diagnose(group: &mut Group, now: Timestamp) {
     let standstills = progress::standstills(group, now);
     let suspects = Suspects::new(group, &standstills);
+
     let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
     let mut reasons = Vec::new();
     // Each transaction has one finding, however many partitions it holds back.
@@ -48,19 +49,23 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         let mut found = Vec::from_iter(explain(group, row, standstill, &suspects, now));
         found.extend(share::findings(group, row, now));
         reasons.push(found.first().map(|finding| finding.reason).or(is_queued.then_some("queued")));
+
         if is_queued {
             stalled.queued.push(row);
         } else if standstill.is_some() && row.committed.is_some() {
             stalled.halted.push(row);
         }
+
         for finding in found {
-            let transaction = row.transaction.as_ref().filter(|_| finding.reason == "open_transaction");
+            let transaction =
+                if finding.reason == "open_transaction" { row.transaction.as_ref() } else { None };
             by_cause
                 .entry((finding.reason, transaction.map(|open| open.producer)))
                 .or_default()
                 .push((row, finding));
         }
     }
+
     let mut findings = Vec::from_iter(no_members(group, &stalled, &suspects, now));
     if group.is_share() {
         findings.extend(share::dead_letters(group));
@@ -68,6 +73,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         let rules = [rebalance_blocked, members_leaving, idle_members, lag_trend];
         findings.extend(rules.iter().filter_map(|rule| rule(group, &stalled, now)));
     }
+
     for ((reason, transaction), mut alike) in by_cause {
         if OF_MEMBER.contains(&reason) && !group.is_share() {
             // Each finding lists all of its member's candidates.
@@ -75,26 +81,34 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
             alike.sort_by_key(|(row, _)| Reverse(row.lag_seconds));
             alike.retain(|(row, _)| members.insert(row.member.clone()));
         }
+
         alike.sort_by_key(|(row, finding)| (finding.severity, Reverse(row.lag)));
-        if alike.len() > 1
-            && (group.is_share()
-                || transaction.is_some()
-                || reason == UNSURE
-                || alike.len() > FINDINGS_PER_REASON)
-        {
+        let is_reported_once = group.is_share()
+            || transaction.is_some()
+            || reason == UNSURE
+            || alike.len() > FINDINGS_PER_REASON;
+        if alike.len() > 1 && is_reported_once {
             let others = Vec::from_iter(alike.drain(1..).map(|(row, _)| &row.id));
             alike[0].1.message += &format!(" The same goes for {}.", some_of(&others));
         }
         findings.extend(alike.into_iter().map(|(_, finding)| finding));
     }
-    for finding in findings.iter_mut().filter(|_| group.is_share()) {
-        // These commit an offset, which a share group doesn't have.
-        finding.fixes.retain(|fix| !matches!(fix, Fix::SkipRecord { .. } | Fix::SetOffset { .. }));
+
+    if group.is_share() {
+        // These fixes commit an offset, which a share group doesn't have.
+        for finding in &mut findings {
+            finding.fixes.retain(|fix| !matches!(fix, Fix::SkipRecord { .. } | Fix::SetOffset { .. }));
+        }
     }
+
     findings.sort_by_key(Finding::rank);
-    findings.iter_mut().for_each(|finding| finding.group = Some(group.summary.group.clone()));
+    for finding in &mut findings {
+        finding.group = Some(group.summary.group.clone());
+    }
     group.summary.findings = findings;
-    group.partitions.iter_mut().zip(reasons).for_each(|(row, reason)| row.reason = reason);
+    for (row, reason) in group.partitions.iter_mut().zip(reasons) {
+        row.reason = reason;
+    }
 }
 
 /// The reasons for which a diagnosed group is stuck. One that is merely slow isn't.
@@ -113,31 +127,42 @@ fn explain(
     if let Some(outage) = &row.outage {
         return Some(health::no_leader(&[&row.id], outage, now));
     }
-    records_deleted(group, row).or_else(|| beyond_the_end(row)).or_else(|| {
-        let Standstill { waited_ms, verdict } = standstill?;
-        if row.member.is_none() && !row.is_shared {
-            return unassigned(group, row);
-        }
 
-        let candidates = suspects.around(row);
-        let is_uncommitted = !suspects.commits_topic_of(row);
-        let not_fetching = not_fetching(group, row, candidates);
-        open_transaction(row, now).or_else(|| match verdict {
-            // An old record of a share group may only wait for its retry.
-            _ if group.is_share() => not_fetching,
-            Verdict::Queued => None,
-            // The member works on elsewhere, as it does beside a changelog that it has paused.
-            _ if is_uncommitted && suspects.has_committed_within(row, waited_ms, now) => never_commits(row),
-            _ if is_uncommitted && not_fetching.is_none() => never_commits(row),
-            Verdict::Unsure => unsure(row, waited_ms),
-            Verdict::Stuck => not_fetching.or_else(|| not_committing(row, waited_ms, candidates)),
-        })
-    })
+    if let Some(finding) = records_deleted(group, row).or_else(|| beyond_the_end(row)) {
+        return Some(finding);
+    }
+
+    let Standstill { waited_ms, verdict } = standstill?;
+    if row.member.is_none() && !row.is_shared {
+        return unassigned(group, row);
+    }
+
+    let candidates = suspects.around(row);
+    let is_uncommitted = !suspects.commits_topic_of(row);
+    let not_fetching = not_fetching(group, row, candidates);
+    if let Some(finding) = open_transaction(row, now) {
+        return Some(finding);
+    }
+
+    match verdict {
+        // An old record of a share group may only wait for its retry.
+        _ if group.is_share() => not_fetching,
+        Verdict::Queued => None,
+        // The member works on elsewhere, as it does beside a changelog that it has paused.
+        _ if is_uncommitted && suspects.has_committed_within(row, waited_ms, now) => never_commits(row),
+        _ if is_uncommitted && not_fetching.is_none() => never_commits(row),
+        Verdict::Unsure => unsure(row, waited_ms),
+        Verdict::Stuck => not_fetching.or_else(|| not_committing(row, waited_ms, candidates)),
+    }
 }
 
 fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
-    let (committed, first) =
-        row.committed.zip(row.first).filter(|(committed, first)| committed < first || row.expired > 0)?;
+    let committed = row.committed?;
+    let first = row.first?;
+    if committed >= first && row.expired == 0 {
+        return None;
+    }
+
     let id = &row.id;
     let last = first.plus(-1);
     let (severity, message) = if group.is_share() {
@@ -153,6 +178,7 @@ fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
     } else {
         (Warning, format!("Records {committed}–{last} of {id} were deleted before the group committed them."))
     };
+
     let remedy = "Nothing brings them back. Raise the retention so that it doesn't happen again.";
     Some(Finding::new(severity, "records_deleted", message, remedy).with([
         Fix::ChangeConfig { topic: id.topic.clone(), name: "retention" },
@@ -161,7 +187,12 @@ fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
 }
 
 fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
-    let (committed, end) = row.committed.zip(row.end).filter(|(committed, end)| committed > end)?;
+    let committed = row.committed?;
+    let end = row.end?;
+    if committed <= end {
+        return None;
+    }
+
     let message =
         format!("The committed offset {committed} of {} is beyond the partition's end, {end}.", row.id);
     let remedy =
@@ -171,7 +202,11 @@ fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
 }
 
 fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
-    let lag = row.lag.filter(|_| group.summary.state == "Stable")?;
+    if group.summary.state != "Stable" {
+        return None;
+    }
+
+    let lag = row.lag?;
     let message = format!("No member is assigned {}, which has {} waiting.", row.id, count(lag, "record"));
     Some(Finding::new(
         Info,
@@ -193,6 +228,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     if !reads_committed || waits_at? < open.first_offset {
         return None;
     }
+
     let name = open.id.clone().unwrap_or_else(|| format!("of producer {}", open.producer));
     let age = elapsed_ms(open.since, now);
     let end =
@@ -204,17 +240,17 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
         row.id,
         end.unwrap_or_default()
     );
+
     let fix = open.id.clone().map(|transactional_id| Fix::AbortTransaction { transactional_id });
     Some(Finding::new(Warning, "open_transaction", message, "Check its producer, or abort it.").with(fix))
 }
 
 fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag]) -> Option<Finding> {
-    let idle = row
-        .fetchers
-        .iter()
-        .map(|fetcher| fetcher.idle_ms)
-        .min()
-        .filter(|idle| *idle >= stall_ms(group) / 2)?;
+    let idle = row.fetchers.iter().map(|fetcher| fetcher.idle_ms).min()?;
+    if idle < stall_ms(group) / 2 {
+        return None;
+    }
+
     if group.is_share() {
         let message = format!(
             "The group has members, but none fetches {}: their poll loops are blocked or paused.",
@@ -223,6 +259,7 @@ fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag])
         let remedy = "See their logs, and restart them.";
         return (idle >= stall_ms(group)).then(|| Finding::new(Warning, "not_fetching", message, remedy));
     }
+
     let mut message = format!(
         "{} holds {} and is still a member, but has fetched nothing for {}: its poll loop is blocked or paused.",
         row.client.as_ref()?,
@@ -320,7 +357,10 @@ fn no_members(
 fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let Some(facts) = &group.facts else {
         let state = &group.summary.state;
-        stalled.halted.first().filter(|_| !group.members.is_empty() && state != "Stable")?;
+        if stalled.halted.is_empty() || group.members.is_empty() || state == "Stable" {
+            return None;
+        }
+
         let message = format!("The group is rebalancing ({state}), and commits nothing.");
         return Some(Finding::new(
             Warning,
@@ -329,6 +369,7 @@ fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Op
             "Look for a member that has stopped polling.",
         ));
     };
+
     let awaited = facts.awaited.as_ref().filter(|one| elapsed_ms(one.since, now) >= facts.stall_ms / 2)?;
     let message = format!(
         "A rebalance has waited {} for {} to {}. If that member stays silent, it is dropped in {}.",
@@ -347,9 +388,11 @@ fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Opti
     let timed_out = |one: &&Departure| one.reason.contains("timeout");
     let first = recent.first()?;
     let example = recent.iter().rfind(timed_out).or(recent.last())?;
+
     // Members also leave one by one in a rolling restart, and all at once in a shutdown.
     let is_stalled = !group.members.is_empty() && !stalled.halted.is_empty();
     let is_harmful = is_stalled || recent.iter().filter(timed_out).count() >= CHURN_DEPARTURES;
+
     let reason = if example.reason.is_empty() {
         "no reason given".to_owned()
     } else {
@@ -371,12 +414,14 @@ fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Findi
     if idle == 0 || assigned == 0 || group.summary.state != "Stable" {
         return None;
     }
+
     let members = group.members.len();
     let have = if idle == 1 { "has" } else { "have" };
     let message = format!(
         "{idle} of {members} members {have} nothing to do: the group reads {}.",
         count(assigned, "partition")
     );
+
     let widest = group.by_topic().max_by_key(|(_, rows)| rows.len()).filter(|(_, rows)| rows.len() < members);
     let fix = widest.map(|(topic, _)| Fix::AddPartitions { topic: topic.clone(), count: members });
     Some(
@@ -391,6 +436,7 @@ fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Fi
     if behind_ms < stall_ms(group) || !stalled.halted.is_empty() {
         return None;
     }
+
     let backlogs = group.partitions.iter().filter(|row| progress::backlog_commit(group, row).is_some());
     let worst = backlogs.max_by_key(|row| row.lag)?;
     let share = worst.lag?.saturating_mul(100).checked_div(lag)?;
@@ -400,6 +446,7 @@ fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Fi
         [] => String::new(),
         queued => format!(" Waiting until their member is through another partition: {}.", some_of(queued)),
     };
+
     let widest = group.by_topic().map(|(_, rows)| rows.len()).max()?;
     let remedy = if group.members.len().max(1) >= widest {
         "More members would have nothing to do. Make the consumer faster, or add partitions first.".to_owned()
@@ -408,6 +455,7 @@ fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Fi
     } else {
         format!("More members may speed it up: up to {widest}, one for each partition.")
     };
+
     let behind = format!("The group is {} behind", duration(behind_ms));
     let rate = |growth: f64| number(growth.abs().round() as i64);
     let (severity, reason, message) = match slope(&group.summary.trend, stall_ms(group) / 2) {

@@ -18,7 +18,7 @@ const BACKLOG_BYTES_MAX: u64 = 1 << 30;
 /// The responses of all brokers.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Tiering {
-    /// Those that use a store.
+    /// The brokers that use a store.
     pub brokers: BTreeMap<BrokerId, StoreFacts>,
     /// The requested partitions whose leaders respond.
     pub topics: BTreeMap<TopicName, BTreeMap<PartitionId, PartitionTier>>,
@@ -31,7 +31,7 @@ pub struct TierBytes {
     pub local_bytes: u64,
     /// Local bytes behind the tiered end.
     pub untiered_bytes: u64,
-    /// Those of them that are due for upload.
+    /// The untiered bytes that are due for upload.
     pub backlog_bytes: u64,
 }
 
@@ -97,6 +97,7 @@ impl Tiering {
         if !store.snapshot_problems.is_empty() {
             message += &format!(" Why: {}.", some_of(&store.snapshot_problems));
         }
+
         let remedy = "Check the object store and the partitions' leaders, then run loggos tier snapshot.";
         Some(Finding::new(Severity::Warning, "tier_stale_snapshot", message, remedy))
     }
@@ -108,6 +109,7 @@ impl Tiering {
             let stuck = partitions.iter().filter_map(|(id, one)| Some((id, one.obstacle.as_ref()?)));
             let mut stuck = stuck.filter(|(_, why)| !lost.iter().any(|lost| lost.ends_with(why.as_str())));
             let (first, obstacle) = stuck.next()?;
+
             let others = match stuck.count() {
                 0 => String::new(),
                 others => format!(" and {}", count(others, "other partition")),
@@ -127,11 +129,13 @@ fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Fin
                       delete-records.";
         Finding::new(Severity::Critical, "tier_lost_object", message, remedy)
     });
+
     let refused = store.refusal.as_ref().map(|why| {
         let message = format!("Broker {id} uploads and evicts nothing: {why}.");
         let remedy = "Give all brokers the same --tier, which no other cluster uses. If its bucket is lost, run loggos tier reset.";
         Finding::new(Severity::Warning, "tier_refused", message, remedy)
     });
+
     let backlog = (store.backlog_bytes > BACKLOG_BYTES_MAX).then(|| {
         let message =
             format!("Broker {id} has {} waiting for upload.", humanize::bytes(store.backlog_bytes as f64));
@@ -139,6 +143,7 @@ fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Fin
             "If that grows, check the object store and remote.log.manager.copy.max.bytes.per.second.";
         Finding::new(Severity::Warning, "tier_backlog", message, remedy)
     });
+
     [lost, refused, backlog].into_iter().flatten()
 }
 

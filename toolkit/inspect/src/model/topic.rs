@@ -47,9 +47,9 @@ pub struct Topic {
     pub topic: TopicName,
     pub id: String,
     pub partitions: Vec<Partition>,
-    /// Those that differ from the defaults.
+    /// The configs that differ from the defaults.
     pub configs: BTreeMap<String, Option<String>>,
-    /// The names of those that the topic's user has set.
+    /// The names of the configs that are set on the topic itself.
     pub overrides: BTreeSet<String>,
     pub bytes: Option<i64>,
     /// An estimate, as in [`TopicSummary`].
@@ -58,7 +58,7 @@ pub struct Topic {
     pub retention: Option<String>,
     pub oldest_record: Option<Timestamp>,
     pub marks: Vec<&'static str>,
-    /// Its readers, with their lag in this topic.
+    /// The groups that read the topic, with their lag in it.
     pub groups: Vec<GroupSummary>,
     pub compaction: Vec<Compaction>,
     /// `None` unless it is tiered.
@@ -129,6 +129,7 @@ impl TopicSummary {
             ("under_replicated", topic.partitions.values().any(health::is_under_replicated)),
             ("skewed", sizes.as_deref().is_some_and(is_skewed)),
         ];
+
         Self {
             topic: name.clone(),
             partitions: topic.partitions.len(),
@@ -161,7 +162,11 @@ pub fn is_compacted(configs: &[Config]) -> bool {
 pub fn retention(configs: &[Config]) -> String {
     let [policy, millis, bytes] = RETENTION_KEYS.map(|key| configs.iter().find(|config| config.name == key));
     let policy = policy.and_then(|policy| policy.value.as_deref()).unwrap_or("delete");
-    let mut limits = Vec::from_iter(is_compacted(configs).then(|| "compacted".to_owned()));
+
+    let mut limits = Vec::new();
+    if is_compacted(configs) {
+        limits.push("compacted".to_owned());
+    }
     if policy.contains("delete") {
         limits.extend(millis.and_then(Config::number).map(|millis| humanize::duration(millis as i64)));
         limits.extend(
