@@ -11,6 +11,7 @@ pub fn print(out: &mut impl Write, replicas: &[Compaction]) -> io::Result<()> {
     if replicas.is_empty() {
         return Ok(());
     }
+
     let mut rows = vec![
         ["compaction", "broker", "clean-before", "bytes", "dirty-bytes", "last-pass", "state"]
             .map(str::to_owned),
@@ -31,6 +32,7 @@ pub fn print(out: &mut impl Write, replicas: &[Compaction]) -> io::Result<()> {
                 .map_or_else(|| status.state.clone(), |reason| format!("failed: {reason}")),
         ]);
     }
+
     writeln!(out)?;
     table::print(out, &rows)
 }

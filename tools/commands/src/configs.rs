@@ -48,7 +48,7 @@ impl fmt::Display for Resource {
 }
 
 impl Resource {
-    /// Its configs in force, the changed ones first.
+    /// The resource's configs in force, the changed ones first.
     pub async fn describe(&self, admin: &Admin) -> Result<Vec<Config>, ClientError> {
         let (kind, name) = self.on_the_wire();
         let resource = DescribeConfigsResource::default()

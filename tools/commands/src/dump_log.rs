@@ -29,6 +29,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         corruptions += dump(file, options.records, &mut out)?;
     }
     out.flush()?;
+
     match corruptions {
         0 => Ok(()),
         1 => Err(Failure::Failed("found corruption at one position".to_owned())),
@@ -41,6 +42,7 @@ fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, 
     let read = std::fs::read(file);
     let bytes = Bytes::from(read.map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?);
     writeln!(out, "{}", file.display())?;
+
     let mut corruptions = 0;
     let mut batches = 0u64;
     let mut count = 0i64;
@@ -56,6 +58,7 @@ fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, 
             }
         }
     };
+
     let rest = &bytes[scan.position()..];
     let position = scan.position();
     match broken {
@@ -73,6 +76,7 @@ fn dump(file: &Path, with_records: bool, out: &mut impl Write) -> Result<usize, 
             writeln!(out, "position {position}: a batch that is cut to {} bytes", rest.len())?;
         }
     }
+
     writeln!(out, "{batches} batches, {count} records, {} bytes", bytes.len())?;
     Ok(corruptions)
 }
@@ -98,6 +102,7 @@ fn dump_batch(
         header.base_timestamp,
         header.max_timestamp,
     )?;
+
     if header.has_producer() {
         let id = header.producer_id;
         let epoch = header.producer_epoch;
@@ -109,6 +114,7 @@ fn dump_batch(
     if header.is_control() {
         write!(out, " control")?;
     }
+
     let batch = Batch::from_bytes(&file.slice_ref(view.bytes));
     if let Some(marker) = batch.as_ref().ok().and_then(Marker::of) {
         let outcome = if marker.committed { "COMMIT" } else { "ABORT" };
@@ -118,6 +124,7 @@ fn dump_batch(
         Ok(()) => writeln!(out, " crc ok")?,
         Err(error) => writeln!(out, " crc WRONG: {error}")?,
     }
+
     let mut corruptions = usize::from(crc.is_err());
     if with_records {
         let read = batch.and_then(|batch| records(&batch));

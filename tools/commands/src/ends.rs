@@ -75,12 +75,16 @@ pub async fn offsets(
 
         for (partition, result) in results {
             match result {
-                Ok(offset) => drop(ends.known.insert(partition, offset)),
+                Ok(offset) => {
+                    ends.known.insert(partition, offset);
+                }
                 Err(error) if error.retriable() && !has_leader(&partition) => {
                     ends.unknown.insert(partition.clone(), ClientError::NoLeader { partition });
                 }
                 Err(error) if error.retriable() && !time_left.is_zero() => pending.push(partition),
-                Err(error) => drop(ends.unknown.insert(partition, error)),
+                Err(error) => {
+                    ends.unknown.insert(partition, error);
+                }
             }
         }
     }

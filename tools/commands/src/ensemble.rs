@@ -183,6 +183,7 @@ fn show_status(status: &Value) -> String {
     for (label, key) in fields {
         let _ = writeln!(shown, "{label:<18}{}", text(&status[key]));
     }
+
     if status["mode"] == "witness" {
         let _ = writeln!(shown, "{:<18}{}", "votes kept", text(&status["votes_kept"]));
     }
@@ -229,6 +230,7 @@ fn show_members(status: &Value) -> String {
         "clients",
         "broker"
     );
+
     for member in members(status) {
         let leads = if member["leader"] == true { "yes" } else { "" };
         let _ = writeln!(

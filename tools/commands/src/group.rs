@@ -97,9 +97,11 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
         if json {
             return json::print(&groups.iter().map(|group| json!(group.summary)).collect());
         }
+
         let header = ["group", "protocol", "state", "members", "lag", "behind", "problem"];
         return table::show(header, groups.iter().map(long_row));
     }
+
     let groups = admin.list_groups().await?;
     let rows = groups.into_iter().map(|group| [group.id.to_string(), group.kind, group.state]);
     table::show(["group", "protocol", "state"], rows)
@@ -129,6 +131,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     if json {
         return json::print(&json!(group));
     }
+
     let summary = &group.summary;
     let mut out = terminal::stdout();
     let idle = group.members.iter().filter(|member| member.partitions == 0).count();
@@ -139,10 +142,12 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     writeln!(out, "protocol {}{assignor}", summary.protocol)?;
     writeln!(out, "broker {}", summary.broker)?;
     writeln!(out, "members {}{without}", group.members.len())?;
+
     for finding in &summary.findings {
         writeln!(out, "{}: {}", finding.reason, finding.message)?;
         writeln!(out, "  {}", finding.remedy)?;
     }
+
     if group.is_share() {
         return print_share(&group);
     }
@@ -151,8 +156,20 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
 
 /// The partitions of a share group, and then its members, since several have each partition.
 fn print_share(group: &Group) -> Result<(), Failure> {
-    let header = "topic partition start end lag acquired waiting archiving oldest age deliveries holder";
-    let mut names = header.split(' ');
+    let header = [
+        "topic",
+        "partition",
+        "start",
+        "end",
+        "lag",
+        "acquired",
+        "waiting",
+        "archiving",
+        "oldest",
+        "age",
+        "deliveries",
+        "holder",
+    ];
     let rows = group.partitions.iter().map(|row| {
         let facts = row.share.as_ref();
         let oldest = facts.and_then(|facts| facts.oldest.as_ref());
@@ -172,7 +189,8 @@ fn print_share(group: &Group) -> Result<(), Failure> {
             shown(share::holder(group, row)),
         ]
     });
-    table::show([(); 12].map(|()| names.next().unwrap_or_default()), rows)?;
+    table::show(header, rows)?;
+
     let row = |one: &Member| {
         [one.member.clone(), one.client_id.clone(), one.host.clone(), one.partitions.to_string()]
     };
@@ -183,12 +201,13 @@ fn print_share(group: &Group) -> Result<(), Failure> {
 /// A row for each partition, and for each member that has none.
 fn partition_rows(group: &Group) -> Vec<[String; 7]> {
     let members: BTreeMap<&String, &Member> = group.members.iter().map(|one| (&one.member, one)).collect();
-    let named_at =
+    let name_and_host =
         |member: &Member| [member.instance.as_ref().unwrap_or(&member.member).clone(), member.host.clone()];
+
     let mut rows = Vec::new();
     for row in &group.partitions {
         let owner = row.member.as_ref().and_then(|id| members.get(id).copied());
-        let [member, host] = owner.map_or_else(|| ["-"; 2].map(str::to_owned), named_at);
+        let [member, host] = owner.map_or_else(|| ["-"; 2].map(str::to_owned), name_and_host);
         let [end, lag] = [row.end.map(Offset::raw), row.lag]
             .map(|value| value.map_or("?".to_owned(), |value| value.to_string()));
         rows.push([
@@ -201,7 +220,8 @@ fn partition_rows(group: &Group) -> Vec<[String; 7]> {
             host,
         ]);
     }
-    for [member, host] in group.members.iter().filter(|member| member.partitions == 0).map(named_at) {
+
+    for [member, host] in group.members.iter().filter(|member| member.partitions == 0).map(name_and_host) {
         let [topic, partition, committed, end, lag] = ["-"; 5].map(str::to_owned);
         rows.push([topic, partition, committed, end, lag, member, host]);
     }

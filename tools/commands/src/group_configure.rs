@@ -43,32 +43,42 @@ pub struct Options {
 
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
     let mut configs = with_units(options.configs)?;
-    let backoff = options.backoff.map(|backoff| backoff.as_millis().to_string());
-    configs.extend(backoff.map(|millis| ("loggos.share.retry.backoff.ms".to_owned(), millis)));
-    let mut created = None;
+    if let Some(backoff) = options.backoff {
+        configs.push(("loggos.share.retry.backoff.ms".to_owned(), backoff.as_millis().to_string()));
+    }
+
+    let mut created_topic = None;
     if let Some(named) = options.dead_letter {
         let default = || topic_name(&format!("dlq.{group}"));
         let hint =
             |why| Failure::Usage(format!("'dlq.{group}': {why}; name another with --dead-letter=TOPIC"));
         let target = named.map_or_else(default, Ok).map_err(hint)?;
-        created = prepare(admin, &target).await?.then(|| target.clone());
+        let is_new = prepare(admin, &target).await?;
+        if is_new {
+            created_topic = Some(target.clone());
+        }
+
         configs.push((DEAD_LETTER_TOPIC.to_owned(), target.to_string()));
         if configs.iter().all(|(key, _)| key != COPY_RECORDS) {
             configs.push((COPY_RECORDS.to_owned(), true.to_string()));
         }
     }
+
     let mut changes = Vec::from_iter(configs.into_iter().map(|(key, value)| ConfigChange::Set(key, value)));
     changes.extend(options.unset.into_iter().map(ConfigChange::Delete));
     if !changes.is_empty() {
         let result = admin.alter_group_configs(group, &changes).await;
-        if let (Err(error), Some(topic)) = (&result, created)
+        if let Err(error) = &result
             && error.code() == Some(ErrorCode::INVALID_CONFIG)
+            && let Some(topic) = created_topic
         {
-            // A rejected change leaves nothing behind, if the user may delete the topic.
+            // A rejected change leaves nothing behind, if the user may delete the topic. This run has just
+            // created it; a topic that existed before is never deleted.
             let _ = admin.delete_topic(&topic).await;
         }
         return Ok(result?);
     }
+
     let mut configs = admin.describe_group_configs(group).await?;
     configs.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = configs.into_iter().map(|one| {
@@ -86,22 +96,20 @@ async fn prepare(admin: &Admin, target: &TopicName) -> Result<bool, Failure> {
     ]
     .into();
     let topic = NewTopic { name: target.clone(), partitions: None, replication_factor: None, configs };
+
     match admin.create_topic(&topic).await {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
             let owner = ConfigOwner::Topic(target.clone());
             let has_limit =
                 admin.describe_configs(&owner).await?.iter().any(|one| one.name == MAX_BYTES && one.is_own);
             let configs = topic.configs.into_iter().filter(|(key, _)| !has_limit || key != MAX_BYTES);
-            admin
-                .alter_configs(
-                    &owner,
-                    &Vec::from_iter(configs.map(|(key, value)| ConfigChange::Set(key, value))),
-                )
-                .await?;
+            let changes = Vec::from_iter(configs.map(|(key, value)| ConfigChange::Set(key, value)));
+            admin.alter_configs(&owner, &changes).await?;
             return Ok(false);
         }
         result => result?,
     }
+
     // The broker that checks the group's config has to know the topic.
     admin.cluster().topic(target).await?;
     Ok(true)

@@ -47,12 +47,13 @@ pub struct Options {
 
 /// A record of the dead-letter topic.
 struct Letter {
-    /// Its offset there.
+    /// The letter's own offset in the dead-letter topic.
     at: Offset,
     written: Timestamp,
     source: TopicPartition,
-    /// Letters of older versions lack it.
+    /// The id of the source topic. Letters of older versions lack it.
     topic_id: Option<TopicId>,
+    /// The offset of the failed record in `source`.
     offset: Offset,
     copy: Option<Message>,
 }
@@ -65,7 +66,10 @@ impl Letter {
             let is_named = |key: &[u8]| key.strip_prefix(HEADER_PREFIX.as_bytes()) == Some(name.as_bytes());
             std::str::from_utf8(record.headers.iter().rfind(|one| is_named(&one.key))?.value.as_deref()?).ok()
         };
-        (header("group")? == group.as_str()).then_some(())?;
+        if header("group")? != group.as_str() {
+            return None;
+        }
+
         let source =
             TopicPartition::new(header("topic")?, PartitionId::new(header("partition")?.parse().ok()?));
         let at = record.offset;
@@ -77,7 +81,8 @@ impl Letter {
         Some(Self { at, written, source, topic_id, offset, copy })
     }
 
-    /// Whether it is about the record at its offset. A recreated topic has a younger one there.
+    /// Whether the letter is about `found`, the record at its source offset. A recreated topic has a younger
+    /// record there.
     fn is_about(&self, topic: TopicId, found: &Record) -> bool {
         let is_older = found.timestamp <= self.written;
         match &self.copy {
@@ -97,13 +102,17 @@ fn is_denied(error: &ClientError) -> bool {
     )
 }
 
-/// The age up to which a reopened record of a topic will last until it is delivered.
+/// The age up to which a reopened record of a topic will last until it is delivered. `None` if records of
+/// any age are reopened.
 fn reopening_age_ms(topic: &TopicName, own: &[ConfigValue], group: &[ConfigValue]) -> Option<i64> {
     // In a compacted topic, a republished record would supersede later values of its key.
-    own.value("cleanup.policy").filter(|policy| *policy == "delete")?;
+    if own.value("cleanup.policy") != Some("delete") {
+        return None;
+    }
+
     let held = group.value("loggos.share.retention.hold.topics").unwrap_or_default();
     let is_held = held.split(',').any(|name| name.trim() == topic.as_str());
-    let hold = group.limit("loggos.share.retention.hold.ms").filter(|_| is_held).unwrap_or(0);
+    let hold = if is_held { group.limit("loggos.share.retention.hold.ms").unwrap_or(0) } else { 0 };
     let kept = own.limit("retention.ms")?.saturating_add(hold);
     Some(kept - (kept / 5).clamp(MARGIN_MS.0, MARGIN_MS.1))
 }
@@ -116,6 +125,7 @@ fn message_of(Record { key, value, mut headers, .. }: Record) -> Message {
 struct Redrive<'a> {
     admin: &'a Admin,
     group: &'a GroupId,
+    /// The second share group, whose start offsets say which letters have been returned.
     progress: GroupId,
     /// The partitions that the group consumes. Whoever writes letters must not direct the operator's rights
     /// at others.
@@ -143,6 +153,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
             format!("group '{group}' has no dead-letter topic; see `loggos group configure --dead-letter`");
         return Err(Failure::Failed(why));
     };
+
     let cluster = admin.cluster();
     let mut redrive = Redrive {
         admin,
@@ -160,6 +171,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         skipped: 0,
         fetched: None,
     };
+
     let progress = admin.share_group_offsets(&redrive.progress).await?;
     let mut failures = Vec::new();
     for id in ends::chosen_partitions(cluster, &target, &[]).await? {
@@ -168,24 +180,28 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
             result => result?,
         }
     }
+
     let Redrive { options, reopened, republished, skipped, .. } = redrive;
-    let done = [
-        (reopened > 0 || republished == 0).then(|| format!("returned {}", count(reopened, "record"))),
-        (republished > 0).then(|| format!("republished {}", count(republished, "record"))),
-    ];
-    let done = Vec::from_iter(done.into_iter().flatten()).join(" and ");
+    let mut clauses = Vec::new();
+    if reopened > 0 || republished == 0 {
+        clauses.push(format!("returned {}", count(reopened, "record")));
+    }
+    if republished > 0 {
+        clauses.push(format!("republished {}", count(republished, "record")));
+    }
+    let done = clauses.join(" and ");
     let mut out = terminal::stdout();
     writeln!(out, "{}{done} of {target}", if options.dry_run { "would have " } else { "" })?;
     out.flush()?;
+
     let left = if failures.is_empty() {
         "some records are lost"
     } else {
         "some letters are left, and the next run begins with them"
     };
-    failures.extend(
-        (skipped > 0)
-            .then(|| format!("skipped {} with neither a record nor a copy", count(skipped, "letter"))),
-    );
+    if skipped > 0 {
+        failures.push(format!("skipped {} with neither a record nor a copy", count(skipped, "letter")));
+    }
     if failures.is_empty() { Ok(()) } else { Err(Failure::Listed(left.to_owned(), failures)) }
 }
 
@@ -215,11 +231,13 @@ impl Redrive<'_> {
                 "a letter names {source}, which the group doesn't consume; {advice}"
             )));
         }
+
         let (topic, max_age_ms) = self.topic(&source.topic).await?;
         let will_last = |record: &Record| {
             let created = record.timestamp.raw();
             created < 0 || max_age_ms.is_none_or(|max| clock::now().raw() - created <= max)
         };
+
         let mut offsets = BTreeSet::new();
         let mut messages = Vec::new();
         let mut gone = None;
@@ -232,13 +250,12 @@ impl Redrive<'_> {
             if self.seen.contains(&key) {
                 continue;
             }
-            match (
-                self.record_at(letter).await?.filter(|(found, _)| letter.is_about(topic, found)),
-                &letter.copy,
-            ) {
+
+            let original = self.record_at(letter).await?.filter(|(found, _)| letter.is_about(topic, found));
+            match (original, &letter.copy) {
                 // A republished record is committed, whatever becomes of its original.
                 (Some((record, uncommitted)), _) if uncommitted.is_some() || will_last(&record) => {
-                    _ = offsets.insert(letter.offset)
+                    offsets.insert(letter.offset);
                 }
                 (Some((record, _)), _) => {
                     expiring.insert(letter.offset);
@@ -254,8 +271,10 @@ impl Redrive<'_> {
             }
             self.seen.insert(key);
         }
+
         if !self.options.dry_run {
             match self.republish(source, &messages).await {
+                // Without --republish, all messages are of records that still exist, and can be reopened.
                 Err(error) if !self.options.republish && is_denied(&error) => {
                     offsets.append(&mut expiring);
                     messages.clear();
@@ -266,9 +285,18 @@ impl Redrive<'_> {
                 self.admin.redrive(self.group, source, &offsets).await?;
             }
         }
+
         self.reopened += offsets.len();
         self.republished += messages.len();
-        self.save(id, gone.map_or(letters[letters.len() - 1].at.next(), |letter| letter.at)).await?;
+
+        // The brokers have acknowledged all that was republished or reopened, so the progress may pass those
+        // letters. It stops at a letter whose record is gone, and the next run begins there.
+        let next = match gone {
+            Some(letter) => letter.at,
+            None => letters[letters.len() - 1].at.next(),
+        };
+        self.save(id, next).await?;
+
         let Some(Letter { at, offset, copy, .. }) = gone else { return Ok(()) };
         let remedy = if copy.is_some() { "return its copy" } else { "skip all such letters" };
         let advice = format!("{remedy} with --republish, or {}", self.how_to_skip(id, *at));
@@ -313,6 +341,7 @@ impl Redrive<'_> {
             });
             deliveries.push(producer.queue(&source.topic, Some(source.partition), message).await?);
         }
+
         futures::future::try_join_all(deliveries).await.map(drop)
     }
 
@@ -325,6 +354,7 @@ impl Redrive<'_> {
             let index = records.binary_search_by_key(&letter.offset, |record| record.offset).ok()?;
             (*id == letter.source).then(|| (records[index].clone(), marks.of(letter.offset)))
         };
+
         if self.fetched.as_ref().and_then(find).is_none() {
             self.fetched =
                 match self.consumer.fetch_available(&letter.source, letter.offset, FETCH_BYTES).await {

@@ -104,17 +104,21 @@ impl Target {
 pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(), Failure> {
     let described = admin.describe_group(group).await.ok();
     let is_share = options.share || described.as_ref().is_some_and(|described| described.kind == "share");
-    let before = match is_share {
-        true => admin.share_group_offsets(group).await.map(|offsets| {
-            offsets.into_iter().filter_map(|(id, offset)| Some((id, offset.start?))).collect()
-        }),
-        false => admin.group_offsets(group).await,
+
+    let before = if is_share {
+        admin
+            .share_group_offsets(group)
+            .await
+            .map(|offsets| offsets.into_iter().filter_map(|(id, offset)| Some((id, offset.start?))).collect())
+    } else {
+        admin.group_offsets(group).await
     };
     let before = match before {
         Ok(offsets) => offsets,
         Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => BTreeMap::new(),
         Err(error) => return Err(error.into()),
     };
+
     let partitions = partitions(admin, group, &options, &before).await?;
     let consumer = &ends::consumer(admin);
     let missing = &RefCell::new(Vec::new());
@@ -123,12 +127,14 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         missing.borrow_mut().extend(found.missing());
         found.known
     };
+
     let shift = ResetTarget::Shift { committed: &before, by: options.target.shift_by.unwrap_or(0) };
     let target = options.target.spec().map_or(shift, ResetTarget::Position);
     let plan = ResetPlan::new(partitions.iter().cloned().collect(), target, now(), look_up).await;
     let ResetPlan { offsets: after, short } =
         plan.map_err(|error| Failure::Usage(format!("{error} (--to-time, --to-latest)")))?;
     let missing = missing.take();
+
     let mut notes = Vec::new();
     if let ResetTarget::Position(OffsetSpec::Exactly(offset)) = target
         && !short.is_empty()
@@ -139,15 +145,18 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     if after.is_empty() && !missing.is_empty() {
         return Err(Failure::Failed(missing.join("; ")));
     }
+
     let describe = async |inspector: &Inspector| inspector.preview_offsets(&before, &after).await;
     notes.extend(preview::effects(admin, describe).await?);
     if is_share && !before.is_empty() {
         notes.push("Records after the new start that were already finished are delivered again.".to_owned());
     }
+
     if options.execution.execute {
-        let result = match is_share {
-            true => admin.set_share_group_offsets(group, &after).await,
-            false => admin.set_group_offsets(group, &after).await,
+        let result = if is_share {
+            admin.set_share_group_offsets(group, &after).await
+        } else {
+            admin.set_group_offsets(group, &after).await
         };
         result.map_err(|error| match error.code() {
             Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP) => Failure::Failed(format!(
@@ -158,6 +167,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     } else if described.is_some_and(|described| !described.members.is_empty()) {
         notes.push(format!("Group '{group}' has members; stop them first, or --execute is refused."));
     }
+
     let shown = |offset: Option<&Offset>, absent: &str| offset.map_or(absent.to_owned(), Offset::to_string);
     let rows = partitions.iter().map(|id| {
         [
@@ -187,6 +197,7 @@ async fn partitions(
         let why = format!("group '{group}' has committed nothing; say which topics with --topic");
         return Err(Failure::Usage(why));
     }
+
     let mut partitions = BTreeSet::new();
     for (topic, own) in &topics {
         if !own.is_empty() && !options.partition.is_empty() {
@@ -195,7 +206,10 @@ async fn partitions(
         let numbers = if own.is_empty() { &options.partition } else { own };
         partitions.extend(ends::chosen_partitions(admin.cluster(), topic, numbers).await?);
     }
-    partitions.retain(|id| options.target.shift_by.is_none() || committed.contains_key(id));
+
+    if options.target.shift_by.is_some() {
+        partitions.retain(|id| committed.contains_key(id));
+    }
     if partitions.is_empty() {
         return Err(Failure::Usage(format!("--shift-by: group '{group}' has committed nothing there")));
     }

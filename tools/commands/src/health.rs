@@ -55,8 +55,10 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             error => failed(&error),
         })
     };
+
     let timeout = Duration::from_millis(options.timeout_ms);
     let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| failed(&elapsed))??;
+
     if options.can_stop && response.status == 404 {
         return Err(Failure::Failed(
             "this server's version has no --can-stop; check --in-sync on all the others".to_owned(),

@@ -36,7 +36,7 @@ impl Server {
         self.send(Request { method, path, ..Request::default() }).await
     }
 
-    /// The same for any request.
+    /// Sends a request. A rejected login is a failure; any other status is a response.
     pub async fn send(&self, request: Request<'_>) -> Result<Response, Failure> {
         let access = self.credentials.resolve()?;
         let failed = |why: String| Failure::Failed(format!("--http: {} {why}", self.address(&access)));
@@ -44,6 +44,7 @@ impl Server {
             .await
             .map_err(|_| failed(format!("didn't respond within {} s", DEADLINE.as_secs())))?
             .map_err(|error| failed(format!("can't be reached: {error}")))?;
+
         match response.status {
             // The schema registry's own errors name the missing right.
             403 if response.body.starts_with("{\"error_code\"") => Ok(response),
@@ -77,8 +78,9 @@ impl Server {
             Err(_) if access.is_guess => self.connect(&Access::default()).await?,
             connected => connected?,
         };
+
         // Unlike SCRAM, HTTP sends the password itself.
-        let login = authorization.filter(|_| stream.is_tls());
+        let login = if stream.is_tls() { authorization } else { None };
         send(stream, Request { login, ..request }).await
     }
 }

@@ -86,6 +86,7 @@ impl Output {
             }
             _ => return Err(Failure::usage(r"--format must be raw, json, or a template such as '%k=%s\n'")),
         };
+
         Ok(Self {
             out: BufWriter::with_capacity(OUTPUT_BUFFER, io::stdout()),
             template,
@@ -116,16 +117,19 @@ impl Output {
             return Ok(());
         }
         self.left -= 1;
+
         let [key, value] = match &self.resolver {
             Some(resolver) => resolver.for_line(&id.topic, record).await.map_err(Failure::failed)?,
             None => [None, None],
         };
+
         if let Some(template) = &self.template {
-            let key = shown(key.filter(|_| template.has_key()), "key", id, record);
+            let key = if template.has_key() { shown(key, "key", id, record) } else { None };
             let value = shown(value, "value", id, record);
             let pair = [key.as_ref().or(record.key.as_ref()), value.as_ref().or(record.value.as_ref())];
             return Ok(template.write_pair(&mut self.out, id, record, pair, self.null)?);
         }
+
         let line = Line::new(id.topic.as_str(), id.partition, record, mark)
             .with_decoded(key.as_ref(), value.as_ref());
         // Only the write can fail here.

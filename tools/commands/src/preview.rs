@@ -49,6 +49,7 @@ pub fn report(effects: &[String], dry_run_advice: Option<&str>) -> Result<(), Fa
         effects.iter().for_each(|sentence| telemetry::complain(sentence));
         return Ok(());
     };
+
     let mut out = terminal::stdout();
     effects.iter().try_for_each(|sentence| writeln!(out, "{sentence}"))?;
     Ok(writeln!(out, "nothing was changed; {advice} to make it so")?)

@@ -38,6 +38,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     if !dir.is_dir() {
         return Err(invalid(&RecoveryError::NoMember(data_dir)));
     }
+
     let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::usage)?;
     require_owner(&dir)?;
     let survivor = Survivor::open(&disk, &dir).map_err(|error| invalid(&error))?;
@@ -45,6 +46,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     if survivor.is_standalone() {
         return Ok(writeln!(io::stdout(), "{text}\nThis server is a cell of its own already: start it.")?);
     }
+
     let names = vec!["localhost".to_owned()];
     let trust = Trust::open(TrustOptions { data_dir: Some(data_dir), names, ..TrustOptions::default() });
     let peers = survivor.peers(&trust.map_err(|error| invalid(&error))?).await;
@@ -58,9 +60,14 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
         };
         text += &format!("{:<18}{} {state}\n", format!("server {}", member.id), member.peer);
     }
+
     // A closed pipe must not pass for a finished recovery.
     let unprinted = |error: io::Error| Failure::Failed(format!("nothing is changed: {error}"));
     write!(io::stdout(), "{text}{CONSEQUENCES}").map_err(unprinted)?;
+
+    // Recovery gives up what only the other servers have, and must not leave two ensembles. So it goes on
+    // only if no peer responds as a member. A peer that is merely cut off looks the same as a lost one;
+    // with --yes the operator vouches that all are down.
     let any = |expected| peers.iter().any(|(_, state)| *state == expected);
     let obstacle = if any(PeerState::Recovered) {
         Some("start this server, and it joins the recovered ensemble".to_owned())
@@ -68,12 +75,15 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
         Some("the ensemble still has a majority; start this server again".to_owned())
     } else if any(PeerState::Running) || any(PeerState::WithoutVote) {
         Some("stop the other servers of the ensemble first".to_owned())
+    } else if !yes {
+        Some("repeat with --yes".to_owned())
     } else {
-        (!yes).then(|| "repeat with --yes".to_owned())
+        None
     };
     if let Some(obstacle) = obstacle {
         return Err(Failure::Failed(format!("nothing is changed; {obstacle}")));
     }
+
     let ensemble =
         survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
     let next = "Start it as before, and then the other servers or their replacements.";
@@ -94,6 +104,7 @@ fn describe(preview: &Preview) -> String {
         preview.time.map_or_else(|| "none".to_owned(), |at| humanize::time(at, "%Y-%m-%d %H:%M:%S UTC"));
     let mut text = String::new();
     let mut row = |label: &str, value: &dyn std::fmt::Display| text += &format!("{label:<18}{value}\n");
+
     row("cell", &preview.ensemble);
     row("this server", &preview.server);
     row("last slot", &format!("{} ({} not known to be chosen)", preview.slot, preview.unconfirmed));

@@ -144,6 +144,7 @@ async fn list(ls: &Ls) -> Result<(), Failure> {
     if session.get(path).await.map_err(|error| failed(path, &error))?.is_none() {
         return Err(failed(path, &RegistryError::Absent));
     }
+
     let names = session.children(path).await.map_err(|error| failed(path, &error))?;
     let mut out = terminal::stdout();
     for name in names {
@@ -151,6 +152,7 @@ async fn list(ls: &Ls) -> Result<(), Failure> {
             writeln!(out, "{name}")?;
             continue;
         }
+
         let child = format!("{}/{name}", path.trim_end_matches('/'));
         // Nodes deleted meanwhile are not listed.
         if let Some(node) = session.get(&child).await.map_err(|error| failed(&child, &error))? {
@@ -171,6 +173,7 @@ fn described(node: &Znode) -> String {
 async fn get(named: &Named) -> Result<(), Failure> {
     let found = connect(named).await?.get(&named.path).await.map_err(|error| failed(&named.path, &error))?;
     let node = found.ok_or_else(|| failed(&named.path, &RegistryError::Absent))?;
+
     let mut out = io::stdout().lock();
     out.write_all(&node.data)?;
     if !node.data.ends_with(b"\n") {
@@ -184,6 +187,7 @@ async fn write(set: &Set) -> Result<(), Failure> {
     let data = set.text.as_bytes();
     let session = connect(&set.named).await?;
     let failure = |error: RegistryError| failed(path, &error);
+
     match session.set(path, data, set.version).await {
         Err(RegistryError::Absent) if set.create => {
             for (at, _) in path.match_indices('/').skip(1) {
@@ -193,7 +197,9 @@ async fn write(set: &Set) -> Result<(), Failure> {
             // Another client may have created it.
             session.set(path, data, None).await.map_err(failure)?;
         }
-        other => drop(other.map_err(failure)?),
+        other => {
+            other.map_err(failure)?;
+        }
     }
     Ok(())
 }
@@ -202,10 +208,12 @@ async fn follow(watch: &Watch) -> Result<(), Failure> {
     let path = watch.named.path.as_str();
     let session = connect(&watch.named).await?;
     let mut changes = session.watch_tree(path).await.map_err(|error| failed(path, &error))?;
+
     let mut left = watch.count.unwrap_or(u64::MAX);
     while left > 0 {
         let changed = changes.changed().await.ok_or_else(|| failed(path, &RegistryError::Expired))?;
         let node = session.get(&changed).await.map_err(|error| failed(&changed, &error))?;
+
         let mut out = terminal::stdout();
         match node {
             Some(node) => writeln!(out, "{} {changed}", described(&node))?,

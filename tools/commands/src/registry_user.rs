@@ -102,6 +102,7 @@ async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), 
     let Some(since) = find(cluster, &node_of(name)?).await?.and_then(|user| user.unmarked_since()) else {
         return Ok(());
     };
+
     let path = format!("{FORMER_REGISTRY_USERS}/{name}");
     let session = cluster.registry.session();
     session.create_path(&path).await.map_err(Failure::failed)?;
@@ -121,6 +122,7 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
             dir.display()
         )));
     }
+
     let mut user = options.user();
     let authority = cluster.credentials.authority();
     let login = if let Some(password) = options.password()? {
@@ -132,12 +134,15 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
         cluster.registry.record_certificate(issued.leaf()).await.map_err(Failure::failed)?;
         Login::Certificate(issued)
     };
+
     for path in options.path.iter().map(String::as_str).filter(|path| *path != "/").chain([node.as_str()]) {
         session.create_path(path).await.map_err(|error| Failure::failed(format!("{path}: {error}")))?;
     }
+
     // The files come first: a user whose password was never saved is of no use.
     write_files(&dir, name, &login, authority)
         .map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))?;
+
     retire_certificate(cluster, name).await?;
     session.set(&node, &user.seal(&cluster.policy.secret, &node), None).await.map_err(Failure::failed)?;
     Ok(writeln!(
@@ -158,10 +163,8 @@ async fn fresh_second() -> i64 {
     let now = || loggos_registry::clock::now().raw();
     let next = now() / 1000 + 1;
     while now() < next * 1000 {
-        tokio::time::sleep(std::time::Duration::from_millis(
-            (next * 1000 - now()).clamp(1, 1000).unsigned_abs(),
-        ))
-        .await;
+        let wait_ms = (next * 1000 - now()).clamp(1, 1000).unsigned_abs();
+        tokio::time::sleep(std::time::Duration::from_millis(wait_ms)).await;
     }
     next
 }
@@ -182,17 +185,16 @@ impl Create {
 
     fn password(&self) -> Result<Option<Password>, Failure> {
         let Some(path) = &self.password_file else { return Ok((!self.certificate).then(Password::generate)) };
+
         let invalid = |why: String| Failure::Usage(format!("--password-file: {}: {why}", path.display()));
         let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-        match loggos_trust::text::decode(&bytes)
-            .map_err(|error| invalid(error.to_string()))?
-            .trim_end_matches(['\r', '\n'])
-        {
-            line if line.is_empty() || line.contains('\n') => {
-                Err(invalid("it must have one line".to_owned()))
-            }
-            line => Ok(Some(line.into())),
+        let text = loggos_trust::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+
+        let line = text.trim_end_matches(['\r', '\n']);
+        if line.is_empty() || line.contains('\n') {
+            return Err(invalid("it must have one line".to_owned()));
         }
+        Ok(Some(line.into()))
     }
 }
 
@@ -203,6 +205,7 @@ fn write_files(dir: &Path, name: &str, login: &Login, authority: &Authority) -> 
         let path = dir.join(file);
         write_private(&path, text.as_bytes()).map(|()| escape(&path.to_string_lossy()))
     };
+
     let login = match login {
         Login::Password(password) => {
             let password = password.expose();
@@ -220,16 +223,15 @@ fn write_files(dir: &Path, name: &str, login: &Login, authority: &Authority) -> 
             )
         }
         Login::Certificate(issued) => {
-            format!(
-                "zookeeper.ssl.keyStore.location={}",
-                write("client.pem", &format!("{}{}", issued.key_pem, issued.chain_pem))?
-            )
+            let key_store = write("client.pem", &format!("{}{}", issued.key_pem, issued.chain_pem))?;
+            format!("zookeeper.ssl.keyStore.location={key_store}")
         }
     };
+
+    let trust_store = write("ca.pem", authority.pem())?;
     let properties = format!(
         "zookeeper.client.secure=true\nzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty\n\
-         zookeeper.ssl.trustStore.location={}\n{login}\n",
-        write("ca.pem", authority.pem())?
+         zookeeper.ssl.trustStore.location={trust_store}\n{login}\n"
     );
     write("client.properties", &properties).map(drop)
 }
@@ -250,6 +252,8 @@ async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     if session.get_latest(&node).await.map_err(Failure::failed)?.is_none() {
         return Err(Failure::failed(format!("there is no registry user {name}")));
     }
+
+    // The certificate is retired first, since that reads the user's node.
     retire_certificate(cluster, name).await?;
     session.delete(&node).await.map_err(Failure::failed)?;
     Ok(writeln!(io::stdout(), "deleted the registry user {name}")?)

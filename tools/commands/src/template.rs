@@ -25,6 +25,7 @@ pub fn unescape(mut text: &str) -> Vec<u8> {
                 (Some(b'x'), Some(byte)) => (byte, 3),
                 _ => (b'\\', 0),
             };
+
         bytes.extend(before.bytes().chain([byte]));
         text = &rest[length..];
     }
@@ -78,13 +79,17 @@ impl Template {
     pub fn parse(mut text: &str) -> Result<Self, TemplateError> {
         let mut pieces = Vec::new();
         while let Some((before, rest)) = text.split_once('%') {
-            pieces.extend((!before.is_empty()).then(|| Piece::Text(unescape(before))));
+            if !before.is_empty() {
+                pieces.push(Piece::Text(unescape(before)));
+            }
+
             let (name, rest) = rest.split_at(rest.chars().next().map_or(0, char::len_utf8));
-            let modifier;
-            (modifier, text) =
+            let (modifier, after_field) =
                 if ["%", "{", "}"].contains(&name) { ("", rest) } else { split_modifier(rest)? };
             pieces.push(piece(name, modifier)?);
+            text = after_field;
         }
+
         pieces.push(Piece::Text(unescape(text)));
         Ok(Self(pieces))
     }
@@ -130,7 +135,9 @@ impl Template {
             Piece::HeaderCount => write!(out, "{}", record.headers.len()),
             Piece::Headers(each, between) => {
                 record.headers.iter().enumerate().try_for_each(|(index, header)| {
-                    out.write_all(if index == 0 { &[] } else { between.as_bytes() })?;
+                    if index > 0 {
+                        out.write_all(between.as_bytes())?;
+                    }
                     // kcat's list shows a null header as NULL.
                     let null = if between.is_empty() { null } else { "NULL" };
                     each.write_pair(out, id, record, [Some(&header.key), header.value.as_ref()], null)

@@ -213,6 +213,7 @@ async fn create(options: Create) -> Result<(), Failure> {
         replication_factor: options.replication_factor,
         configs: with_units(options.config)?.into_iter().collect(),
     };
+
     match admin.create_topic(&topic).await {
         Err(error) if options.if_not_exists && error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
             confirm(&format!("topic {name} is there already"))
@@ -220,10 +221,11 @@ async fn create(options: Create) -> Result<(), Failure> {
         Err(error) => Err(error.into()),
         Ok(()) => {
             await_metadata(&admin, &name, is_led).await;
-            confirm(&match admin.describe_topic(&name).await {
-                Ok(made) => format!("created topic {name}: {}", describe_size(&made)),
+            let message = match admin.describe_topic(&name).await {
+                Ok(created) => format!("created topic {name}: {}", describe_size(&created)),
                 Err(_) => format!("created topic {name}"),
-            })
+            };
+            confirm(&message)
         }
     }
 }
@@ -232,6 +234,7 @@ async fn fork(options: Fork) -> Result<(), Failure> {
     let Fork { source, name, at, replication_factor, config, bootstrap } = options;
     let configs = with_units(config)?;
     let admin = bootstrap.admin().await?;
+
     let fork = topic_tier::Fork { source, name, at, replication_factor, configs };
     let report = fork.request(admin.cluster()).await?;
     await_metadata(&admin, &fork.name, is_led).await;
@@ -278,6 +281,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
         let topics = Inspector::collect(admin.cluster(), collect).await?;
         return if json { json::print(&json!(topics)) } else { print_long(&topics) };
     }
+
     let topics = admin.list_topics().await?;
     let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
     let mut out = terminal::stdout();
@@ -393,9 +397,11 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         let message = "nothing to alter: give --partitions, --config or --delete-config";
         return Err(Failure::Usage(message.to_owned()));
     }
+
     let admin = options.named.bootstrap.admin().await?;
     let name = options.named.topic;
     let owner = ConfigOwner::Topic(name.clone());
+
     let settings = changes.iter().map(|change| match change {
         ConfigChange::Set(key, value) => (key.as_str(), Some(value.as_str())),
         ConfigChange::Delete(key) => (key.as_str(), None),
@@ -411,6 +417,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         sentences
     };
     let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
+
     if options.dry_run {
         let current = admin.describe_topic(&name).await?.partitions.len();
         admin.validate_configs(&owner, &changes).await?;
@@ -418,6 +425,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
             let size = humanize::count(current, "partition");
             return Err(Failure::Failed(format!("topic {name} has {size}, and can only grow")));
         }
+
         let steps = changes.iter().map(|change| match change {
             ConfigChange::Set(key, value) => format!("Sets {key}={value}."),
             ConfigChange::Delete(key) => format!("Resets {key} to its default."),
@@ -429,20 +437,22 @@ async fn alter(options: Alter) -> Result<(), Failure> {
             Some("leave out --dry-run"),
         );
     }
+
     if !changes.is_empty() {
         admin.alter_configs(&owner, &changes).await?;
         preview::report(&effects, None)?;
     }
+
     if let Some(partitions) = options.partitions {
         admin.create_partitions(&name, partitions).await?;
         let count = usize::try_from(partitions).unwrap_or(usize::MAX);
-        let has_them = |topic: Result<TopicMetadata, ClientError>| {
+        let has_all_leaders = |topic: Result<TopicMetadata, ClientError>| {
             topic.is_ok_and(|topic| {
                 let led = topic.partitions.values().filter(|partition| partition.leader.is_some());
                 led.count() >= count
             })
         };
-        await_metadata(&admin, &name, has_them).await;
+        await_metadata(&admin, &name, has_all_leaders).await;
     }
     Ok(())
 }

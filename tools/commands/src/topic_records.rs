@@ -37,6 +37,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let admin = options.bootstrap.admin().await?;
     let consumer = ends::consumer(&admin);
     let partitions = ends::chosen_partitions(consumer.cluster(), &options.topic, &options.partition).await?;
+
     let look_up = |spec| ends::offsets(&consumer, partitions.iter().cloned(), spec);
     // The ends first: a record that arrives in between must not be deleted.
     let ends = look_up(OffsetSpec::Latest).await;
@@ -44,6 +45,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if let Some(missing) = [&ends, &firsts, &targets].into_iter().find_map(ends::Ends::missing) {
         return Err(Failure::Failed(format!("{missing}; nothing was deleted")));
     }
+
     let mut rows = Vec::new();
     let mut ranges = Vec::new();
     for id in &partitions {
@@ -55,12 +57,19 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             let advice = "choose partitions with --partition, or give a time or `end`";
             return Err(Failure::Usage(format!("--before: {id} ends at offset {end}; {advice}")));
         }
-        let new = target.min(end).max(first);
-        rows.push([id.partition.to_string(), first.to_string(), new.to_string()]);
-        ranges.extend((new > first).then(|| (id.clone(), first..new)));
+
+        let new_start = target.min(end).max(first);
+        rows.push([id.partition.to_string(), first.to_string(), new_start.to_string()]);
+        if new_start > first {
+            ranges.push((id.clone(), first..new_start));
+        }
     }
+
     let describe = async |inspector: &Inspector| vec![inspector.preview_deletion(&ranges).await];
     let effects = preview::effects(&admin, describe).await?;
+
+    // Every partition was looked up and checked before the first deletion. Each request names a fixed
+    // offset, at most the end that was read above, so records that have arrived since then stay.
     if options.execution.execute {
         for (done, (id, range)) in ranges.iter().enumerate() {
             admin.delete_records(id, range.end).await.map_err(|error| {
@@ -68,6 +77,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             })?;
         }
     }
+
     table::show(["partition", "first", "new"], rows)?;
     options.execution.report(&effects)
 }

@@ -29,9 +29,10 @@ pub struct Fork {
 
 impl Fork {
     pub async fn request(&self, cluster: &Cluster) -> Result<ForkReport, Failure> {
-        let own = [(FORK_OF, Some(self.source.to_string())), (FORK_AT, self.at.map(|at| at.to_string()))];
-        let own = own.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-        let configs = self.configs.iter().cloned().chain(own).map(|(key, value)| {
+        let fork_configs =
+            [(FORK_OF, Some(self.source.to_string())), (FORK_AT, self.at.map(|at| at.to_string()))];
+        let fork_configs = fork_configs.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        let configs = self.configs.iter().cloned().chain(fork_configs).map(|(key, value)| {
             CreatableTopicConfig::default().with_name(wire_text(&key)).with_value(Some(wire_text(&value)))
         });
         let topic = CreatableTopic::default()
@@ -42,11 +43,16 @@ impl Fork {
         let request = CreateTopicsRequest::default()
             .with_topics(vec![topic])
             .with_timeout_ms(FORK_TIMEOUT.as_millis() as i32);
+
         let timeout = FORK_TIMEOUT + cluster.config().request_timeout;
         let response = cluster.any().await?.call(&request, timeout).await?;
+
         let result = response.topics.first();
-        if let Some(result) = result.filter(|result| result.error_code != 0) {
+        if let Some(result) = result
+            && result.error_code != 0
+        {
             let message = result.error_message.as_ref().map(ToString::to_string);
+            // A broker without forks rejects their configs as unknown. That gets its own message below.
             let is_unknown =
                 |message: &String| message.starts_with("Unknown") && message.contains("loggos.fork.");
             if !message.as_ref().is_some_and(is_unknown) {
@@ -56,6 +62,7 @@ impl Fork {
                 );
             }
         }
+
         let report = result
             .and_then(|result| ForkReport::from_bytes(result.unknown_tagged_fields.get(&tiering::TAG)?));
         report.ok_or_else(|| {
@@ -70,6 +77,7 @@ impl Fork {
         let partitions = count(report.partitions.len(), "partition");
         let bytes = humanize::bytes(bytes);
         writeln!(out, "forked topic {source} as {name}: {partitions}, {bytes} shared")?;
+
         let mut rows = vec![["partition", "first", "next", "left-out"].map(str::to_owned)];
         let mut is_short = false;
         for (id, one) in report.partitions.iter().enumerate() {
@@ -79,6 +87,7 @@ impl Fork {
             rows.push([id.to_string(), one.start.to_string(), one.end.to_string(), left_out]);
         }
         table::print(out, &rows)?;
+
         match report.snapshot {
             Some(snapshot) => {
                 let number = snapshot.number;
@@ -119,6 +128,7 @@ pub fn print(out: &mut impl Write, partitions: &BTreeMap<PartitionId, PartitionT
             one.obstacle.clone().unwrap_or_else(|| if one.is_serving { "ok" } else { "loading" }.to_owned()),
         ]
     }));
+
     writeln!(out)?;
     table::print(out, &rows)
 }

@@ -107,12 +107,15 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 
 async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failure> {
     let found = options.bootstrap.admin().await?.describe_transaction(&options.id).await?;
-    let open_since = found.started.filter(|_| UNFINISHED_STATES.contains(&found.listing.state.as_str()));
+    let is_open = UNFINISHED_STATES.contains(&found.listing.state.as_str());
+    let open_since = if is_open { found.started } else { None };
+
     let mut shown = listing_json(&found.listing);
     shown["producer_epoch"] = json!(found.producer_epoch);
     shown["timeout_ms"] = json!(found.timeout_ms);
     shown["started_ms"] = json!(found.started);
     shown["open_for_ms"] = json!(open_since.map(|since| (clock::now().raw() - since.raw()).max(0)));
+
     if json {
         shown["partitions"] = found
             .partitions
@@ -121,6 +124,7 @@ async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failur
             .collect();
         return json::print(&shown);
     }
+
     shown["partitions"] =
         json!(found.partitions.iter().map(ToString::to_string).reduce(|all, one| all + " " + &one));
     let fields = [
@@ -163,9 +167,13 @@ async fn abort(Shown { options, json }: Shown<Abort>) -> Result<(), Failure> {
             ));
         }
     };
+
     if json { json::print(&shown) } else { Ok(writeln!(terminal::stdout(), "{message}")?) }
 }
 
+/// Aborts a transaction in one partition, without its coordinator. That would break the atomicity of a live
+/// transaction, so it is done only if no coordinator reports one that covers the partition. This check
+/// relies on the user's right to describe all transactional ids.
 async fn abort_hanging(
     admin: &Admin,
     partition: TopicPartition,
@@ -178,6 +186,7 @@ async fn abort_hanging(
              which `loggos transaction list --unfinished` shows"
         )));
     };
+
     admin.abort_transaction(&open).await?;
     Ok(open)
 }
@@ -187,6 +196,7 @@ async fn find_hanging(Shown { mut options, json }: Shown<FindHanging>) -> Result
     if options.topics.is_empty() {
         options.topics = admin.cluster().refresh_all().await?.topics.keys().cloned().collect();
     }
+
     let mut partitions = Vec::new();
     for topic in options.topics {
         for (partition, known) in admin.cluster().topic(&topic).await?.partitions {
@@ -197,6 +207,7 @@ async fn find_hanging(Shown { mut options, json }: Shown<FindHanging>) -> Result
             }
         }
     }
+
     let hanging = admin.find_hanging_transactions(&partitions).await?;
     let fields = ["topic", "partition", "producer_id", "producer_epoch", "start_offset", "last_timestamp_ms"];
     print(json, fields, hanging.iter().map(producer_json).collect())
@@ -227,6 +238,7 @@ fn print<const N: usize>(json: bool, fields: [&str; N], objects: Vec<Value>) -> 
     if json {
         return json::print(&objects.into());
     }
+
     let mut rows = vec![fields.map(|field| field.replace('_', " "))];
     rows.extend(objects.iter().map(|object| fields.map(|field| cell(&object[field]))));
     Ok(table::print(&mut terminal::stdout(), &rows)?)

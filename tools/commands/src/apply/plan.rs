@@ -37,7 +37,7 @@ pub struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicState {
     pub partitions: usize,
-    /// Those of the partitions that are not being reassigned.
+    /// The replication factors of the partitions that are not being reassigned.
     pub replication_factors: BTreeSet<usize>,
     pub overrides: Configs,
 }

@@ -135,11 +135,13 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let Some(node) = cluster.brokers.iter().find(|node| node.id == id) else {
         return Err(Failure::Failed(format!("broker {id} is not there")));
     };
+
     if json {
         let broker =
             Inspector::collect(admin.cluster(), async |inspector| inspector.broker(id).await).await?;
         return json::print(&json!(broker));
     }
+
     let topics = admin.list_topics().await?;
     let configs = admin.describe_configs(&ConfigOwner::Broker(id)).await?;
     let configs = configs.into_iter().filter(|config| !config.is_default);
@@ -147,11 +149,13 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         let kept = topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id));
         kept.map(move |(number, known)| (name, number, known.leader == Some(id), known.isr.contains(&id)))
     });
+
     let mut out = terminal::stdout();
     writeln!(out, "broker {id}")?;
     writeln!(out, "address {}", node.address())?;
     writeln!(out, "rack {}", node.rack.as_deref().unwrap_or("-"))?;
     writeln!(out, "controller {}", if cluster.controller == id { "yes" } else { "no" })?;
+
     for (name, number, leads, in_sync) in replicas {
         let role = if leads { "leads" } else { "follows" };
         writeln!(out, "{name}-{number}  {role}{}", if in_sync { "" } else { "  out of sync" })?;

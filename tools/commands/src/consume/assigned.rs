@@ -55,15 +55,20 @@ pub async fn run(
     mut selection: Selection,
     mut output: Output,
 ) -> Result<(), Failure> {
-    selection.follows &= match selection.until {
-        None | Some(OffsetSpec::Exactly(_)) => true,
-        Some(OffsetSpec::At(time)) => time > now(),
-        Some(OffsetSpec::Earliest | OffsetSpec::Latest) => false,
+    let is_until_reached = match selection.until {
+        None | Some(OffsetSpec::Exactly(_)) => false,
+        Some(OffsetSpec::At(time)) => time <= now(),
+        Some(OffsetSpec::Earliest | OffsetSpec::Latest) => true,
     };
+    if is_until_reached {
+        selection.follows = false;
+    }
+
     let partitions = selection.topics.partitions(consumer.cluster(), &selection.partitions).await?;
     if partitions.is_empty() {
         selection.topics.report_no_match(selection.follows)?;
     }
+
     let mut reading = Reading {
         reader: Reader::new(consumer.clone(), []),
         consumer,
@@ -74,6 +79,7 @@ pub async fn run(
         missing: Vec::new(),
     };
     reading.begin(partitions, &mut output).await?;
+
     let mut discovered = Instant::now();
     while !output.is_full() && !reading.is_at_end() {
         if reading.selection.follows {
@@ -86,6 +92,7 @@ pub async fn run(
         }
         reading.poll(&mut output).await?;
     }
+
     output.flush()?;
     if reading.missing.is_empty() {
         return Ok(());
@@ -108,6 +115,7 @@ impl Reading {
             self.missing.extend(found.missing());
             return Ok(found.known);
         }
+
         if let Some(missing) = found.missing() {
             complain(&format!("{missing}; it is read when it has one, the others are now"));
         }
@@ -120,11 +128,14 @@ impl Reading {
         let OffsetSpec::Exactly(offset) = spec else {
             return ends::offsets(&self.consumer, partitions, spec).await;
         };
+
         let config =
             ConsumerConfig { isolation: Isolation::ReadUncommitted, ..self.consumer.config().clone() };
         let consumer = SimpleConsumer::with_cluster(self.consumer.cluster().clone(), config);
         let mut found = ends::offsets(&consumer, partitions, OffsetSpec::Latest).await;
-        found.known.values_mut().for_each(|end| *end = offset.min(*end));
+        for end in found.known.values_mut() {
+            *end = offset.min(*end);
+        }
         found
     }
 
@@ -135,11 +146,16 @@ impl Reading {
     ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
         let ends = self.offsets(partitions, OffsetSpec::Latest, OffsetSpec::Latest).await?;
         let Some(until) = self.selection.until else { return Ok(ends) };
-        if let (OffsetSpec::Exactly(offset), Some(end)) = (until, ends.values().max()) {
+        if let OffsetSpec::Exactly(offset) = until
+            && let Some(end) = ends.values().max()
+        {
             check_offset(offset, *end, now()).map_err(|error| Failure::Usage(format!("--until: {error}")))?;
         }
+
         let mut limits = self.offsets(ends.keys().cloned().collect(), until, OffsetSpec::Latest).await?;
-        limits.iter_mut().for_each(|(id, limit)| *limit = ends[id].min(*limit));
+        for (id, limit) in &mut limits {
+            *limit = ends[id].min(*limit);
+        }
         Ok(limits)
     }
 
@@ -148,6 +164,7 @@ impl Reading {
         let is_open_ended = follows && last.is_none() && matches!(start, Start::At(_));
         let ends =
             if is_open_ended { BTreeMap::new() } else { self.present_ends(partitions.clone()).await? };
+
         let starts = match (last, start) {
             (Some(count), _) => {
                 last::print(&self.consumer, &ends, count, output).await?;
@@ -161,16 +178,21 @@ impl Reading {
             (None, Start::At(spec)) => {
                 let partitions = if follows { partitions } else { ends.keys().cloned().collect() };
                 let starts = self.offsets(partitions, spec, spec).await?;
-                if let (OffsetSpec::Exactly(offset), true) = (spec, self.waiting.is_empty()) {
+                if let OffsetSpec::Exactly(offset) = spec
+                    && self.waiting.is_empty()
+                {
                     self.check_start(offset, &starts).await?;
                 }
                 starts
             }
         };
+
         if !follows {
             self.ends = ends;
         }
-        starts.into_iter().for_each(|(id, offset)| self.start(id, offset));
+        for (id, offset) in starts {
+            self.start(id, offset);
+        }
         Ok(())
     }
 
@@ -208,8 +230,8 @@ impl Reading {
 
     /// All records of a new partition came after the command began, so it is read from its beginning.
     async fn discover(&mut self) {
-        let (cluster, Selection { topics, partitions, start, .. }) =
-            (self.consumer.cluster(), &self.selection);
+        let cluster = self.consumer.cluster();
+        let Selection { topics, partitions, start, .. } = &self.selection;
         let find = async {
             if let Topics::Named(names) = topics {
                 cluster.refresh(&Vec::from_iter(names.iter().cloned())).await?;
@@ -218,6 +240,7 @@ impl Reading {
         };
         // The reader reports what is wrong with the cluster, and the next round tries again.
         let Ok(Ok(found)) = timeout(POLL, find).await else { return };
+
         let spec = match start {
             Start::At(time @ OffsetSpec::At(_)) => *time,
             _ => OffsetSpec::Earliest,
@@ -235,6 +258,8 @@ impl Reading {
         let is_led =
             |(id, _): &(&TopicPartition, &OffsetSpec)| known.leader(&id.topic, id.partition).is_some();
         let Some((_, &spec)) = self.waiting.iter().find(is_led) else { return };
+
+        // One lookup serves the partitions with the same start. The others follow in later rounds.
         let alike = self.waiting.iter().filter(is_led).filter(|(_, other)| **other == spec);
         let partitions = alike.map(|(id, _)| id.clone()).collect();
         for (id, offset) in self.resolve(partitions, spec).await.known {
@@ -248,10 +273,12 @@ impl Reading {
         if !matches!(self.selection.until, Some(OffsetSpec::At(time)) if time <= now()) {
             return Ok(());
         }
+
         self.selection.follows = false;
         let waiting =
             self.waiting.keys().map(|id| ClientError::NoLeader { partition: id.clone() }.to_string());
         self.missing.extend(waiting);
+
         let positions: BTreeMap<_, _> = self.reader.positions().map(|(id, at)| (id.clone(), at)).collect();
         self.ends = self.present_ends(positions.keys().cloned().collect()).await?;
         for (id, position) in &positions {
@@ -273,6 +300,7 @@ impl Reading {
             Ok(found) => found,
             Err(error) => return self.recover(error),
         };
+
         let first = match self.selection.start {
             Start::At(OffsetSpec::Exactly(offset)) => offset,
             _ => Offset::ZERO,
@@ -281,6 +309,7 @@ impl Reading {
             Some(OffsetSpec::At(time)) => Some(time),
             _ => None,
         };
+
         for (id, fetched, marks) in found {
             let end = self.ends.get(&id).copied();
             let mut has_ended = end.is_some_and(|end| fetched.next >= end);
@@ -309,6 +338,7 @@ impl Reading {
         if self.selection.start == Start::At(OffsetSpec::Exactly(*offset)) || offset >= log_start {
             return Err(error.into());
         }
+
         complain(&format!("records {offset} to before {log_start} of {partition} are gone; going on"));
         self.reader.remove(partition);
         self.start(partition.clone(), *log_start);

@@ -107,6 +107,7 @@ impl Source {
                 (!assigned.is_empty(), assigned.into_iter().collect())
             }
         };
+
         // A partition that had no leader isn't waited for.
         let has_reached_end = |partition: &TopicPartition| {
             let end = ends.get(partition);
@@ -166,11 +167,13 @@ pub async fn run(
     config.fetch.cluster = cluster.config().clone();
     let security = cluster.security().clone();
     let consumer = SimpleConsumer::with_cluster(cluster.clone(), config.fetch.clone());
+
     let names = topics.names(&cluster).await?;
     if names.is_empty() {
         // Only the brokers' groups notice new topics that match.
         topics.report_no_match(!stop_at_end && member.registry.is_none())?;
     }
+
     let mut missing = None;
     let ends = if stop_at_end {
         let partitions = topics.partitions(&cluster, &[]).await?;
@@ -181,14 +184,20 @@ pub async fn run(
         report_absent(&cluster, &names).await;
         None
     };
+
     if stop_at_end
         && reset.is_none()
         && Admin::new(cluster).group_offsets(&group).await.is_ok_and(|offsets| offsets.is_empty())
     {
         complain(&format!("group '{group}' has no offsets, so it begins at the end; see --from beginning"));
     }
-    let marker = (output.shows_marks() && isolation == Isolation::ReadUncommitted)
-        .then(|| Marker { consumer, known: BTreeMap::new() });
+
+    let marker = if output.shows_marks() && isolation == Isolation::ReadUncommitted {
+        Some(Marker { consumer, known: BTreeMap::new() })
+    } else {
+        None
+    };
+
     let mut source = match member.registry {
         Some(registry) => {
             let config = StreamsConfig { group: config, ..StreamsConfig::new("", &registry, "") };
@@ -200,6 +209,7 @@ pub async fn run(
             )
             .await?;
             let consumer = ConsumerConnector::with_security(config, registry, security).await?;
+
             let mut streams = SelectAll::new();
             for name in names {
                 streams.extend(consumer.create_message_streams(name, 1).await?);
@@ -212,6 +222,7 @@ pub async fn run(
             Source::Group(consumer)
         }
     };
+
     let printed = tokio::select! {
         printed = print(&mut source, ends.as_ref(), marker, output) => printed,
         signal = signals::next() => signal.map(|_| ()).map_err(Failure::from),
@@ -219,12 +230,15 @@ pub async fn run(
     let closed = source.close().await;
     printed?;
     closed?;
+
     match missing {
         Some(missing) => Err(Failure::Failed(format!("some records are not here: {missing}"))),
         None => Ok(()),
     }
 }
 
+/// Prints records and commits their offsets. Each record that is taken from `source` is printed before the
+/// next commit, and each commit follows a successful flush, so no commit covers an unwritten record.
 async fn print(
     source: &mut Source,
     ends: Option<&BTreeMap<TopicPartition, Offset>>,
@@ -250,6 +264,7 @@ async fn print(
                 }
             }
         };
+
         let Some(message) = next else { break };
         let Received { partition, record } = message?;
         let mark = match &mut marker {
@@ -257,12 +272,14 @@ async fn print(
             None => None,
         };
         output.print(&partition, &record, mark).await?;
+
         if committed.elapsed() >= COMMIT_INTERVAL {
             output.flush()?;
             source.commit().await?;
             committed = Instant::now();
         }
     }
+
     output.flush()?;
     Ok(source.commit().await?)
 }

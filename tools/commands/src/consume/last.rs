@@ -25,6 +25,7 @@ pub async fn tails(
 ) -> Result<Tails, ClientError> {
     let each = ends.iter().map(|(id, end)| async move { (id, tail(consumer, id, *end, count).await) });
     let mut each = stream::iter(each).buffer_unordered(PARALLEL);
+
     let mut tails = Tails::new();
     while let Some((id, tail)) = each.next().await {
         tails.insert(id.clone(), tail?);
@@ -42,6 +43,7 @@ async fn tail(
     let first = consumer.offset(partition, OffsetSpec::Earliest).await?;
     let mut span = i64::try_from(count).unwrap_or(i64::MAX);
     let count = usize::try_from(count).unwrap_or(usize::MAX);
+
     let mut found = Vec::new();
     while found.len() < count && end > first {
         let start = Offset::new(end.raw().saturating_sub(span)).max(first);
@@ -50,6 +52,7 @@ async fn tail(
         while let Some(records) = range.read().await? {
             window.extend(records.iter().map(|record| (record.offset, record.timestamp)));
         }
+
         window.append(&mut found);
         found = window;
         end = start;
@@ -62,13 +65,17 @@ async fn tail(
 fn newest(tails: &Tails, count: u64) -> Vec<(&TopicPartition, Offset)> {
     let mut lasts: BinaryHeap<_> =
         tails.iter().filter_map(|(id, tail)| Some((tail.last()?.1, id, tail.len() - 1))).collect();
+
     let mut chosen = Vec::new();
     while (chosen.len() as u64) < count
         && let Some((_, id, index)) = lasts.pop()
     {
         chosen.push((id, tails[id][index].0));
-        lasts.extend(index.checked_sub(1).map(|before| (tails[id][before].1, id, before)));
+        if let Some(previous) = index.checked_sub(1) {
+            lasts.push((tails[id][previous].1, id, previous));
+        }
     }
+
     chosen.reverse();
     chosen
 }
@@ -86,12 +93,15 @@ pub async fn print(
         if output.is_full() {
             break;
         }
+
         let (records, marks) = fetched.entry(id).or_default();
         if records.is_empty() {
-            let more = consumer.fetch_available(id, offset, consumer.config().partition_max_bytes).await?;
-            *records = more.0.records.into();
-            *marks = more.1;
+            let (more, more_marks) =
+                consumer.fetch_available(id, offset, consumer.config().partition_max_bytes).await?;
+            *records = more.records.into();
+            *marks = more_marks;
         }
+
         // Compaction may have removed it since it was counted.
         if let Some(record) = records.pop_front_if(|record| record.offset <= offset) {
             output.print(id, &record, marks.of(record.offset)).await?;

@@ -128,6 +128,7 @@ impl Options {
         if starts.len() + usize::from(self.last.is_some()) > 1 || untils.len() > 1 {
             return Err(Failure::usage("give one start (--from, --last or --offset) and one end at most"));
         }
+
         let is_empty = match (starts.first(), untils.first()) {
             (Some(Start::At(OffsetSpec::At(from))), Some(OffsetSpec::At(until))) => from > until,
             (Some(Start::At(OffsetSpec::Exactly(from))), Some(OffsetSpec::Exactly(until))) => from > until,
@@ -138,6 +139,7 @@ impl Options {
                 "--until lies before --from; a duration such as 15m means that long ago",
             ));
         }
+
         Ok(Bounds { start: starts.first().copied(), until: untils.first().copied() })
     }
 }
@@ -146,11 +148,13 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let topics = options.topics.topics()?;
     let Bounds { start, until } = options.bounds()?;
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
+
     let mut output = Output::new(options.output, options.max)?;
     if options.schemas.decode {
         // Its own connections, on which no fetch waits for records.
         output.resolver = options.schemas.resolver(&options.bootstrap.cluster().await?);
     }
+
     if let Some(group) = options.share {
         let start = match (start, until) {
             (None, None) => None,
@@ -164,6 +168,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             share::Selection { topics, start, stop_at_end: options.stop_at_end, max: options.max };
         return share::run(group, selection, options.bootstrap, output).await;
     }
+
     if let Some(group) = options.member.group.clone() {
         let reset = match (start, until) {
             (None, None | Some(OffsetSpec::Latest)) => None,
@@ -183,6 +188,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         let selection = group::Selection { topics, reset, stop_at_end, isolation };
         return group::run(options.member, group, selection, options.bootstrap, output).await;
     }
+
     let follows = options.follow || !(options.stop_at_end || until.is_some() || options.last.is_some());
     let start = start.unwrap_or(Start::At(if follows { OffsetSpec::Latest } else { OffsetSpec::Earliest }));
     let cluster = options.bootstrap.cluster().await?;

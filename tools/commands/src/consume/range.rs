@@ -50,6 +50,7 @@ pub fn bounds(text: &str, now: Timestamp) -> Result<Bounds, ParseError> {
 fn between(first: &str, second: &str, now: Timestamp) -> Result<Bounds, ParseError> {
     let start = if ["", "@"].contains(&first) { None } else { Some(start(first, now)?) };
     let is_time = first.starts_with('@') || matches!(start, Some(Start::At(OffsetSpec::At(_))));
+
     let until = match (start, instant::duration(second)) {
         // As in rpk, a duration without a minus counts from the start.
         (Some(Start::At(OffsetSpec::At(from))), Ok(span)) => {

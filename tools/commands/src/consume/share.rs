@@ -49,10 +49,12 @@ pub async fn run(
     if names.is_empty() {
         topics.report_no_match(false)?;
     }
+
     let queue = Queue { admin: Admin::new(cluster.clone()), group: group.clone() };
     if let Some(start) = start {
         queue.begin_at(topics.partitions(&cluster, &[]).await?, start).await?;
     }
+
     let ends = if stop_at_end {
         let partitions = topics.partitions(&cluster, &[]).await?;
         if !queue.without_start(partitions.clone()).await?.is_empty() && queue.begins_at_end().await {
@@ -65,6 +67,7 @@ pub async fn run(
         report_absent(&cluster, &names).await;
         None
     };
+
     let mut config = ShareConfig::new("", group);
     config.cluster = cluster.config().clone();
     if max.is_some() {
@@ -73,6 +76,7 @@ pub async fn run(
     }
     let portion = config.max_records;
     let consumer = ShareConsumer::with_security(config, names, cluster.security().clone());
+
     let printed = tokio::select! {
         printed = queue.print(&consumer, max.unwrap_or(u64::MAX), portion, ends.as_ref(), output) => printed,
         signal = signals::next() => signal.map(drop).map_err(Failure::from),
@@ -89,7 +93,10 @@ impl Queue {
         spec: OffsetSpec,
     ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
         let found = ends::offsets(&ends::consumer(&self.admin), partitions, spec).await;
-        found.missing().map_or(Ok(found.known), |missing| Err(Failure::Failed(missing)))
+        match found.missing() {
+            Some(missing) => Err(Failure::Failed(missing)),
+            None => Ok(found.known),
+        }
     }
 
     async fn without_start(
@@ -106,8 +113,9 @@ impl Queue {
         if new.is_empty() {
             return Ok(());
         }
-        match self.admin.set_share_group_offsets(&self.group, &self.offsets(new.clone(), start).await?).await
-        {
+
+        let offsets = self.offsets(new.clone(), start).await?;
+        match self.admin.set_share_group_offsets(&self.group, &offsets).await {
             // Another process that was started with this one may have set them.
             Err(error) if error.code() == Some(ErrorCode::NON_EMPTY_GROUP) => {
                 if self.without_start(new).await?.is_empty() { Ok(()) } else { Err(error.into()) }
@@ -151,18 +159,24 @@ impl Queue {
                     _ => continue,
                 }
             };
+
             let mut records: Vec<Acquired> = vec![first?];
             while (records.len() as u64) < left
                 && let Some(next) = consumer.try_recv()
             {
                 records.push(next?);
             }
+
             for one in &records {
                 output.print(&one.partition, &one.record, None).await?;
             }
             output.flush()?;
             left -= records.len() as u64;
-            records.into_iter().for_each(|record| drop(record.accept()));
+
+            // The flush has succeeded, so these records are written out and need no further delivery.
+            for record in records {
+                drop(record.accept());
+            }
         }
         Ok(())
     }

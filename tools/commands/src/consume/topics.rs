@@ -50,11 +50,16 @@ impl Options {
                 return names.map(Topics::Named).map_err(Failure::Usage);
             }
         };
+
         let compile = |pattern: &str| {
             Regex::new(pattern)
                 .map_err(|error| Failure::Usage(format!("'{pattern}': {}", regex_error(&error))))
         };
-        typed.iter().try_for_each(|pattern| compile(pattern).map(drop))?;
+        // Each pattern is checked alone, so that an error quotes what was typed.
+        for pattern in &typed {
+            compile(pattern)?;
+        }
+
         let whole = compile(&format!("^{padding}(?:(?:{})){padding}$", typed.join(")|(?:")))?;
         Ok(Topics::Matching(typed.join("' or '"), whole))
     }
@@ -84,7 +89,7 @@ impl Topics {
         }
     }
 
-    /// Their partitions, or only those with one of `numbers`, which named topics must have.
+    /// The topics' partitions, or only those with one of `numbers`, which named topics must have.
     pub async fn partitions(
         &self,
         cluster: &Cluster,

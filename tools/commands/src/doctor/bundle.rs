@@ -27,6 +27,7 @@ pub async fn write(
     let scrape = async || server.request("GET", "/metrics").await.ok().map(|response| lines(&response.body));
     let first = scrape().await;
     tokio::time::sleep(SCRAPE_INTERVAL).await;
+
     let bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "kernel": rustix::system::uname().release().to_string_lossy(),
@@ -35,6 +36,7 @@ pub async fn write(
         "metrics": [first, scrape().await],
         "log": journal().await,
     });
+
     std::fs::write(file, format!("{bundle:#}\n"))
         .map_err(|error| Failure::Usage(format!("--bundle: {}: {error}", file.display())))
 }

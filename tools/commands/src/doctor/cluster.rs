@@ -74,19 +74,27 @@ impl Survey {
             let mut unsecured = Vec::new();
             let mut unconfirmed_clocks = Vec::new();
             let mut quarantined = Vec::new();
+
             for &id in inspector.metadata.brokers.keys() {
                 let facts = inspector.extra_facts(id, &Query::default()).await.unwrap_or_default();
                 if facts.has_unconfirmed_clock {
                     unconfirmed_clocks.push(id);
                 }
                 quarantined.extend(facts.quarantined.into_iter().map(|subject| (id, subject)));
-                missing
-                    .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
-                unsecured.extend(is_unsecured(inspector, id).await.then_some(id));
-                broker_configs
-                    .insert(id, config::changed(&inspector.all_configs(ConfigOwner::Broker(id)).await));
-                clock_skews_ms.extend(clock_skew_ms(inspector, id).await.map(|skew| (id, skew)));
+
+                let missing_here = missing_offsets(inspector, id).await.unwrap_or_default();
+                missing.extend(missing_here.into_iter().map(|one| (id, one)));
+                if is_unsecured(inspector, id).await {
+                    unsecured.push(id);
+                }
+
+                let configs = inspector.all_configs(ConfigOwner::Broker(id)).await;
+                broker_configs.insert(id, config::changed(&configs));
+                if let Some(skew) = clock_skew_ms(inspector, id).await {
+                    clock_skews_ms.insert(id, skew);
+                }
             }
+
             let topics = topics(inspector).await;
             let overview = inspector.overview().await;
             let voters = overview.voters.as_ref().map(Vec::len);
@@ -104,6 +112,7 @@ impl Survey {
                 quarantined,
             })
         };
+
         Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
     }
 
@@ -115,6 +124,7 @@ impl Survey {
                 .warn_if(finding.severity == Severity::Warning, &remedy)
                 .fail_if(finding.severity == Severity::Critical, &remedy)
         });
+
         let is_unexplained = self.overview.groups.is_none() && self.overview.findings.is_empty();
         let unknown = "some groups could not be checked".to_owned();
         findings
@@ -174,6 +184,7 @@ impl Survey {
         let reached = format!("{} responded at the advertised address", count(responding.len(), "broker"));
         let advertise = "give each broker an --advertise that clients can reach";
         let mut checks = vec![Check::ok("addresses", reached).fail_if(responding.is_empty(), advertise)];
+
         let versions =
             responding.iter().map(|broker| broker.process.as_ref().map_or("unknown", |known| &known.version));
         let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
@@ -184,6 +195,7 @@ impl Survey {
                 "finish the upgrade",
             ));
         }
+
         if !self.unsecured.is_empty() {
             checks.push(Check::error(
                 "security",
@@ -191,6 +203,7 @@ impl Survey {
                 "finish on a server's machine: loggos security required",
             ));
         }
+
         if !self.unconfirmed_clocks.is_empty() {
             let brokers = some_of(&self.unconfirmed_clocks);
             checks.push(Check::warning(
@@ -199,6 +212,7 @@ impl Survey {
                 "start the stopped brokers, and run NTP on every machine: timedatectl set-ntp true",
             ));
         }
+
         checks.extend(self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew).map(|(broker, skew)| {
             Check::ok(
                 "clocks",
@@ -206,6 +220,7 @@ impl Survey {
             )
             .warn_if(*skew > CLOCK_SKEW_MAX_MS, "run NTP on every machine: timedatectl set-ntp true")
         }));
+
         checks.extend(self.voters.map(|voters| {
             Check::ok(
                 "voters",
@@ -239,6 +254,7 @@ impl Survey {
             (!topics.is_empty())
                 .then(|| Check::warning(name, format!("{risk}: {}", some_of(&topics)), remedy))
         };
+
         let warnings = [
             warn(
                 "one_replica",

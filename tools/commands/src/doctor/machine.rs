@@ -65,6 +65,7 @@ impl Machine {
         let more_space = "add space, or lower retention.ms or retention.bytes with `loggos topic alter`";
         let is_tight = free < self.total_bytes / 100 * FREE_PERCENT_MIN;
         let mut checks = vec![space.warn_if(is_tight, more_space).fail_if(free < FREE_BYTES_MIN, more_space)];
+
         checks.push(match &self.write_time {
             Ok(median) => Check::ok(
                 "disk_latency",
@@ -80,6 +81,7 @@ impl Machine {
                 "run this as the server's user, or name another --data-dir",
             ),
         });
+
         checks.extend(self.volatile.map(|kind| {
             let name = match kind {
                 Volatile::Tmpfs => "tmpfs, which a reboot empties",
@@ -92,12 +94,14 @@ impl Machine {
                 "put --data-dir on a disk or a volume",
             )
         }));
+
         checks.extend(self.descriptors.map(|limit| {
             Check::ok("descriptors", format!("{limit} files and connections may be open")).warn_if(
                 limit < DESCRIPTORS_MIN,
                 "raise the hard limit with LimitNOFILE=1048576 or --ulimit nofile=1048576",
             )
         }));
+
         checks.extend(self.memory_limit.map(|limit| {
             Check::ok("memory", format!("memory is limited to {}", HumanBytes(limit)))
                 .warn_if(limit < MEMORY_MIN, "the limit includes the page cache; raise it to 256 MiB or more")
@@ -117,9 +121,11 @@ fn server_limits(directory: &Path) -> Option<Limits> {
 fn time_writes(directory: &Path) -> io::Result<Duration> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let file = File::create_new(&path)?;
+    // The file is new and stays open, so removing its name now leaves nothing behind after an interruption.
     fs::remove_file(path)?;
     file.write_all_at(&vec![0; WRITES * WRITE_BYTES], 0)?;
     file.sync_all()?;
+
     let started = Instant::now();
     let mut times = Vec::new();
     while times.len() < WRITES && started.elapsed() < WRITES_DEADLINE {
@@ -128,6 +134,7 @@ fn time_writes(directory: &Path) -> io::Result<Duration> {
         file.sync_data()?;
         times.push(before.elapsed());
     }
+
     times.sort();
     Ok(times.get(times.len() / 2).copied().unwrap_or(WRITES_DEADLINE))
 }

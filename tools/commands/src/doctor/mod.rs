@@ -58,13 +58,15 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]
         }
     };
+
     let server = Server::new(options.http.clone(), credentials.clone());
     let survey = match Survey::take(&options.bootstrap).await {
         Err(Failure::Failed(why)) => {
             // Only a server that the user has named is known to belong to this cluster.
             let is_named = options.http.is_some()
                 || credentials.resolve().is_ok_and(|access| access.local_address("http").is_some());
-            checks.push(match if is_named { waiting_for(&server).await } else { None } {
+            let server_state = if is_named { waiting_for(&server).await } else { None };
+            checks.push(match server_state {
                 Some(state) => Check::error(
                     "cluster",
                     format!("{why}; the server runs, but is {state}"),
@@ -78,8 +80,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         }
         survey => Some(survey?),
     };
+
     checks.extend(survey.iter().flat_map(Survey::checks));
     checks.sort_by_key(|check| Reverse(check.status));
+
     if options.json {
         super::json::print(&json!(checks))?;
     } else {
@@ -88,6 +92,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if let Some(file) = &options.bundle {
         bundle::write(file, &checks, survey.as_ref(), &server).await?;
     }
+
     match checks.first().map(|worst| worst.status) {
         None | Some(Status::Ok) => Ok(()),
         Some(status) => Err(Failure::Reported(status as u8)),

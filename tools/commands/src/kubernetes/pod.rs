@@ -54,11 +54,14 @@ impl Options {
         let parts =
             pod.rsplit_once('-').and_then(|(name, ordinal)| Some((name, ordinal.parse::<u16>().ok()?)));
         let (name, ordinal) = parts.ok_or_else(|| Failure::Usage(format!("--pod: {pod} has no ordinal")))?;
+
         let (role, port) = if ordinal < self.voters { ("servers", 2888) } else { ("coordinator", 2181) };
         let voters = Vec::from_iter((0..self.voters).map(|voter| format!("{name}-{voter}.{domain}:{port}")));
         let mut arguments = vec![format!("--{role}={}", voters.join(","))];
         // Volumes from before the chart have ids that the registry assigned.
-        arguments.extend((!has_broker_id).then(|| format!("--broker-id={ordinal}")));
+        if !has_broker_id {
+            arguments.push(format!("--broker-id={ordinal}"));
+        }
 
         let internal = format!("{pod}.{domain}:9092");
         let missing = || Failure::Usage(format!("--external-hosts has no host for {pod}"));
@@ -68,6 +71,7 @@ impl Options {
             each => Some(each.get(usize::from(ordinal)).ok_or_else(missing)?),
         };
         let port = self.first_node_port.map_or(9094, |first| u32::from(first) + u32::from(ordinal));
+
         arguments.push(match host {
             // The first keeps the default listener's name, so that a rolling update can add the second.
             Some(host) => {

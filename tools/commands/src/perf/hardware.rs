@@ -15,8 +15,10 @@ use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_write
 pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
     let bytes = &incompressible(APPEND_BYTES);
     let create = |number: usize| ScratchFile::create(&FsDisk, &dir.join(number.to_string()));
+
     let mut small = create(FILES)?;
     let latency = time_lone_writes(|| small.append(bytes.slice(..RECORD_BYTES)).map(drop))?;
+
     let mut files = (0..FILES).map(create).collect::<io::Result<Vec<_>>>()?;
     let mut fill_all = |budget: Budget| {
         let fill = move |file: &mut ScratchFile| -> io::Result<usize> {
@@ -30,6 +32,7 @@ pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
                 .sum::<io::Result<usize>>()
         })
     };
+
     fill_all(budget.warm_up())?;
     let began = Instant::now();
     let written = fill_all(budget)?;

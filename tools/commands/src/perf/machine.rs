@@ -38,7 +38,8 @@ pub struct Machine {
     json: bool,
 }
 
-/// A directory that is removed on drop.
+/// A directory that is removed on drop. It holds only the measurement's files: `run` creates it under a
+/// random name, and fails if that exists.
 struct ScratchDir(PathBuf);
 
 impl Drop for ScratchDir {
@@ -62,9 +63,11 @@ pub async fn run(options: Machine) -> Result<(), Failure> {
     }
     let budget =
         Budget { time: Duration::from_secs(options.seconds), bytes: options.mib.min(free_mib / 4) << 20 };
+
     let path = options.dir.join(format!("loggos-perf-{:08x}", rand::random::<u32>()));
     std::fs::create_dir(&path).map_err(|error| invalid(&error))?;
     let dir = ScratchDir(path);
+
     let report = tokio::select! {
         biased;
         () = signals::wait() => return Err(Failure::Failed("interrupted".to_owned())),
@@ -76,6 +79,7 @@ pub async fn run(options: Machine) -> Result<(), Failure> {
 async fn measure(dir: &Path, budget: Budget) -> Result<Report, Failure> {
     let path = dir.to_owned();
     let disk = step("the disk", move || hardware::disk(&path, budget)).await?;
+
     let server = ScratchBroker::start(dir).await?;
     let client = server.client();
     let broker = step("a broker", move || client.measure(budget)).await?;
@@ -87,6 +91,7 @@ async fn step<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
     let _ = writeln!(io::stderr(), "measuring {what}");
+
     // Not on the runtime's threads: an interrupted command would wait for those.
     let (done, result) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || drop(done.send(work())));

@@ -135,12 +135,14 @@ async fn produce(options: Produce) -> Result<(), Failure> {
     let mut config = options.producer.config(&cluster);
     config.max_request_bytes = config.max_request_bytes.max(options.size as usize + 1024);
     let payloads: Arc<[Bytes]> = (0..PAYLOADS).map(|_| payload(options.size as usize)).collect();
+
     let mut producers = Vec::new();
     for _ in 0..options.producers {
         let producer = Producer::with_security(config.clone(), cluster.security().clone());
         producer.cluster().topic(&options.topic).await?;
         producers.push(producer);
     }
+
     let start = Instant::now();
     let interval = options.rate.map(|rate| Duration::from_secs_f64(options.producers as f64 / rate as f64));
     let mut running = JoinSet::new();
@@ -151,11 +153,13 @@ async fn produce(options: Produce) -> Result<(), Failure> {
         let payloads = Arc::clone(&payloads);
         running.spawn(one_producer(producer, topic, payloads, share, Pace { start, interval }));
     }
+
     let mut latencies = histogram()?;
     while let Some(ended) = running.join_next().await {
         let one = ended.map_err(|error| Failure::Failed(format!("a producer failed: {error}")))??;
         latencies.add(&one).map_err(Failure::failed)?;
     }
+
     let bytes = options.records * u64::from(options.size);
     report(options.records, bytes, start.elapsed(), Some(&latencies))
 }
@@ -187,12 +191,14 @@ async fn one_producer(
                 due
             }
         };
+
         let value = payloads[number as usize % payloads.len()].clone();
         let delivery = producer.queue(&topic, None, Message::of(value)).await?;
         if deliveries.send((begun, delivery)).await.is_err() {
             break;
         }
     }
+
     drop(deliveries);
     producer.flush().await?;
     timing.await.map_err(|error| Failure::Failed(format!("timing failed: {error}")))?
@@ -224,6 +230,7 @@ async fn consume(options: Consume) -> Result<(), Failure> {
     let ends = consumer.offsets(&options.topic, OffsetSpec::Latest).await?;
     let from = if options.live { OffsetSpec::Latest } else { OffsetSpec::Earliest };
     let mut reader = Reader::of_topic(consumer, &options.topic, from).await?;
+
     let mut records = 0u64;
     let mut bytes = 0u64;
     let mut latencies = histogram()?;
@@ -233,6 +240,7 @@ async fn consume(options: Consume) -> Result<(), Failure> {
     let is_at_end = |reader: &Reader| {
         reader.positions().all(|(at, position)| ends.get(&at.partition).is_none_or(|end| position >= *end))
     };
+
     while records < limit && (options.live || !is_at_end(&reader)) {
         let found = reader.poll(POLL).await?;
         if found.is_empty() && records > 0 && last.elapsed() > IDLE_TIMEOUT {
@@ -242,10 +250,12 @@ async fn consume(options: Consume) -> Result<(), Failure> {
         if found.is_empty() {
             continue;
         }
+
         last = Instant::now();
         if records == 0 && options.live {
             first = last;
         }
+
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for record in found.iter().flat_map(|(_, fetched)| &fetched.records) {
             records += 1;
@@ -256,6 +266,7 @@ async fn consume(options: Consume) -> Result<(), Failure> {
             }
         }
     }
+
     report(records, bytes, last.saturating_duration_since(first), options.live.then_some(&latencies))
 }
 
@@ -271,13 +282,14 @@ fn report(
     writeln!(out, "seconds    {seconds:.3}")?;
     writeln!(out, "records/s  {:.0}", records as f64 / seconds)?;
     writeln!(out, "MB/s       {:.2}", bytes as f64 / 1e6 / seconds)?;
+
     if let Some(latencies) = latencies {
         let millis = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
         let slowest = latencies.max() as f64 / 1e3;
-        let middle = millis(0.5);
-        let late = millis(0.99);
-        let latest = millis(0.999);
-        writeln!(out, "latency ms p50 {middle:.3} p99 {late:.3} p99.9 {latest:.3} max {slowest:.3}")?;
+        let p50 = millis(0.5);
+        let p99 = millis(0.99);
+        let p999 = millis(0.999);
+        writeln!(out, "latency ms p50 {p50:.3} p99 {p99:.3} p99.9 {p999:.3} max {slowest:.3}")?;
     }
     Ok(out.flush()?)
 }

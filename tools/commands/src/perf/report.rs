@@ -57,12 +57,14 @@ impl fmt::Display for Report {
         ] {
             writeln!(f, "{name:8}{:12.0}   {:.2} ms, {:.2} ms", rate / 1e6, latency.p50_ms, latency.p99_ms)?;
         }
+
         let records = broker.bytes_per_second / RECORD_BYTES as f64;
         let used = broker.processors_used;
         writeln!(
             f,
             "\nThe broker takes {records:.0} records of 1 KiB a second, with {used:.2} of {processors} processors."
         )?;
+
         let (resource, share) = self.bound();
         writeln!(f, "The {resource} is the bound, and the broker reaches {:.0} % of it.", share * 100.0)?;
         writeln!(f, "That is one connection with large batches, without network, replicas or consumers.")?;

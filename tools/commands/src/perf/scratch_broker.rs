@@ -44,9 +44,11 @@ impl ScratchBroker {
         for flag in ["--listen", "--coordinator-listen", "--peer-listen", "--http-listen"] {
             command.args([flag, "127.0.0.1:0"]);
         }
+
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
         let mut broker = Self { process, address: String::new() };
         broker.address = broker.wait_for_address(dir).await?;
+
         let cluster = Cluster::new(ClusterConfig::new(&broker.address));
         let topic = NewTopic {
             name: TOPIC.into(),
@@ -55,6 +57,7 @@ impl ScratchBroker {
             configs: Default::default(),
         };
         Admin::new(cluster.clone()).create_topic(&topic).await?;
+
         // This returns once every partition has a leader.
         SimpleConsumer::with_cluster(cluster, ConsumerConfig::default())
             .offsets(&topic.name, OffsetSpec::Latest)
@@ -100,14 +103,17 @@ impl Client {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(DEADLINE))?;
         socket.set_write_timeout(Some(DEADLINE))?;
+
         let large =
             (0..FILES).map(|partition| request(partition, APPEND_BYTES)).collect::<io::Result<Vec<_>>>()?;
         stream(&mut socket, &large, budget.warm_up())?;
+
         let began = Instant::now();
         let before = cpu_time_of(self.broker_pid)?;
         let bytes = stream(&mut socket, &large, budget)?;
         let seconds = began.elapsed().as_secs_f64();
         let cpu = cpu_time_of(self.broker_pid)? - before;
+
         let small = request(0, RECORD_BYTES)?;
         let latency =
             time_lone_writes(|| socket.write_all(&small).and_then(|()| read_acknowledgement(&mut socket)))?;
@@ -129,6 +135,7 @@ fn stream(socket: &mut TcpStream, requests: &[Bytes], budget: Budget) -> io::Res
         socket.write_all(request)?;
         sent += 1;
     }
+
     (0..sent.min(WINDOW)).try_for_each(|_| read_acknowledgement(socket))?;
     Ok(sent * APPEND_BYTES)
 }
@@ -140,6 +147,7 @@ fn request(partition: usize, bytes: usize) -> io::Result<Bytes> {
     for value in incompressible(bytes).chunks(RECORD_BYTES) {
         batch.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
     }
+
     let target = TopicPartition::new(TOPIC, PartitionId::new(partition as i32));
     let request = produce::request([(&target, batch.build().to_bytes())], DEADLINE);
     encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
@@ -150,6 +158,7 @@ fn read_acknowledgement(socket: &mut TcpStream) -> io::Result<()> {
     socket.read_exact(&mut length)?;
     let mut frame = Vec::new();
     socket.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+
     let (_, response) =
         decode_response::<ProduceRequest>(frame.into(), PRODUCE_VERSION).map_err(io::Error::other)?;
     match produce::only_result(response).filter(|partition| partition.error_code != 0) {

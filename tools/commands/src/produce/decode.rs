@@ -139,6 +139,7 @@ impl Decoder {
         } else if !has_topic {
             return Err(OptionsError::NoTopic);
         }
+
         let key = options.key.clone().map(Bytes::from);
         let separator = options.key_separator.as_deref().map(unescape);
         Ok(Self { options, has_topic, key, separator, blank: 0, without_separator: 0, aborted: 0, open: 0 })
@@ -147,13 +148,17 @@ impl Decoder {
     /// `None` if the line is left out.
     pub fn decode(&mut self, line: Bytes) -> Result<Option<Addressed>, LineError> {
         let addressed = if self.options.is_json() { self.json(&line)? } else { self.text(line) };
-        Ok(addressed.map(|mut addressed| {
-            let message = &mut addressed.message;
-            message.key = message.key.take().or_else(|| self.key.clone());
-            message.value.take_if(|value| self.options.tombstone && value.is_empty());
-            message.headers.extend_from_slice(&self.options.header);
-            addressed
-        }))
+        let Some(mut addressed) = addressed else { return Ok(None) };
+
+        let message = &mut addressed.message;
+        if message.key.is_none() {
+            message.key = self.key.clone();
+        }
+        if self.options.tombstone && message.value.as_ref().is_some_and(|value| value.is_empty()) {
+            message.value = None;
+        }
+        message.headers.extend_from_slice(&self.options.header);
+        Ok(Some(addressed))
     }
 
     fn text(&mut self, line: Bytes) -> Option<Addressed> {
@@ -161,13 +166,19 @@ impl Decoder {
             if self.options.skip_blank_lines {
                 return None;
             }
-            self.blank += u64::from(!self.options.tombstone);
+            if !self.options.tombstone {
+                self.blank += 1;
+            }
         }
+
         let found = self.separator.as_ref().and_then(|separator| {
             let at = line.windows(separator.len()).position(|window| window == separator)?;
             Some((Some(line.slice(..at)), line.slice(at + separator.len()..)))
         });
-        self.without_separator += u64::from(self.separator.is_some() && found.is_none());
+        if self.separator.is_some() && found.is_none() {
+            self.without_separator += 1;
+        }
+
         let (key, value) = found.unwrap_or((None, line));
         let message = Message { key, value: Some(value), ..Message::default() };
         Some(Addressed { topic: None, partition: self.options.partition, message })
@@ -177,20 +188,34 @@ impl Decoder {
         if line.trim_ascii().is_empty() {
             return Ok(None);
         }
+
         let Parsed { mut message, topic, partition, uncommitted } = record_json::parse(line)?;
-        if let Some(mark) = uncommitted.filter(|_| !self.options.include_aborted) {
-            *(if mark == Uncommitted::Aborted { &mut self.aborted } else { &mut self.open }) += 1;
+        if let Some(mark) = uncommitted
+            && !self.options.include_aborted
+        {
+            if mark == Uncommitted::Aborted {
+                self.aborted += 1;
+            } else {
+                self.open += 1;
+            }
             return Ok(None);
         }
+
         let topic = match topic {
             _ if self.has_topic => None,
             Some(name) if TopicName::is_valid(&name) => Some(name.into()),
             _ => return Err(LineError::NoTopic),
         };
-        let kept =
-            self.options.keep_partitions.then(|| partition.ok_or(LineError::NoPartition)).transpose()?;
-        message.timestamp.take_if(|_| self.options.new_timestamps);
-        Ok(Some(Addressed { topic, partition: kept.or(self.options.partition), message }))
+
+        let partition = if self.options.keep_partitions {
+            Some(partition.ok_or(LineError::NoPartition)?)
+        } else {
+            self.options.partition
+        };
+        if self.options.new_timestamps {
+            message.timestamp = None;
+        }
+        Ok(Some(Addressed { topic, partition, message }))
     }
 
     /// What the user may not have expected of the input so far.
@@ -208,6 +233,7 @@ impl Decoder {
                     .into(),
             ),
         ];
+
         let seen = remarks.into_iter().filter(|(number, ..)| *number > 0);
         seen.map(|(number, noun, rest)| format!("{} {rest}", count(number, noun))).collect()
     }

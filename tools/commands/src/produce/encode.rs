@@ -55,7 +55,7 @@ pub enum LineError {
 struct Target {
     id: i32,
     schema: Arc<Schema>,
-    /// Empty without `--message`.
+    /// The path to the Protobuf message of `--message` in the schema; empty without that option.
     indexes: Vec<u32>,
 }
 
@@ -73,13 +73,15 @@ impl Target {
     /// `message` is what the data was decoded as.
     fn encode(&self, part: &'static str, json: &[u8], message: Option<String>) -> Result<Vec<u8>, LineError> {
         let Self { id, schema, indexes } = self;
-        let named = match message.filter(|_| schema.format() == Format::Protobuf) {
+        let named = match message {
+            _ if schema.format() != Format::Protobuf => None,
             Some(name) if indexes.is_empty() => {
                 Some(schema.message_indexes(&name).ok_or(LineError::NoMessage(part, name))?)
             }
             name => name.and_then(|name| schema.message_indexes(&name)),
         };
         let indexes = named.as_ref().unwrap_or(indexes);
+
         let json = str::from_utf8(json).map_err(|_| LineError::NotText(part))?;
         let payload = schema.encode(indexes, json, JsonEncoding::Plain);
         let payload = payload.map_err(|error| LineError::Mismatch { part, id: *id, error })?;
@@ -103,6 +105,7 @@ impl Options {
         } else if !self.encodes_values() && self.key_subject.is_none() {
             return Ok(None);
         }
+
         let resolver = self.source.resolver(cluster);
         let mut encoder = Encoder { key: None, value: None };
         if self.encodes_values() {
@@ -135,7 +138,9 @@ impl Encoder {
         for (part, target, data) in
             [("key", &self.key, &mut message.key), ("value", &self.value, &mut message.value)]
         {
-            if let (Some(target), Some(data)) = (target, data) {
+            if let Some(target) = target
+                && let Some(data) = data
+            {
                 *data = target.encode(part, data, None)?.into();
             }
         }
@@ -148,6 +153,7 @@ impl Encoder {
         let Ok(mut fields) = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&line) else {
             return Ok(line);
         };
+
         for (part, target, header) in [("key", &self.key, KEY_HEADER), ("value", &self.value, VALUE_HEADER)] {
             let id = fields.remove(&format!("{part}_schema_id"));
             let was_decoded = id.is_some();
@@ -155,13 +161,15 @@ impl Encoder {
             let message = fields
                 .remove(&format!("{part}_message"))
                 .and_then(|name| serde_json::from_str(name.get()).ok());
-            let mut original = fields.remove(&format!("{part}_bytes"));
-            if let Some(bytes) =
-                original.take_if(|_| target.as_ref().is_none_or(|target| Some(target.id) == id))
-            {
+
+            // The original bytes are exact, so they are sent unless another schema is asked for.
+            let original = fields.remove(&format!("{part}_bytes"));
+            let keeps_schema = target.as_ref().is_none_or(|target| Some(target.id) == id);
+            if keeps_schema && let Some(bytes) = original {
                 fields.insert(part.to_owned(), bytes);
                 continue;
             }
+
             let has_failed = fields.contains_key(&format!("{part}_error"));
             let data =
                 fields.get_mut(part).filter(|data| was_decoded || !(has_failed || data.get() == "null"));
@@ -171,9 +179,11 @@ impl Encoder {
                     if original.is_some_and(|original| !differs_only_in_id(&original, &bytes)) {
                         return Err(LineError::Partial(part, target.id));
                     }
+
                     let bytes = hex(&bytes);
                     *data =
                         to_raw_value(&BTreeMap::from([("hex", bytes)])).expect("a map of strings is JSON");
+
                     // Readers would prefer the old id in a header to the new one before the data.
                     if let Some(headers) = fields.get_mut("headers")
                         && let Ok(mut list) = serde_json::from_str::<Vec<Value>>(headers.get())
@@ -186,6 +196,7 @@ impl Encoder {
                 _ => {}
             }
         }
+
         Ok(serde_json::to_vec(&fields).expect("a map of JSON is JSON").into())
     }
 }

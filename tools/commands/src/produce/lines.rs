@@ -13,9 +13,9 @@ const MARK_BYTES: usize = 4;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Line {
-    /// Its bytes, without the line end.
+    /// The line's bytes, without the line end.
     Text(Bytes),
-    /// It was over the limit and is discarded.
+    /// The line was over the limit and is discarded.
     TooLong,
 }
 
@@ -64,6 +64,7 @@ impl Splitter {
         let ended = bytes.is_empty();
         let mut lines = Vec::new();
         self.append(bytes, ended);
+
         if !self.sniffed {
             // A short first line that is typed at a terminal doesn't wait for more.
             if self.pending.len() < MARK_BYTES && !ended && !self.pending.contains(&b'\n') {
@@ -71,7 +72,10 @@ impl Splitter {
             }
             self.sniff(ended)?;
         }
+
         self.split(&mut lines);
+
+        // If no LF has come by the end of the input or within the limit, CR may be what ends the lines.
         let is_over = |pending: &[u8], limit| pending.strip_suffix(b"\r").unwrap_or(pending).len() > limit;
         if self.delimiter.is_none() && (ended || is_over(&self.pending, self.limit)) {
             let is_cr_text = self.pending.contains(&b'\r') && !self.pending.contains(&0);
@@ -79,11 +83,13 @@ impl Splitter {
             self.searched = 0;
             self.split(&mut lines);
         }
+
         if is_over(&self.pending, self.limit) {
             self.pending.clear();
             self.overflowed = true;
             self.searched = 0;
         }
+
         if ended && (self.overflowed || !self.pending.is_empty()) {
             lines.push(self.take(self.pending.len()));
         }
@@ -95,6 +101,7 @@ impl Splitter {
         if UTF_32_MARKS.iter().any(|mark| self.pending.starts_with(mark)) {
             return Err(Utf32Input);
         }
+
         if let Some((encoding, length)) = Encoding::for_bom(&self.pending) {
             self.utf16 = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());
             let front = self.pending.split();
@@ -104,10 +111,15 @@ impl Splitter {
     }
 
     fn append(&mut self, bytes: &[u8], ended: bool) {
-        let Some(decoder) = &mut self.utf16 else { return self.pending.extend_from_slice(bytes) };
+        let Some(decoder) = &mut self.utf16 else {
+            self.pending.extend_from_slice(bytes);
+            return;
+        };
+
         let mut text =
             String::with_capacity(decoder.max_utf8_buffer_length(bytes.len()).expect("a small chunk"));
-        self.lossy |= decoder.decode_to_string(bytes, &mut text, ended).2;
+        let (_, _, has_replaced) = decoder.decode_to_string(bytes, &mut text, ended);
+        self.lossy |= has_replaced;
         self.pending.extend_from_slice(text.as_bytes());
     }
 
@@ -124,7 +136,8 @@ impl Splitter {
             self.delimiter = Some(found);
             self.searched = 0;
             if found != delimiter {
-                return self.split(lines);
+                self.split(lines);
+                return;
             }
         }
         self.searched = self.pending.len();
@@ -133,15 +146,17 @@ impl Splitter {
     fn take(&mut self, length: usize) -> Line {
         let mut text = self.pending.split_to(length).freeze();
         if !self.raw {
-            text.truncate(text.len() - usize::from(text.ends_with(b"\r")));
+            if text.ends_with(b"\r") {
+                text.truncate(text.len() - 1);
+            }
             // Concatenated files have a mark each.
-            text.advance(if text.starts_with(UTF_8_MARK) { UTF_8_MARK.len() } else { 0 });
+            if text.starts_with(UTF_8_MARK) {
+                text.advance(UTF_8_MARK.len());
+            }
         }
-        if std::mem::take(&mut self.overflowed) || text.len() > self.limit {
-            Line::TooLong
-        } else {
-            Line::Text(text)
-        }
+
+        let has_overflowed = std::mem::take(&mut self.overflowed);
+        if has_overflowed || text.len() > self.limit { Line::TooLong } else { Line::Text(text) }
     }
 }
 

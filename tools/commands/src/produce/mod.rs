@@ -160,15 +160,20 @@ impl Options {
     /// The topic and the files.
     fn take_arguments(&mut self) -> Result<(Option<TopicName>, Vec<PathBuf>), Failure> {
         let files = std::mem::take(&mut self.files);
-        let (None, Some(first)) = (&self.topic, &self.first) else {
-            return Ok((self.topic.take(), self.first.take().into_iter().chain(files).collect()));
+        let first = match &self.first {
+            Some(first) if self.topic.is_none() => first,
+            // With --topic, the first argument is a file too.
+            _ => return Ok((self.topic.take(), self.first.take().into_iter().chain(files).collect())),
         };
+
         let name = first.to_string_lossy();
         if self.input.is_json() && files.is_empty() && first.is_file() && !has_redirected_stdin() {
             let advice = "name a topic before it, or send it to stdin for the topics that its lines name";
             return Err(Failure::Usage(format!("'{name}' is a file, but stands for the topic; {advice}")));
         }
-        Ok((Some(topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?), files))
+
+        let topic = topic_name(&name).map_err(|why| Failure::Usage(format!("'{name}': {why}")))?;
+        Ok((Some(topic), files))
     }
 }
 
@@ -178,9 +183,12 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
     let is_json = options.input.is_json();
     let whole = options.input.whole_file;
     // An empty line is no JSON.
-    options.input.skip_blank_lines |= options.schemas.encodes_values() && !options.input.tombstone;
+    if options.schemas.encodes_values() && !options.input.tombstone {
+        options.input.skip_blank_lines = true;
+    }
     let decoder = Decoder::new(options.input, topic.is_some()).map_err(Failure::usage)?;
     let bar = progress(&files)?;
+
     let cluster = options.bootstrap.cluster().await?;
     let encoder = options.schemas.encoder(&cluster, topic.as_ref()).await?;
     let mut config = options.producer.config(&cluster);
@@ -191,6 +199,7 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
     let record_limit = config.max_request_bytes;
     let expansion = if is_json || encoder.is_some() { JSON_EXPANSION } else { 1 };
     let framing = Framing { limit: record_limit * expansion, raw: options.raw, whole };
+
     let producer = Producer::with_security(config, cluster.security().clone());
     let mut sender = Sender {
         producer: &producer,
@@ -201,10 +210,12 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
         record_limit,
         tally: Tally::default(),
     };
+
     // Checks the topic first, so that a wrong name does not consume the input.
     if let Some(topic) = sender.topic.clone() {
         sender.open(&topic).await?;
     }
+
     let (chunks, mut ahead) = mpsc::channel(CHUNKS_AHEAD);
     let names = files.clone();
     let reading = tokio::task::spawn_blocking(move || read_all(&names, framing, &chunks));
@@ -219,15 +230,18 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
         sent = send_all => sent?,
         never = explain_retries(&producer, &bar) => match never {},
     }
+
     let input =
         reading.await.map_err(|error| Failure::Failed(format!("reading the input failed: {error}")))?;
     let Sender { mut tally, decoder, .. } = sender;
     for (position, delivery) in std::mem::take(&mut tally.waiting) {
         tally.note(position, delivery.await);
     }
+
     bar.finish_and_clear();
     decoder.remarks().iter().for_each(|remark| complain(remark));
     warn_of_retention(&Admin::new(cluster), &tally.topics).await;
+
     // Lines read before a file failed are written; the failure is still reported.
     let (summary, lines) = tally.failures(&files).unzip();
     let failures: Vec<String> =
@@ -235,6 +249,7 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
     if !failures.is_empty() {
         return Err(Failure::Listed(failures.join("; "), lines.unwrap_or_default()));
     }
+
     if options.verbose {
         let seconds = started.elapsed().as_secs_f64();
         writeln!(io::stderr(), "{} records of {} bytes written in {seconds:.1} s", tally.sent, tally.bytes)?;
@@ -253,6 +268,7 @@ fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
     if files.is_empty() {
         return Ok(ProgressBar::hidden());
     }
+
     let mut total = 0;
     for file in files {
         let metadata = std::fs::metadata(file);
@@ -282,6 +298,7 @@ impl Sender<'_> {
                 .get(topic)
                 .is_none_or(|known| known.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
         });
+
         let partitions = cluster.topic(topic).await?.partitions.len();
         if is_new {
             let size = humanize::count(partitions, "partition");
@@ -297,6 +314,7 @@ impl Sender<'_> {
         if self.is_json {
             return Ok(self.decoder.decode(encoder.line(line)?)?);
         }
+
         let mut record = self.decoder.decode(line)?.filter(|record| !encoder.is_blank(&record.message));
         if let Some(record) = &mut record {
             encoder.message(&mut record.message)?;
@@ -305,8 +323,9 @@ impl Sender<'_> {
     }
 
     async fn send(&mut self, chunk: Chunk) -> Result<(), ClientError> {
-        for (number, line) in (chunk.first.1..).zip(chunk.lines) {
-            let position = (chunk.first.0, number);
+        let (file_index, first_number) = chunk.first;
+        for (number, line) in (first_number..).zip(chunk.lines) {
+            let position = (file_index, number);
             let decoded = match line {
                 Line::Text(text) => self.record(text).map_err(|error| error.to_string()),
                 Line::TooLong => {
@@ -320,19 +339,22 @@ impl Sender<'_> {
             }
             self.tally.sent += 1;
         }
+
         self.tally.collect();
         Ok(())
     }
 
     async fn queue(&mut self, position: LinePosition, record: Addressed) -> Result<(), ClientError> {
         let Addressed { topic, partition, message } = record;
-        if let Some(new) = topic.as_ref().filter(|topic| !self.tally.topics.contains_key(*topic))
+        if let Some(new) = &topic
+            && !self.tally.topics.contains_key(new)
             && let Err(error) = self.open(new).await
         {
             // What is queued for other topics is still written.
             self.producer.flush().await?;
             return Err(error);
         }
+
         let topic = topic.as_ref().or(self.topic.as_ref()).expect("the decoder requires one of the two");
         if let Some(time) = message.timestamp
             && let Some(oldest) = self.tally.topics.get_mut(topic)
@@ -341,6 +363,7 @@ impl Sender<'_> {
         }
         self.tally.bytes +=
             [&message.key, &message.value].into_iter().flatten().map(|part| part.len() as u64).sum::<u64>();
+
         match self.producer.queue(topic, partition, message).await {
             Ok(delivery) => self.tally.waiting.push_back((position, delivery)),
             // The next record may fit.
@@ -361,11 +384,14 @@ async fn explain_retries(producer: &Producer, bar: &ProgressBar) -> Infallible {
     let mut said = BTreeSet::new();
     loop {
         tokio::time::sleep(RETRY_CHECK_INTERVAL).await;
-        if let Some(error) = producer.take_retry_reason()
-            && let kind = error.code().map(ErrorCode::raw)
-            && !seen.insert(kind)
-            && said.insert(kind)
-        {
+        let Some(error) = producer.take_retry_reason() else { continue };
+
+        let kind = error.code().map(ErrorCode::raw);
+        let is_first_retry = seen.insert(kind);
+        if is_first_retry {
+            continue;
+        }
+        if said.insert(kind) {
             bar.suspend(|| complain(&format!("{error}; retrying")));
         }
     }
@@ -409,14 +435,18 @@ struct ReadError {
 fn read_all(files: &[PathBuf], framing: Framing, chunks: &mpsc::Sender<Chunk>) -> Result<(), ReadError> {
     for index in 0..files.len().max(1) {
         let mut splitter = Splitter::new(framing.limit, framing.raw);
-        let mut read = |input: &mut dyn Read| match framing.whole {
-            true => read_whole(input, index, framing.limit, chunks),
-            false => read_pieces(input, index, &mut splitter, chunks),
+        let mut read = |input: &mut dyn Read| {
+            if framing.whole {
+                read_whole(input, index, framing.limit, chunks)
+            } else {
+                read_pieces(input, index, &mut splitter, chunks)
+            }
         };
         let outcome = match files.get(index) {
             Some(file) => File::open(file).and_then(|mut file| read(&mut file)),
             None => read(&mut io::stdin().lock()),
         };
+
         outcome.map_err(|error| ReadError { input: name(files, index), error })?;
         if splitter.lossy {
             complain(&format!("{}: invalid UTF-16 was replaced by U+FFFD", name(files, index)));
@@ -447,10 +477,12 @@ fn read_pieces(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             outcome => outcome?,
         };
+
         let lines = splitter.push(&chunk[..read]).map_err(io::Error::other)?;
         let input_chunk = Chunk { lines, first: (index, number), read: read as u64 };
         number += input_chunk.lines.len() as u64;
-        if chunks.blocking_send(input_chunk).is_err() || read == 0 {
+        let is_receiver_gone = chunks.blocking_send(input_chunk).is_err();
+        if is_receiver_gone || read == 0 {
             return Ok(());
         }
     }

@@ -35,6 +35,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let absent = || Failure::failed("there is no topic _schemas; the first registration creates it");
     let Inventory { subjects, versions, problems, notes } =
         store.inventory().await.map_err(Failure::failed)?.ok_or_else(absent)?;
+
     let say = |line: &str| writeln!(terminal::stdout(), "{line}");
     say(&format!("{TOPIC} has {versions} versions in {subjects} subjects"))?;
     notes.iter().try_for_each(|note| say(note))?;
@@ -48,8 +49,10 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     if options.dry_run {
         return Ok(say("nothing was changed")?);
     }
+
     let change = [ConfigChange::Set(WRITABLE.to_owned(), true.to_string())];
     Admin::new(cluster).alter_configs(&ConfigOwner::Topic(TOPIC.into()), &change).await?;
+
     // Compaction will remove the last traces of the ids that were deleted permanently.
     let mut attempts = 1..ATTEMPTS;
     let greatest = loop {
@@ -62,6 +65,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             }
         }
     };
+
     Ok(say(&format!(
         "adopted; new ids start after {greatest}. Give clients the HTTP port of any broker as schema.registry.url"
     ))?)

@@ -51,6 +51,7 @@ impl Source {
         let in_contexts =
             format!("/subjects?deleted=true&subjectPrefix={}", path_segment(subject::ALL_CONTEXTS));
         subjects.extend(or_absent::<Vec<String>>(remote.get(&in_contexts).await)?.unwrap_or_default());
+
         for subject in subjects {
             let name = path_segment(&subject);
             let live: Option<BTreeSet<i32>> =
@@ -65,13 +66,22 @@ impl Source {
                     .versions
                     .insert((subject.clone(), number), NewSchema { version: Some(number), deleted, ..found });
             }
+
             let path = format!("/config/{name}");
             let config = or_absent::<Value>(remote.get(&path).await)?;
-            source.configs.extend(config.map(|config| (path, config)));
+            if let Some(config) = config {
+                source.configs.insert(path, config);
+            }
             let level = or_absent::<Value>(remote.get(&effective_config_path(&subject)).await)?;
-            source.levels.extend(level.and_then(|config| Some((subject, config.get(LEVEL)?.clone()))));
+            if let Some(config) = level
+                && let Some(level) = config.get(LEVEL)
+            {
+                source.levels.insert(subject, level.clone());
+            }
         }
+
         source.read_context_configs(remote).await?;
+
         for (context, id) in &mut source.greatest_ids {
             let scope = if context.is_empty() {
                 String::new()
@@ -125,6 +135,7 @@ impl Source {
             if ready.iter().any(|(key, schema)| is_ready(key, schema)) {
                 ready.retain(|(key, schema)| is_ready(key, schema));
             }
+
             for (key, _) in &ready {
                 waiting.remove(*key);
             }
@@ -164,18 +175,21 @@ fn or_absent<T>(response: Result<T, RemoteError>) -> Result<Option<T>, RemoteErr
 pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure> {
     let source = Source::read(&Remote::new(url.clone(), Security::plaintext())).await;
     let source = source.map_err(|error| Failure::Failed(format!("the source: {error}")))?;
+
     // What an earlier run has copied needs no --force.
     let here: Vec<String> = call(server, "GET", "/subjects", None).await?;
     let theirs: BTreeSet<&String> = source.versions.keys().map(|(subject, _)| subject).collect();
-    if let Some(own) = here.iter().find(|own| !force && !theirs.contains(own)) {
+    if !force && let Some(own) = here.iter().find(|own| !theirs.contains(own)) {
         return Err(Failure::Failed(format!(
             "this cluster has subjects of its own, such as {own}; add --force"
         )));
     }
+
     let before: Value = call(server, "GET", "/mode", None).await?;
     // The ids of versions that fail to be copied must not go to other schemas.
     let mode = json!({ "mode": "IMPORT", "maxIds": source.greatest_ids });
     call::<Value>(server, "PUT", "/mode?force=true", Some(mode)).await?;
+
     let mut problems = copy(server, &source).await;
     // An interrupted run has left IMPORT behind.
     let after = if before["mode"] == "IMPORT" { json!({ "mode": "READWRITE" }) } else { before };
@@ -185,6 +199,7 @@ pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure
     if !problems.is_empty() {
         return Err(Failure::Listed("all was imported but these".to_owned(), problems));
     }
+
     let versions = source.versions.len();
     let subjects = theirs.len();
     Ok(writeln!(terminal::stdout(), "imported {versions} versions in {subjects} subjects, with their ids")?)
@@ -201,19 +216,26 @@ async fn copy(server: &Server, source: &Source) -> Vec<String> {
         }
         outcome.is_ok()
     };
+
     for ((subject, number), schema) in source.in_order() {
         let what = format!("{subject} version {number}");
         let path = format!("/subjects/{}/versions", path_segment(subject));
-        if send(&what, "POST", &path, Some(json!(schema))).await && schema.deleted == Some(true) {
+        let is_registered = send(&what, "POST", &path, Some(json!(schema))).await;
+        if is_registered && schema.deleted == Some(true) {
             deletions.push((what, format!("{path}/{number}")));
         }
     }
+
+    // These deletions are soft, and only of versions that the source has deleted too. In reverse order, each
+    // version goes before those that it refers to.
     for (what, path) in deletions.iter().rev() {
         send(what, "DELETE", path, None).await;
     }
+
     for (path, config) in &source.configs {
         // A setting that is refused must not take the compatibility level with it.
-        if !send(path, "PUT", path, Some(config.clone())).await {
+        let is_accepted = send(path, "PUT", path, Some(config.clone())).await;
+        if !is_accepted {
             let supported = CONFIG_KEYS.iter().filter_map(|key| Some((*key, config.get(key)?.clone())));
             send(path, "PUT", path, Some(supported.collect())).await;
         }

@@ -147,16 +147,19 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 async fn list(List { subject, deleted, server }: &List, as_json: bool) -> Result<(), Failure> {
     let mut query = format!("deleted={deleted}&limit=500&latestOnly={}", subject.is_none());
     if let Some(subject) = subject.as_deref().map(path_segment) {
+        // This request fails for an unknown subject, which the listing would show as empty.
         call::<Value>(server, "GET", &format!("/subjects/{subject}/versions?deleted={deleted}"), None)
             .await?;
         query += &format!("&subjectPrefix={subject}");
     }
+
     let mut versions = Vec::new();
     let mut offset = 0;
     loop {
         let page: Vec<NewSchema> =
             call(server, "GET", &format!("/schemas?{query}&offset={offset}"), None).await?;
         offset += page.len();
+
         let is_last =
             page.is_empty() || (subject.is_some() && page.iter().any(|one| one.subject != *subject));
         let wanted = page.into_iter().filter(|one| subject.is_none() || one.subject == *subject);
@@ -170,9 +173,11 @@ async fn list(List { subject, deleted, server }: &List, as_json: bool) -> Result
             break;
         }
     }
+
     if as_json {
         return json::print(&versions.into());
     }
+
     let cell = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let columns = ["subject", "version", "id", "type", "deleted"];
     let mut rows = vec![columns.map(str::to_uppercase)];
@@ -187,6 +192,7 @@ async fn get(Get { subject, version, id, server }: &Get, as_json: bool) -> Resul
         Some(id) => format!("/schemas/ids/{}", path_segment(id)),
         None => format!("/subjects/{subject}/versions/{}", path_segment(version)),
     };
+
     let found: NewSchema = call(server, "GET", &path, None).await?;
     if as_json {
         return json::print(&json!(found));
@@ -206,6 +212,7 @@ impl Candidate {
             // Avro schemas are JSON too.
             (None, _) => return Err(Failure::usage("give the schema's --type: avro, protobuf or json")),
         };
+
         let body = NewSchema {
             schema: read(&self.file)
                 .map_err(|error| Failure::Usage(format!("{}: {error}", self.file.display())))?,
@@ -213,6 +220,7 @@ impl Candidate {
             references: self.references.clone(),
             ..NewSchema::default()
         };
+
         let subject = path_segment(&self.subject);
         let normalize = self.normalize;
         let path = format!("{prefix}/subjects/{subject}/versions?verbose=true&normalize={normalize}");
@@ -224,7 +232,8 @@ fn read(path: &Path) -> io::Result<String> {
     let source: Box<dyn Read> =
         if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(std::fs::File::open(path)?) };
     let mut bytes = Vec::new();
-    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+    let length = source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if length as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("a schema may have 1 MB"));
     }
     loggos_trust::text::decode(&bytes).map_err(io::Error::other)
@@ -249,6 +258,7 @@ async fn check(candidate: &Candidate) -> Result<(), Failure> {
         is_compatible: bool,
         messages: Vec<String>,
     }
+
     let verdict: Verdict =
         serde_json::from_value(candidate.post("/compatibility").await?).map_err(Failure::failed)?;
     if !verdict.is_compatible {
@@ -265,6 +275,7 @@ async fn delete(Delete { subject, version, permanent, server }: &Delete) -> Resu
     let path =
         format!("/subjects/{}{}?permanent={permanent}", path_segment(subject), version.unwrap_or_default());
     let deleted: Value = call(server, "DELETE", &path, None).await?;
+
     let what = if deleted.is_array() { "versions" } else { "version" };
     let how = if *permanent { "permanently deleted" } else { "soft-deleted" };
     Ok(writeln!(terminal::stdout(), "{how} {what} {deleted} of {subject}")?)

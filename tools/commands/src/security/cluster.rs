@@ -76,7 +76,7 @@ impl Target {
         Ok((own, access))
     }
 
-    /// Connects as that server.
+    /// Connects to the registry with the secret of the server that owns the data directory.
     pub async fn connect(&self) -> Result<SecuredCluster, Failure> {
         let (credentials, access) = self.read()?;
         let (address, peer) = match self.coordinator_config {
@@ -86,16 +86,18 @@ impl Target {
         let address = address.ok_or_else(|| {
             Failure::Usage("give the --data-dir of a coordination server, or for an external ZooKeeper --coordinator and --coordinator-config".to_owned())
         })?;
+
         let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
         let options =
             TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
-        let trust = Trust::open(options)
-            .and_then(|trust| trust.apply(&policy).map(|()| trust))
-            .map_err(Failure::failed)?;
+        let trust = Trust::open(options).map_err(Failure::failed)?;
+        trust.apply(&policy).map_err(Failure::failed)?;
+
         let security = RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?;
         let registry = Registry::connect_with(&address, SessionOptions::new(SESSION_TIMEOUT, security))
             .await
             .map_err(Failure::failed)?;
+
         if let Some(record) = registry.policy().await.map_err(Failure::failed)? {
             policy = Policy::open(&record, &policy.secret)
                 .ok_or_else(|| Failure::failed("the cluster has another secret than this data directory"))?;
@@ -119,12 +121,13 @@ impl SecuredCluster {
             shares_secret: false,
             unauthenticated: Vec::new(),
         };
+
         let mut servers = Vec::new();
         if let Some(peer) = &self.peer {
             let ensemble = loggos_coordinator::security_status(peer, &policy.secret).await;
-            for one in ensemble
-                .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?
-            {
+            let ensemble = ensemble
+                .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?;
+            for one in ensemble {
                 servers.push(Server {
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
                     unauthenticated: one.unauthenticated,
@@ -136,6 +139,7 @@ impl SecuredCluster {
                 });
             }
         }
+
         for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
             let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
             let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
@@ -164,7 +168,8 @@ impl SecuredCluster {
         self.change_for(policy, &[]).await
     }
 
-    /// The same for a policy that replaces the secret, which only `recipients` learn.
+    /// Stores the next policy, and waits for every server that can follow it. If the policy replaces the
+    /// secret, only `recipients` learn the new one.
     pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
         let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
         self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
@@ -177,6 +182,7 @@ impl SecuredCluster {
                 }
             },
         )?;
+
         let deadline = Instant::now() + APPLY_DEADLINE;
         loop {
             tokio::time::sleep(APPLY_POLL).await;

@@ -66,17 +66,23 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if mode == cluster.policy.mode {
         return Ok(writeln!(io::stdout(), "the mode is {mode} already")?);
     }
+
     let mut replacement = None;
     if mode == Mode::Required {
         let servers = cluster.ready_servers(options.force).await?;
         preview::print(&cluster, &servers).await?;
         if servers.iter().any(|server| server.shares_secret) {
-            match replacement::obstacle(&servers).filter(|_| options.force) {
-                Some(obstacle) => complain(&format!(
+            match replacement::obstacle(&servers) {
+                Some(obstacle) if options.force => complain(&format!(
                     "warning: the secret is not replaced, since {obstacle}. Every former server stays an administrator \
                      until you run `loggos secret replace`"
                 )),
-                None => replacement.insert(Replacement::prepare(&cluster, &servers).await?).print()?,
+                _ => {
+                    // Without --force, an obstacle makes this fail.
+                    let prepared = Replacement::prepare(&cluster, &servers).await?;
+                    prepared.print()?;
+                    replacement = Some(prepared);
+                }
             }
         }
     } else {
@@ -85,6 +91,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             "In mode open, anybody who can connect may read, write and delete everything."
         )?;
     }
+
     if !options.yes {
         return Err(Failure::Failed("nothing is changed; repeat with --yes".to_owned()));
     }
@@ -111,6 +118,7 @@ async fn status(cluster: &SecuredCluster) -> Result<(), Failure> {
         _ => None,
     };
     rows.extend(rotation.map(|state| ["rotation", state].map(str::to_owned)));
+
     for server in cluster.servers(&cluster.policy).await? {
         rows.push([server.name, server.problem.unwrap_or_else(|| "ready".to_owned())]);
     }

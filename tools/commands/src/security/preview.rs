@@ -19,8 +19,9 @@ pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), F
     for (broker, report) in registry.client_reports().await.map_err(Failure::failed)? {
         let clients = report.refusals.iter().filter(|refusal| !is_broker(&refusal.client_id));
         rejected.extend(clients.map(ToString::to_string));
-        rejected
-            .extend(report.is_truncated.then(|| format!("more clients than broker {broker} keeps track of")));
+        if report.is_truncated {
+            rejected.insert(format!("more clients than broker {broker} keeps track of"));
+        }
     }
     for address in servers.iter().flat_map(|server| &server.unauthenticated) {
         rejected.insert(format!("a ZooKeeper client at {address} lacks TLS or a login: loggos registry user create NAME --path PATH"));
@@ -29,17 +30,20 @@ pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), F
         "Clients that will be refused (Kafka's in the last hour, ZooKeeper's now)",
         Vec::from_iter(rejected),
     )?;
+
     section("Servers", servers.iter().map(|server| server.name.clone()).collect())?;
     section(
         "Users, whoever created them (loggos user list)",
         registry.session().children("/config/users").await.map_err(Failure::failed)?,
     )?;
+
     let mut broad = Vec::new();
     for pattern in [ResourcePattern::cluster(), ResourcePattern::parse(ResourceType::Topic, WILDCARD)] {
         let (entries, _) = registry.acls(&pattern).await.map_err(Failure::failed)?;
         broad.extend(entries.into_iter().map(|entry| Acl { pattern: pattern.clone(), entry }.to_string()));
     }
     section("ACLs on the cluster or on all topics (loggos acl list)", broad)?;
+
     section("Registry users", registry.session().children(REGISTRY_USERS).await.map_err(Failure::failed)?)
 }
 

@@ -46,10 +46,12 @@ impl Replacement {
                 "nothing is changed, since the secret can't be replaced: {obstacle}"
             )));
         }
+
         let recipients = servers.iter().filter_map(|server| server.recipient.clone()).collect();
         let names =
             cluster.registry.session().latest_children(CERTIFICATES).await.map_err(Failure::failed)?;
         let paths = names.iter().map(|name| format!("{CERTIFICATES}/{name}")).collect();
+
         let mut certificates = BTreeMap::new();
         let mut obsolete = Vec::new();
         for (path, node) in cluster.registry.nodes(paths).await.map_err(Failure::failed)? {
@@ -57,7 +59,7 @@ impl Replacement {
             let fingerprint = Fingerprint::of(&certificate);
             match cluster.credentials.authority().identify(&[certificate.into()]) {
                 Some(subject) if subject.user_name().is_some() => {
-                    drop(certificates.insert(fingerprint, subject))
+                    certificates.insert(fingerprint, subject);
                 }
                 _ => obsolete.push(path),
             }
@@ -86,19 +88,26 @@ impl Replacement {
             interrupted if interrupted.is_replacing() => interrupted.clone(),
             old => old.replacing(self.certificates.into_keys().collect()),
         };
+
+        // The authority already accepts none of these certificates as a user's, so no login ends here.
         for path in self.obsolete {
             cluster.registry.session().delete(&path).await.map_err(Failure::failed)?;
         }
+
         let policy = Policy { mode: Mode::Required, secret, ..cluster.policy };
         let recipients = Vec::from_iter(self.recipients);
         let steps = async {
             cluster.change_for(policy.clone(), &recipients).await?;
+
             // This session has the old secret, which is about to end.
             let cluster = target.connect().await?;
             let servers = cluster.ready_servers(false).await?;
             if cluster.policy.secret != policy.secret || obstacle(&servers).is_some() {
                 return Err(Failure::failed("another command is changing the security settings"));
             }
+
+            // All coordination servers and live brokers have applied the new secret, so ending the trust in
+            // the old one locks none of them out. A stopped broker must be given the new one by hand.
             cluster.change(Policy { secret: policy.secret.supersede_previous(), ..cluster.policy }).await
         };
         steps.await.inspect_err(|_| {
@@ -106,6 +115,7 @@ impl Replacement {
                 "the old secret may still be trusted; finish with `loggos secret replace --yes`",
             );
         })?;
+
         let next = [
             "the cluster has a new secret, and rejects the old one. Clients keep working. Next:",
             "  1. update your copies of the secret, and those of stopped brokers: loggos secret show",

@@ -89,10 +89,12 @@ async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
             "an open cluster accepts every server; secure it with `loggos security required`",
         ));
     }
+
     let servers = cluster.servers(&cluster.policy).await?;
     let replacement = Replacement::prepare(&cluster, &servers).await?;
     section("Servers", servers.into_iter().map(|server| server.name).collect())?;
     replacement.print()?;
+
     if !yes {
         return Err(Failure::failed("nothing is changed; repeat with --yes"));
     }
@@ -106,7 +108,9 @@ async fn rotate(target: &Target) -> Result<(), Failure> {
             "the last rotation hasn't ended; end it with `loggos secret rotate --drop-old`",
         ));
     }
+
     cluster.change(Policy { secret: cluster.policy.secret.rotated(), ..cluster.policy }).await?;
+
     let next = [
         "the cluster has a new secret, and still trusts the old one. Next:",
         "  1. update your copies of the secret: loggos secret show",
@@ -121,8 +125,10 @@ async fn drop_old(target: &Target, force: bool) -> Result<(), Failure> {
     if !cluster.policy.secret.is_rotating() && !cluster.policy.secret.has_superseded() {
         return Err(Failure::failed("there is no old secret; `loggos secret rotate` begins a rotation"));
     }
+
     cluster.ready_servers(force).await?;
     cluster.change(Policy { secret: cluster.policy.secret.without_previous(), ..cluster.policy }).await?;
+
     writeln!(io::stdout(), "the old secret and its certificates are no longer trusted")?;
     Ok(writeln!(
         io::stdout(),

@@ -40,6 +40,7 @@ impl Destination {
                 "--output must be a directory, or for one format a regular file or -".to_owned(),
             ));
         }
+
         let stem = profile.user.replace(|next: char| !next.is_alphanumeric() && !"-.@".contains(next), "_");
         let mut files = Vec::new();
         for format in formats {
@@ -50,6 +51,8 @@ impl Destination {
             };
             files.extend(profile.files(*format, &path).map_err(Failure::usage)?);
         }
+
+        // Several formats can refer to the same PEM files.
         files.sort_by(|one, other| other.path.cmp(&one.path));
         files.dedup_by(|one, other| one.path == other.path);
         if to_stdout && files.len() > 1 {
@@ -57,6 +60,7 @@ impl Destination {
                 "--output: these clients need several files; name a directory".to_owned(),
             ));
         }
+
         Delivery::stage(files, to_stdout)
     }
 }
@@ -90,9 +94,11 @@ impl Delivery {
             self.files.iter().try_for_each(|file| io::stdout().write_all(file.text.expose().as_bytes()))?;
             return Ok(writeln!(terminal::Escaping(io::stderr()), "{summary}")?);
         }
+
         for file in &self.files {
             replace(file).map_err(|error| unwritten(file, &error))?;
         }
+
         let mut out = terminal::stdout();
         let here = std::env::current_dir().unwrap_or_default();
         writeln!(out, "{summary}")?;
@@ -110,7 +116,7 @@ impl Delivery {
 impl Drop for Delivery {
     fn drop(&mut self) {
         for file in self.on_disk() {
-            // It is gone if it was delivered.
+            // Only the temporary name is removed, which a delivered file no longer has.
             let _ = std::fs::remove_file(staged(file));
         }
     }

@@ -93,6 +93,7 @@ pub fn only_group(acls: &[Acl]) -> Option<String> {
     let mut groups = allowed.filter(|pattern| {
         pattern.resource_type == ResourceType::Group && !pattern.name.starts_with(ORIGINS_GROUP)
     });
+
     let first =
         groups.next().filter(|group| group.pattern_type == PatternType::Literal && group.name != WILDCARD)?;
     groups.all(|group| group == first).then(|| first.name.clone())
@@ -129,6 +130,7 @@ impl Grants {
     pub fn acls(&self, user: &str) -> Vec<Acl> {
         use Operation::{All, Create, Delete, Describe, DescribeConfigs, Read, Write};
         use ResourceType::{Cluster, Group, Topic, TransactionalId};
+
         let principal = format!("User:{user}");
         let mut acls = Vec::new();
         let mut allow = |operation, kind, names: &[String]| {
@@ -138,11 +140,13 @@ impl Grants {
                     .map(|name| Acl::allow(&principal, operation, ResourcePattern::parse(kind, name))),
             );
         };
+
         allow(Write, Topic, &self.produce);
         allow(Create, Topic, &self.produce);
         allow(Read, Topic, &self.consume);
         allow(Read, Group, &self.groups(user));
         allow(Write, TransactionalId, &self.transactional_id);
+
         if !self.mirror_from.is_empty() {
             allow(Read, Topic, &self.mirror_from);
             allow(DescribeConfigs, Topic, &self.mirror_from);
@@ -152,6 +156,7 @@ impl Grants {
             allow(All, Topic, &self.mirror_to);
             allow(Read, Group, &[ORIGINS_GROUP.to_owned(), format!("{ORIGINS_GROUP}.*")]);
         }
+
         if let Some(id) = &self.streams {
             let own = [format!("{id}-*")];
             allow(Read, Group, slice::from_ref(id));
@@ -161,6 +166,7 @@ impl Grants {
             }
             allow(Write, TransactionalId, &own);
         }
+
         if let Some(group) = &self.connect {
             allow(Read, Group, slice::from_ref(group));
             // DescribeConfigs lets it check that they are compacted.
@@ -169,6 +175,7 @@ impl Grants {
             }
             allow(Write, TransactionalId, &[format!("{CONNECT_LEADER}{group}"), format!("{group}-*")]);
         }
+
         if self.metrics {
             allow(Describe, Cluster, &[CLUSTER_NAME.to_owned()]);
         }
@@ -201,6 +208,7 @@ impl Grants {
             clause("mirror to topic", &self.mirror_to),
             self.metrics.then(|| "describe the cluster and read its metrics".to_owned()),
         ];
+
         match clauses.into_iter().flatten().collect::<Vec<_>>().as_slice() {
             [] => format!("User:{user} may log in; give it permissions with `loggos acl allow`"),
             clauses => format!("User:{user} may {}", clauses.join(", ")),

@@ -66,7 +66,7 @@ pub enum PasswordFileError {
 
 fn endpoint(url: &str) -> Result<String, &'static str> {
     let is_url = url.starts_with("https://") || url.starts_with("http://");
-    is_url.then(|| url.to_owned()).ok_or("it must begin with https://")
+    if is_url { Ok(url.to_owned()) } else { Err("it must begin with https://") }
 }
 
 impl LoginOptions {
@@ -102,6 +102,7 @@ impl LoginOptions {
                 key: issued.key_pem.as_str().into(),
             });
         }
+
         let secret = match &self.password_file {
             Some(path) => {
                 read_password(path).map_err(|error| LoginError::PasswordFile(path.clone(), error))?
@@ -132,33 +133,35 @@ pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Fa
 
 pub fn read_password(path: &Path) -> Result<Password, PasswordFileError> {
     let mut bytes = Vec::new();
-    let read = match path == Path::new("-") {
-        true => std::io::stdin().take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes),
-        false => {
-            std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes))
-        }
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes))
     };
     let is_truncated = read? as u64 == PASSWORD_FILE_LIMIT;
+
     let text = Password::from(loggos_trust::text::decode(&bytes)?);
     let line = text.expose().trim();
-    match is_truncated || line.is_empty() || line.contains(char::is_control) {
-        true => Err(PasswordFileError::NotOneLine),
-        false => Ok(line.into()),
+    if is_truncated || line.is_empty() || line.contains(char::is_control) {
+        return Err(PasswordFileError::NotOneLine);
     }
+    Ok(line.into())
 }
 
 /// Connects as the user's client will, and warns of what would stop it.
 pub async fn test_login(profile: &Profile) {
     if let Login::OAuth { url, .. } = &profile.login {
-        return complain(&format!(
+        complain(&format!(
             "Java clients from 4.0 on also need -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url}"
         ));
+        return;
     }
     if !profile.is_tls {
         complain(
             "this connection has no TLS, so the file has none; `loggos serve --secure` starts a secured cluster",
         );
     }
+
     let lines = profile.java();
     let pairs: Vec<_> = lines.iter().map(|(key, value)| (*key, value.as_str())).collect();
     let login = async {

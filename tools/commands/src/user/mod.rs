@@ -116,17 +116,19 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
             "User:{name} exists: `loggos user renew` gives it a new password and file, `loggos acl allow` more permissions"
         )));
     }
+
     let acls = grants.acls(name);
     let profile = options.login.profile(name, &acls, &admin, &access).await?;
-    let delivery = options
-        .destination
-        .stage(&profile, if grants.metrics { Format::Prometheus } else { Format::Java })?;
+    let default_format = if grants.metrics { Format::Prometheus } else { Format::Java };
+    let delivery = options.destination.stage(&profile, default_format)?;
     delivery.check_no_overwrite()?;
+
     // The credentials come last, so that an interrupted command can be repeated.
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
     }
     store_login(&admin, &profile, &User::default()).await?;
+
     delivery.deliver(&grants.summary(name))?;
     issue::test_login(&profile).await;
     Ok(())
@@ -137,16 +139,19 @@ async fn renew(options: Issue) -> Result<(), Failure> {
     let admin = Admin::new(cluster);
     let name = &options.user.name;
     let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
+
     let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
     let delivery = options.destination.stage(&profile, Format::Java)?;
     store_login(&admin, &profile, &user).await?;
-    delivery.deliver(&match profile.login {
+
+    let summary = match profile.login {
         Login::Password(_) => format!("User:{name} has a new password; the old one no longer works"),
         Login::Certificate { .. } => {
             format!("User:{name} has a new certificate; older ones work until they expire")
         }
         Login::OAuth { .. } => format!("User:{name} is unchanged, since its issuer keeps the secret"),
-    })?;
+    };
+    delivery.deliver(&summary)?;
     issue::test_login(&profile).await;
     Ok(())
 }
@@ -185,6 +190,7 @@ async fn users(admin: &Admin) -> Result<BTreeMap<String, User>, ClientError> {
     for (name, mechanisms) in admin.list_users().await? {
         users.entry(name).or_default().mechanisms = mechanisms;
     }
+
     for acl in none_without_authorizer(admin.describe_acls(&AclFilter::default()).await)? {
         if let Some(name) = acl.entry.principal.strip_prefix("User:").filter(|name| *name != WILDCARD) {
             users.entry(name.to_owned()).or_default().acls.push(acl);
@@ -218,6 +224,7 @@ async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Name
     if json {
         return json::print(&user.to_json(&name));
     }
+
     let mut out = terminal::stdout();
     writeln!(out, "User:{name}, credentials: {}", user.credentials())?;
     Ok(user.acls.iter().try_for_each(|acl| writeln!(out, "  {acl}"))?)
@@ -226,10 +233,12 @@ async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Name
 async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
     let admin = bootstrap.admin().await?;
     let had_credentials = admin.delete_user(&name).await?;
+
     // A token or a foreign certificate may still carry the name, so ACLs that deny it something stay.
     let allowing =
         AclFilter { permission: Some(Permission::Allow), ..AclFilter::principal(&format!("User:{name}")) };
     let acls = none_without_authorizer(admin.delete_acls(&[allowing]).await)?;
+
     if !had_credentials && acls.is_empty() {
         return Err(unknown(&name));
     }

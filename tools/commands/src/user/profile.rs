@@ -99,6 +99,7 @@ impl Profile {
             ),
             Format::Prometheus => (vec![self.prometheus(path)], "a scrape job for Prometheus"),
         };
+
         let text = format!(
             "# The credentials of User:{}. Keep this file private.\n{}\n",
             self.user,
@@ -120,6 +121,7 @@ impl Profile {
                 ("sasl.oauthbearer.token.endpoint.url", url.as_str()),
             ],
         };
+
         let lines = lines.iter().map(|(key, value)| (*key, (*value).to_owned()));
         [("bootstrap.servers", self.brokers.join(","))].into_iter().chain(lines).collect()
     }
@@ -147,6 +149,7 @@ impl Profile {
                 lines.push(("sasl.login.callback.handler.class", handler));
             }
         }
+
         lines.extend(self.group.clone().map(|group| ("group.id", group)));
         if let Some(pem) = &self.authority {
             lines.extend([("ssl.truststore.type", "PEM".to_owned()), (JAVA_AUTHORITY, pem.clone())]);
@@ -158,7 +161,11 @@ impl Profile {
         let lines = self.java();
         let line = |prefix, (key, value): &(_, String)| format!("{prefix}{key}={}", escape(value));
         let mut file: Vec<_> = lines.iter().map(|pair| line("", pair)).collect();
-        for prefix in ["producer.", "consumer.", "admin."].into_iter().filter(|_| self.is_connect_worker) {
+
+        if !self.is_connect_worker {
+            return file;
+        }
+        for prefix in ["producer.", "consumer.", "admin."] {
             let login = lines.iter().filter(|(key, _)| !["bootstrap.servers", "group.id"].contains(key));
             file.extend(login.map(|pair| line(prefix, pair)));
         }
@@ -172,6 +179,7 @@ impl Profile {
             text: text.into(),
             purpose,
         };
+
         let mut files = Vec::from_iter(
             self.authority.as_deref().map(|pem| file(AUTHORITY, pem, "the certificate authority to trust")),
         );
@@ -201,6 +209,7 @@ impl Profile {
                 ("sasl.oauthbearer.client.secret", secret.expose().to_owned()),
             ]),
         }
+
         if self.authority.is_some() {
             lines.push(("ssl.ca.location", beside(path, AUTHORITY)));
         }
@@ -213,6 +222,7 @@ impl Profile {
         let scheme = if self.is_tls { "https" } else { "http" };
         let mut job =
             json!({ "job_name": "loggos", "scheme": scheme, "static_configs": [{ "targets": targets }] });
+
         match &self.login {
             Login::Password(password) => {
                 job["basic_auth"] = json!({ "username": self.user, "password": password.expose() })
@@ -226,6 +236,7 @@ impl Profile {
                     json!({ "token_url": url, "client_id": client_id, "client_secret": secret.expose() });
             }
         }
+
         if self.authority.is_some() {
             job["tls_config"]["ca_file"] = json!(beside(path, AUTHORITY));
         }

@@ -43,6 +43,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             "give the cluster's ca.pem with --ca FILE, or use --data-dir DIR on a server".to_owned(),
         )
     })?;
+
     let mut files = Vec::<File>::new();
     for path in &options.files {
         let file = refreshed(path, &authority).await?;
@@ -50,6 +51,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             files.push(file);
         }
     }
+
     Delivery::stage(files, false)?.deliver("the logins are unchanged")
 }
 
@@ -59,27 +61,30 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
         Failure::Failed(format!("{}: {why}; nothing was changed", path.display()))
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
-    let names = |extension| {
+
+    let referenced_file = |extension| {
         let file = PathBuf::from(beside(path, extension));
         let is_named = file.file_name().is_some_and(|name| text.contains(&*name.to_string_lossy()));
         is_named.then_some(file)
     };
-    let (target, new_text) = match (with_authority(&text, authority), names(AUTHORITY)) {
+    let (target, new_text) = match (with_authority(&text, authority), referenced_file(AUTHORITY)) {
         (Some(new_text), _) => (path.to_owned(), new_text),
         (None, Some(pem_file)) => (pem_file, authority.to_owned()),
         (None, None) => return Err(failed(&"it has no authority that `loggos user` wrote")),
     };
+
     if let Some(why) = mismatch(&text, authority).await {
         return Err(failed(&format_args!(
             "its broker doesn't fit this authority ({why}); name the right one with --ca"
         )));
     }
-    if text.contains(JAVA_CERTIFICATE) || names(CERTIFICATE).is_some() {
+    if text.contains(JAVA_CERTIFICATE) || referenced_file(CERTIFICATE).is_some() {
         complain(&format!(
             "{}: a certificate from before a rotation ends with it; `loggos user renew NAME --certificate` issues another",
             path.display()
         ));
     }
+
     // Renaming must not replace a link.
     let path =
         target.canonicalize().map_err(|error| failed(&format_args!("{}: {error}", target.display())))?;
@@ -97,8 +102,11 @@ fn with_authority(text: &str, authority: &str) -> Option<String> {
             new_text += line;
             continue;
         };
+
         new_text += &format!("{key}={}\n", escape(authority));
         has_authority = true;
+
+        // The old value may continue on further lines.
         while line.trim_end().ends_with('\\') {
             line = lines.next().unwrap_or_default();
         }
@@ -114,6 +122,7 @@ async fn mismatch(text: &str, authority: &str) -> Option<String> {
     let address = file.bootstrap()?.split(',').next()?.to_owned();
     let security =
         Security::from_properties(&[("security.protocol", "SSL"), ("ssl.ca.pem", authority)]).ok()?;
+
     let handshake = async {
         let socket = TcpStream::connect(&address).await.ok()?;
         security.settings().wrap(socket, &address).await.err().map(|error| format!("{address}: {error}"))
