@@ -45,10 +45,12 @@ impl<K: Ord + Clone, T: Ord + Copy> Deadlines<K, T> {
         self.iter().take_while(move |(at, _)| *at <= now).map(|(_, key)| key)
     }
 
-    /// Removes those keys.
+    /// Removes and returns the keys whose time has come.
     pub fn take_due(&mut self, now: T) -> Vec<K> {
         let due = Vec::from_iter(self.due(now).cloned());
-        due.iter().for_each(|key| self.set(key, None));
+        for key in &due {
+            self.set(key, None);
+        }
         due
     }
 }

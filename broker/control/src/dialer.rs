@@ -63,6 +63,7 @@ fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, Confi
         let pairs = names.filter_map(|name| Some((name, scope.store_setting(name)?)));
         Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
     };
+
     let loaded = Mutex::new((configs.start.clone(), load(&configs.start)?));
     Ok(Security::tls_with(move || {
         let mut loaded = loaded.lock();
@@ -106,6 +107,7 @@ impl Dialer {
         let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
         let client_id = self.client_id();
+
         if let Some(security) = self.by_certificate(&[&peer]) {
             let opened =
                 Connection::open_with_security(&peer.replication, &client_id, &security, deadline).await;
@@ -114,6 +116,7 @@ impl Dialer {
                 return opened;
             }
         }
+
         Connection::open_with_security(&peer.replication, &client_id, &self.by_token(&[&peer]), deadline)
             .await
     }
@@ -132,17 +135,26 @@ impl Dialer {
 
     fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
         let applies = support_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
+        if !applies {
+            return None;
+        }
+
         let trust = self.trust.clone();
-        let first = self.trust.credentials().filter(|_| applies)?;
+        let first = self.trust.credentials()?;
         // A client may outlive the secret, so each of its connections takes the current one.
         Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
     }
 
     fn by_token(&self, peers: &[&BrokerView]) -> Security {
-        let transport = self.credentials.own_tls.clone().filter(|_| expect_tls(peers)).unwrap_or_default();
-        match support_tokens(peers) {
-            true => transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose())),
-            false => transport,
+        let transport = match &self.credentials.own_tls {
+            Some(tls) if expect_tls(peers) => tls.clone(),
+            _ => Security::default(),
+        };
+
+        if support_tokens(peers) {
+            transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose()))
+        } else {
+            transport
         }
     }
 

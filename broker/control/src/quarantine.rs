@@ -106,7 +106,7 @@ impl History {
 }
 
 impl Quarantine {
-    /// One that catches panics, as a server needs.
+    /// A quarantine that catches panics, as a server needs.
     pub fn catching(fail_points: Option<FailPoints>) -> Self {
         Self { catches_panics: true, fail_points, history: Mutex::default() }
     }

@@ -29,27 +29,27 @@ const CLIENT_ID_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Its TLS handshake failed, or the listener has no TLS.
+    /// The client's TLS handshake failed, or the listener has no TLS.
     Tls,
-    /// It speaks without TLS where that is required.
+    /// The client speaks without TLS where that is required.
     Plaintext,
-    /// It and the listener disagree on SASL or its mechanism.
+    /// The client and the listener disagree on SASL or its mechanism.
     Sasl,
-    /// Its password, token or certificate is not accepted.
+    /// The client's password, token or certificate is not accepted.
     Login,
-    /// Its credential is no longer valid.
+    /// The client's credential is no longer valid.
     Revoked,
-    /// It speaks another protocol.
+    /// The client speaks another protocol.
     Protocol,
-    /// Its request is too large.
+    /// The client's request is too large.
     Size,
-    /// Its request has an unsupported version.
+    /// The client's request has an unsupported version.
     Version,
-    /// Its request can't be decoded, or isn't served.
+    /// The client's request can't be decoded, or isn't served.
     Request,
     /// The connection limit is reached.
     Limit,
-    /// Its request failed with this error code; the connection stays open.
+    /// The client's request failed with this error code; the connection stays open.
     ErrorCode(i16),
 }
 
@@ -95,6 +95,7 @@ pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
         _ => &CONNECTIONS_REFUSED_TOTAL,
     };
     family.with([("reason", reason.kind.name())]).increment(1);
+
     let Some(suppressed) = LIMITER.lock().admit((reason.kind, client.ip()), Instant::now()) else { return };
     let client_id = client_id.map(|id| client_text::truncate(id, CLIENT_ID_MAX));
     let client_id = client_id.as_ref().map(tracing::field::debug);

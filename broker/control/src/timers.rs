@@ -22,7 +22,8 @@ impl<K> Default for Timers<K> {
 impl<K: Ord + Clone> Timers<K> {
     /// Makes a key due after `delay`, unless it is due earlier.
     pub fn schedule(&self, key: &K, delay: Duration) {
-        let (at, mut deadlines) = (Instant::now() + delay, self.deadlines.lock());
+        let at = Instant::now() + delay;
+        let mut deadlines = self.deadlines.lock();
         if deadlines.first().is_none_or(|first| at < first) {
             self.has_earlier.notify_one();
         }

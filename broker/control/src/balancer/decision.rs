@@ -42,7 +42,7 @@ impl From<&BrokerConfig> for Settings {
 /// What a broker has reported of its disk and its replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// As its file system reports it.
+    /// The disk as its file system reports it.
     pub disk: Option<Disk>,
     /// Whether writes are refused for lack of space, which a quota can do while the file system has some.
     pub is_full: bool,
@@ -72,8 +72,8 @@ pub type Reports = BTreeMap<BrokerId, Report>;
 #[derive(Clone, Copy)]
 pub struct Inputs<'a> {
     pub view: &'a View,
-    /// They must be newer than the view. Then the bytes of a move count as in flight, as on its target's
-    /// disk, or as both, and never as neither.
+    /// The reports must be newer than the view. Then the bytes of a move count as in flight, as on its
+    /// target's disk, or as both, and never as neither.
     pub reports: &'a Reports,
     pub history: &'a History,
     pub settings: Settings,

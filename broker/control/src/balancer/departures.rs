@@ -47,7 +47,8 @@ impl Departures {
         self.prune(now);
 
         for change in view.topic_changes(&before) {
-            if let (Some(before), Some(after)) = (change.before, change.after)
+            if let Some(before) = change.before
+                && let Some(after) = change.after
                 && before.id == after.id
                 && before.version != after.version
             {

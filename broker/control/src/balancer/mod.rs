@@ -168,7 +168,8 @@ impl Balancer {
     fn observe_quotas(&self, view: &View, reports: &Reports) -> Quotas {
         let mut samples = Vec::new();
         for (id, report) in reports {
-            let (Some(broker), Some(disk)) = (view.brokers.get(id), report.disk) else { continue };
+            let Some(broker) = view.brokers.get(id) else { continue };
+            let Some(disk) = report.disk else { continue };
             let log_bytes = report.log_bytes();
             samples.push((*id, Sample { epoch: broker.epoch, disk, is_full: report.is_full, log_bytes }));
         }

@@ -60,17 +60,22 @@ impl Instances {
     /// Decides whether a push is read at all, with the errors in Kafka's order.
     pub fn admit(&mut self, now: Duration, id: Uuid, terms: &Terms, push: Push) -> Result<(), ErrorCode> {
         self.sweep(now);
+
         let known = self.by_id.get(&id);
         if id.is_nil() || known.is_some_and(|known| known.terminated) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        if known.map_or(self.by_id.len() >= INSTANCES_MAX, |known| now < known.next_push && !push.terminating)
-        {
+        let is_throttled = match known {
+            Some(known) => now < known.next_push && !push.terminating,
+            None => self.by_id.len() >= INSTANCES_MAX,
+        };
+        if is_throttled {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         if push.subscription_id != terms.id() {
             return Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID);
         }
+
         let instance = self.by_id.entry(id).or_default();
         // Clients jitter their pushes by up to half an interval.
         instance.next_push = now + terms.interval / 2;
@@ -84,14 +89,16 @@ impl Instances {
     pub fn store(&mut self, client: &Client, metrics: Values) {
         let Some(instance) = self.by_id.get_mut(&client.instance_id) else { return };
         self.values -= instance.values();
-        instance.report =
-            (!instance.terminated && self.values + metrics.len() <= VALUES_MAX).then(|| ClientReport {
-                name: ClientName {
-                    client_id: crate::client_text::truncate(&client.client_id, CLIENT_ID_MAX),
-                    host: client.address.ip().to_string(),
-                },
-                metrics,
-            });
+        instance.report = None;
+        if instance.terminated || self.values + metrics.len() > VALUES_MAX {
+            return;
+        }
+
+        let name = ClientName {
+            client_id: crate::client_text::truncate(&client.client_id, CLIENT_ID_MAX),
+            host: client.address.ip().to_string(),
+        };
+        instance.report = Some(ClientReport { name, metrics });
         self.values += instance.values();
     }
 

@@ -73,7 +73,7 @@ impl ClientMetrics {
         self.grouped(|name| name.client_id)
     }
 
-    /// The same for each client id and host.
+    /// The latest values of each client id and host, with its instances combined.
     pub fn by_name(&self) -> BTreeMap<ClientName, Values> {
         self.grouped(|name| name)
     }
@@ -83,11 +83,11 @@ impl ClientMetrics {
         let reports = self.instances().reports(self.now());
         for report in reports {
             let group = groups.entry(key(report.name)).or_default();
-            report
-                .metrics
-                .into_iter()
-                .for_each(|(metric, value)| group.entry(metric).or_default().push(value));
+            for (metric, value) in report.metrics {
+                group.entry(metric).or_default().push(value);
+            }
         }
+
         groups.into_iter().map(|(key, samples)| (key, otlp::combine_all(samples))).collect()
     }
 
@@ -103,14 +103,18 @@ impl ClientMetrics {
     #[boxed]
     pub async fn reload(&self) -> Result<BTreeMap<String, Configs>, RegistryError> {
         self.registry.session().sync().await?;
+
         let mut stored = BTreeMap::new();
         for child in self.registry.session().children(ROOT).await? {
             let (configs, _) = self.registry.configs_at(&format!("{ROOT}/{child}")).await?;
             // Kafka's tool deletes a subscription by deleting its configs.
-            stored.extend(
-                path::client_metrics_of(&child).filter(|_| !configs.is_empty()).map(|name| (name, configs)),
-            );
+            if !configs.is_empty()
+                && let Some(name) = path::client_metrics_of(&child)
+            {
+                stored.insert(name, configs);
+            }
         }
+
         let subscriptions = subscription::parse_all(&stored).into();
         *self.cache.lock() =
             Cache { read_at: Some(Instant::now()), subscriptions, is_subscribed: !stored.is_empty() };
@@ -133,14 +137,18 @@ impl ClientMetrics {
         let is_stale = {
             let mut cache = self.cache.lock();
             let is_stale = cache.is_stale();
-            if is_stale {
+            if is_stale && cache.read_at.is_some() {
                 // One request refreshes for all, once there is something for the others to use.
-                cache.read_at = cache.read_at.map(|_| Instant::now());
+                cache.read_at = Some(Instant::now());
             }
             is_stale
         };
-        if is_stale && !matches!(tokio::time::timeout(REFRESH_DEADLINE, self.reload()).await, Ok(Ok(_))) {
-            tracing::debug!("can't read the client metrics subscriptions; using the last known ones");
+
+        if is_stale {
+            let reloaded = tokio::time::timeout(REFRESH_DEADLINE, self.reload()).await;
+            if !matches!(reloaded, Ok(Ok(_))) {
+                tracing::debug!("can't read the client metrics subscriptions; using the last known ones");
+            }
         }
         Arc::clone(&self.cache.lock().subscriptions)
     }

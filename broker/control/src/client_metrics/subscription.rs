@@ -120,6 +120,7 @@ impl Terms {
             };
             subscriptions.iter().filter(matches).map(|one| &one.terms)
         };
+
         let mut metrics: BTreeSet<String> = matching().flat_map(|terms| terms.metrics.clone()).collect();
         if metrics.contains(ALL) {
             metrics.retain(|prefix| prefix == ALL);
@@ -180,6 +181,7 @@ pub fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Con
         if !KEYS.iter().any(|key| key.name == name) {
             return Err(SubscriptionError::UnknownConfig(name.to_owned()));
         }
+
         let before = configs.remove(name).unwrap_or_default();
         let without = |list| items(&before).filter(move |item| !items(list).any(|other| other == *item));
         let after: Vec<&str> = match change {
@@ -190,10 +192,12 @@ pub fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Con
         };
         configs.insert(name.to_owned(), after.join(","));
     }
+
     if let Some(text) = configs.get(INTERVAL.name).filter(|text| text.parse::<i32>().is_err()) {
         return Err(SubscriptionError::NotANumber(text.clone()));
     }
-    parse(&configs).map(|_| configs)
+    parse(&configs)?;
+    Ok(configs)
 }
 
 #[cfg(test)]

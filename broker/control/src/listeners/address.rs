@@ -64,6 +64,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
     if text.contains('/') {
         return Err(Problem::Path);
     }
+
     let (host, digits) = text.rsplit_once(':').ok_or(Problem::NoPort)?;
     let port = match digits.parse::<u16>() {
         Ok(0) => return Err(Problem::PortZero),
@@ -71,6 +72,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
         Ok(port) if port.to_string() == digits => port,
         _ => return Err(Problem::Port),
     };
+
     let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = in_brackets.unwrap_or(host);
     match host.parse::<IpAddr>() {
@@ -94,6 +96,7 @@ fn check_host_name(host: &str) -> Result<(), Problem> {
     if labels.len() > 253 || labels.split('.').any(|label| label.is_empty() || label.len() > 63) {
         return Err(Problem::Label);
     }
+
     let last = labels.rsplit('.').next().unwrap_or_default();
     if last.chars().all(|character| character.is_ascii_digit()) {
         return Err(Problem::Numeric);

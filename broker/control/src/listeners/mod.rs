@@ -26,7 +26,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its name in configs.
+    /// The protocol's name in configs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plaintext => "PLAINTEXT",
@@ -54,7 +54,7 @@ impl Protocol {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListenerSpec {
-    /// Its name, in capitals.
+    /// The listener's name, in capitals.
     pub name: String,
     /// What clients must speak; `None` for the default listener, which follows the cluster's security mode.
     pub protocol: Option<Protocol>,
@@ -70,7 +70,7 @@ impl ListenerSpec {
         Self { name: LISTENER.to_owned(), protocol: None, listen, advertise, is_inter_broker: true }
     }
 
-    /// Its protocol, as it is registered and reported.
+    /// The listener's protocol, as it is registered and reported.
     pub fn protocol_name(&self) -> &'static str {
         self.protocol.unwrap_or(Protocol::Plaintext).name()
     }
@@ -123,6 +123,7 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
         .map(|(name, address)| named(name, address, &protocols));
     let mut all: Vec<_> =
         named.collect::<Result<_, _>>().map_err(|problem| invalid(configs, LISTENERS, problem))?;
+
     match &mut all[..] {
         [] if protocols.get(LISTENER).is_some_and(|protocol| !protocol.eq_ignore_ascii_case(LISTENER)) => {
             return Err(invalid(configs, PROTOCOLS, Problem::MapWithoutListeners));
@@ -134,6 +135,7 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
         }
         _ => {}
     }
+
     for (name, address) in entries(configs, ADVERTISED, "://")? {
         let listener = find(&mut all, &name).map_err(|problem| invalid(configs, ADVERTISED, problem))?;
         // An empty host stands for this machine, as when nothing is advertised.
@@ -142,12 +144,15 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
         }
     }
     all[0].advertise = default.advertise.or(all[0].advertise.take());
+
     inter_broker(configs, &mut all)?.is_inter_broker = true;
+
     let addresses: Vec<_> = all.iter().map(|listener| listener.listen).filter(|at| at.port() != 0).collect();
-    match (1..addresses.len()).find(|index| addresses[..*index].contains(&addresses[*index])) {
-        Some(_) => Err(invalid(configs, LISTENERS, Problem::SharedPort)),
-        None => Ok(all),
+    let has_shared_port = (1..addresses.len()).any(|index| addresses[..index].contains(&addresses[index]));
+    if has_shared_port {
+        return Err(invalid(configs, LISTENERS, Problem::SharedPort));
     }
+    Ok(all)
 }
 
 fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Result<ListenerSpec, Problem> {
@@ -156,9 +161,11 @@ fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Resul
     }
     let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name))
         .ok_or_else(|| Problem::NoProtocol(name.clone()))?;
+
     let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
     let listen = loggos_trust::listen_address::parse(given).ok().or_else(resolve);
     let listen = listen.ok_or_else(|| Problem::Address { name: name.clone(), address: given.to_owned() })?;
+
     // As in Kafka, a host name to listen on is also advertised.
     let advertise =
         address::dialable(LISTENERS, given).ok().filter(|(host, _)| host.parse::<IpAddr>().is_err());
@@ -194,6 +201,7 @@ fn entries<'a>(
     let mut entries: Vec<(String, &str)> = Vec::new();
     let is_name =
         |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+
     for entry in configs.get(key).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
         let Some((name, value)) = entry.split_once(separator).filter(|(name, _)| is_name(name.trim())) else {
             return Err(invalid(configs, key, Problem::NoName { entry: entry.to_owned(), separator }));

@@ -57,6 +57,7 @@ impl Metadata {
         let (changes, watches) = watch_all(&registry).await?;
         let given = View { cluster_id, static_min_in_sync: min_in_sync_of(start), ..View::default() };
         let view = read_all(&registry, &given).await?;
+
         let (publish, views) = watch::channel(Arc::new(view));
         let watcher = Watcher { registry, publish };
         tokio::spawn(watcher.run(changes, watches));
@@ -128,6 +129,7 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
         static_min_in_sync: before.static_min_in_sync,
         ..View::default()
     };
+
     read(registry, &mut view, BTreeSet::from([Subject::Brokers, Subject::Topics])).await?;
     read(
         registry,
@@ -135,6 +137,7 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
         BTreeSet::from([Subject::BrokerConfigs, Subject::Controller, Subject::Deletions]),
     )
     .await?;
+
     let groups = registry.session().children(path::GROUP_CONFIGS).await?;
     read_group_configs(registry, &mut view, groups.iter().filter_map(|name| path::group_of(name)).collect())
         .await?;
@@ -156,6 +159,7 @@ async fn read_group_configs(
             read => read.map(|(configs, _)| (group, configs)),
         }
     });
+
     let mut reads = futures::stream::iter(reads).buffer_unordered(GROUP_READS);
     while let Some((group, configs)) = reads.try_next().await? {
         if configs.is_empty() {
@@ -194,6 +198,7 @@ async fn read(
                     (id, broker)
                 });
                 view.brokers = brokers.collect();
+
                 let live = view.brokers.keys().copied().collect();
                 let (offline, states) =
                     tokio::try_join!(offline::read(registry, live), BrokerStates::read(registry))?;
@@ -219,6 +224,7 @@ async fn read(
             Subject::Other => {}
         }
     }
+
     // A wide topic is deleted in many writes, so it is read only after the last, which removes the mark.
     topics.retain(|name| !view.deletions.contains(name) || !view.topics.contains_key(name));
     // A topic that is read anyway brings its states.
@@ -239,7 +245,10 @@ async fn read(
     while let Some((name, topic)) = reads.try_next().await? {
         view.set_topic(&name, topic);
     }
-    view.session.take_if(|session| *session != registry.session().id());
+
+    if view.session.is_some_and(|session| session != registry.session().id()) {
+        view.session = None;
+    }
     Ok(())
 }
 
@@ -267,9 +276,10 @@ struct Failures {
 
 impl Failures {
     fn log(&mut self, error: &RegistryError) {
-        if std::mem::replace(&mut self.is_logged, true) {
+        if self.is_logged {
             tracing::debug!(%error, "the registry still can't be read");
         } else {
+            self.is_logged = true;
             tracing::warn!(%error, "can't read metadata from the registry; retrying");
         }
     }
@@ -294,6 +304,7 @@ impl Watcher {
                 }
                 None => subjects.insert(path::subject(&path)),
             };
+
             tokio::select! {
                 change = changes.recv() => {
                     match change {
@@ -317,10 +328,12 @@ impl Watcher {
                 }
                 () = self.publish.closed() => return,
             }
+
             while let Ok(path) = changes.try_recv() {
                 note(path);
             }
             subjects.remove(&Subject::Other);
+
             let is_burst = subjects.len() >= BURST_CHANGES;
             if !subjects.is_empty() || !groups.is_empty() {
                 self.refresh(subjects, groups).await;
@@ -350,6 +363,7 @@ impl Watcher {
                 read_group_configs(&self.registry, &mut view, groups.clone()).await?;
                 read(&self.registry, &mut view, subjects.clone()).await
             };
+
             match reading.await {
                 Ok(()) => {
                     view.version += 1;

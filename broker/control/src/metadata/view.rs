@@ -52,11 +52,11 @@ pub struct TopicView {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionView {
-    /// Its replicas, the preferred leader first.
+    /// The partition's replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
     /// The replicas that a reassignment in progress adds.
     pub adding: Vec<BrokerId>,
-    /// The replicas that it removes when it completes.
+    /// The replicas that a reassignment in progress removes when it completes.
     pub removing: Vec<BrokerId>,
     /// The leader, or `NONE`.
     pub leader: BrokerId,
@@ -77,7 +77,7 @@ pub struct PartitionView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
     pub all: usize,
-    /// Those that are their partition's preferred leader.
+    /// The replicas that are their partition's preferred leader.
     pub preferred: usize,
 }
 
@@ -303,12 +303,13 @@ impl View {
         })
     }
 
-    /// The same, where a topic counts as deleted once it is marked for deletion.
+    /// Like [`View::topic_changes`], but a topic counts as deleted once it is marked for deletion.
     pub fn unmarked_topic_changes<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicChange<'a>> {
         let mut names: BTreeSet<_> = self.topic_changes(before).map(|change| change.name).collect();
         names.extend(self.deletions.symmetric_difference(&before.deletions));
         names.into_iter().map(move |name| {
-            let of = |view: &'a Self| view.topics.get(name).filter(|_| !view.deletions.contains(name));
+            let of =
+                |view: &'a Self| if view.deletions.contains(name) { None } else { view.topics.get(name) };
             TopicChange { name, before: of(before), after: of(self) }
         })
     }
@@ -318,6 +319,7 @@ impl View {
         let is_used = |prefix: &TopicName| {
             self.topics.get_next(prefix).is_some_and(|(next, _)| next.as_str().starts_with(prefix.as_str()))
         };
+
         let mut words = name.split(['.', '_']);
         let mut prefixes = vec![TopicName::new(words.next()?)];
         for word in words {
@@ -335,6 +337,7 @@ impl View {
             self.move_throttles.remove(name);
             self.count_replicas(&gone, |count| *count -= 1);
         }
+
         if let Some(topic) = topic {
             self.names.insert(topic.id, name.clone());
             if let Some(throttle) = topic.placement.throttle {
@@ -343,6 +346,7 @@ impl View {
             self.count_replicas(&topic, |count| *count += 1);
             self.topics.insert(name.clone(), Arc::new(topic));
         }
+
         self.replica_counts.retain(|_, counts| counts.all > 0);
     }
 
@@ -363,6 +367,7 @@ impl View {
             let Some(topic) = self.topics.get_mut(&name) else { continue };
             let known = Arc::make_mut(topic).partitions.get_mut(&partition);
             let Some(known) = known else { continue };
+
             if known.state_version.is_none_or(|version| version < stored.version) {
                 known.set_state(stored);
             }
@@ -387,6 +392,7 @@ pub(super) fn topic_view(name: &TopicName, stored: StoredTopic, placement: Place
         }
         (id, view)
     });
+
     TopicView {
         name: name.clone(),
         id: stored.id,
