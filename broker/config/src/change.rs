@@ -103,6 +103,7 @@ impl ConfigResourceType {
             if self == Self::Topic && REMOVED_TOPIC_CONFIGS.contains(&name) {
                 continue;
             }
+
             let value = match change {
                 Change::Delete => {
                     configs.remove(name);
@@ -112,10 +113,12 @@ impl ConfigResourceType {
                 Change::Append(items) => self.edit_list(&configs, name, items, true)?,
                 Change::Subtract(items) => self.edit_list(&configs, name, items, false)?,
             };
+
             let value =
                 self.dynamic_key(name)?.validate(&value).map_err(|error| ChangeError::Value(self, error))?;
             configs.insert(name.to_owned(), value);
         }
+
         if self == Self::Topic {
             check_topic(&configs)?;
         }
@@ -123,9 +126,12 @@ impl ConfigResourceType {
     }
 
     fn dynamic_key(self, name: &str) -> Result<&'static Key, ChangeError> {
-        if let Some(key) = ignored_key(name).filter(|_| self == Self::Broker) {
+        if self == Self::Broker
+            && let Some(key) = ignored_key(name)
+        {
             return Ok(key);
         }
+
         match self {
             Self::Topic => topic_key(name).ok_or_else(|| ChangeError::UnknownTopicConfig(name.to_owned())),
             Self::Group => group_key(name).ok_or_else(|| ChangeError::UnknownGroupConfig(name.to_owned())),
@@ -156,6 +162,7 @@ impl ConfigResourceType {
             let operation = if appends { "APPEND" } else { "SUBTRACT" };
             return Err(ChangeError::NotAList { operation, name: name.to_owned() });
         };
+
         let mut list = list_items(value_or_default(configs, key));
         for item in list_items(items) {
             match list.iter().position(|listed| *listed == item) {

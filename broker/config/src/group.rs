@@ -25,6 +25,7 @@ impl GroupConfig {
                 return Err(error);
             }
         }
+
         let config = Self::new(after, broker);
         for (session, heartbeat, is_longer) in [
             (
@@ -57,11 +58,13 @@ impl GroupConfig {
 fn exceeded_bound(key: &Key, value: &str, broker: &BrokerConfig) -> Option<(i64, ChangeError)> {
     let limits = LIMITS.iter().find(|limits| limits.key.name == key.name)?;
     let value: i64 = value.parse().ok()?;
+
     let beyond = |bound: &'static Key, relation, is_beyond: fn(&i64, &i64) -> bool| {
         let limit: i64 = broker.sources.broker_synonyms(bound).first()?.value.parse().ok()?;
         let error = ChangeError::OutOfBounds { name: key.name, relation, other: bound.name };
         is_beyond(&value, &limit).then_some((limit, error))
     };
+
     let below = limits.min.as_ref().and_then(|min| beyond(min, "greater than or equal to", i64::lt));
     below.or_else(|| beyond(&limits.max, "less than or equal to", i64::gt))
 }

@@ -6,11 +6,11 @@ use crate::value::{InvalidValue, Kind, list_items, trim};
 /// A config's name, valid values, default and description.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Its name.
+    /// The config's name.
     pub name: &'static str,
     /// The values that it takes.
     pub kind: Kind,
-    /// Its default; `None` if it has none, or another config supplies it.
+    /// The default value; `None` if there is none, or another config supplies it.
     pub default: Option<&'static str>,
     /// The broker configs that a topic config falls back to, in order of precedence.
     pub synonyms: &'static [Key],
@@ -20,7 +20,7 @@ pub struct Key {
     pub update_mode: UpdateMode,
     /// Whether the mirror copies this topic config to the topics that it creates.
     pub is_mirrored: bool,
-    /// Its description.
+    /// The config's description.
     pub doc: &'static str,
 }
 
@@ -85,9 +85,14 @@ impl Key {
     /// The canonical form of a stored value. Other programs write to the registry too, so a list may have
     /// empty items, and an invalid value counts as unset.
     pub(crate) fn read_stored(&self, value: &str) -> Option<String> {
-        self.validate(value).ok().or_else(|| {
-            let items: Vec<&str> = list_items(value).into_iter().filter(|item| !item.is_empty()).collect();
-            (self.kind.is_list() && !items.is_empty()).then(|| self.validate(&items.join(",")).ok())?
-        })
+        if let Ok(valid) = self.validate(value) {
+            return Some(valid);
+        }
+
+        let items: Vec<&str> = list_items(value).into_iter().filter(|item| !item.is_empty()).collect();
+        if !self.kind.is_list() || items.is_empty() {
+            return None;
+        }
+        self.validate(&items.join(",")).ok()
     }
 }

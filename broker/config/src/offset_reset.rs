@@ -31,6 +31,7 @@ fn iso_duration(text: &str) -> Option<Duration> {
     let text = text.to_ascii_uppercase();
     let parts = text.strip_prefix('P').filter(|parts| !parts.is_empty() && !parts.ends_with('T'))?;
     let (days, time) = parts.split_once('T').unwrap_or((parts, ""));
+
     let mut seconds = 0.0;
     for (mut rest, units) in
         [(days, &[('D', 86_400.0)][..]), (time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)][..])]
@@ -47,7 +48,8 @@ fn iso_duration(text: &str) -> Option<Duration> {
             return None;
         }
     }
-    // Its milliseconds must fit a timestamp.
+
+    // The duration's milliseconds must fit a timestamp.
     Duration::try_from_secs_f64(seconds).ok().filter(|duration| i64::try_from(duration.as_millis()).is_ok())
 }
 

@@ -44,9 +44,11 @@ impl BrokerConfig {
     pub fn new(sources: ConfigSources) -> Self {
         let mut config =
             Self::default().overridden(&|key| Some(sources.first_set(std::slice::from_ref(key))?.value));
+
         config.topic_defaults =
             config.topic_defaults.overridden(&|key| Some(sources.first_set(key.synonyms)?.converted()));
         config.topic_defaults.producer_id_expiration_ms = config.producer_id_expiration_ms;
+
         let of_groups = |key: &'static Key| Some(sources.first_set(key.synonyms)?.value);
         config.group_defaults = Arc::new(GroupConfig::default().overridden(&of_groups));
         Self { sources, ..config }
@@ -67,6 +69,7 @@ impl BrokerConfig {
                 }
             }
         };
+
         let startup = startup.into_iter().map(validate).collect::<Result<_, _>>()?;
         Ok(Self::new(ConfigSources { startup, ..ConfigSources::default() }))
     }
@@ -85,7 +88,7 @@ impl BrokerConfig {
         self
     }
 
-    /// What it was resolved from.
+    /// The sources that these configs were resolved from.
     pub const fn sources(&self) -> &ConfigSources {
         &self.sources
     }
@@ -98,6 +101,7 @@ impl TopicConfig {
         let is_set =
             |key: &Key| overridden(key).is_some() || broker.sources.first_set(key.synonyms).is_some();
         let mut config = broker.topic_defaults.clone().overridden(&overridden);
+
         // `payload` alone would check nothing, so it means the values.
         if config.loggos_schema_validation == SchemaValidation::Payload
             && !config.confluent_key_schema_validation
@@ -105,7 +109,9 @@ impl TopicConfig {
         {
             config.confluent_value_schema_validation = true;
         }
+
         config.segment_bytes = config.internal_segment_bytes.unwrap_or(config.segment_bytes);
+
         // Setting `flush.ms` alone means that interval, and not "at once".
         if is_set(flush_ms) && !is_set(flush_messages) {
             config.flush_messages = i64::MAX.unsigned_abs();

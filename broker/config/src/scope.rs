@@ -28,6 +28,7 @@ pub fn split(name: &str) -> Option<(&str, &'static Key)> {
     let is_mechanism = |name: &str| MECHANISMS.iter().any(|mechanism| mechanism.eq_ignore_ascii_case(name));
     let of_mechanism = rest.split_once('.').filter(|(first, _)| is_mechanism(first));
     let key = broker_key(of_mechanism.map_or(rest, |(_, rest)| rest))?;
+
     let is_scoped = match key.name {
         "connections.max.reauth.ms" | "sasl.jaas.config" | "sasl.server.callback.handler.class" => true,
         name if name.starts_with("sasl.oauthbearer.") => true,

@@ -31,9 +31,9 @@ impl Source {
 /// The value that one source gives a config (KIP-226).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synonym {
-    /// Its source.
+    /// Where the value comes from.
     pub source: Source,
-    /// Its name in that source; `None` for a topic default that no broker config has.
+    /// The config's name in that source; `None` for a topic default that no broker config has.
     pub name: Option<&'static str>,
     /// The value, in the unit of that name.
     pub value: String,
@@ -85,6 +85,7 @@ impl ConfigSources {
     fn with_override(&self, source: Source, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
         let mut all: Vec<_> = stored(source, overrides, key).into_iter().collect();
         all.extend(self.synonyms(key.synonyms));
+
         if key.synonyms.iter().all(|synonym| synonym.default.is_none())
             && let Some(value) = key.default.map(str::to_owned)
         {
@@ -112,6 +113,7 @@ impl ConfigSources {
         let set = sources.into_iter().flat_map(move |(source, configs)| {
             keys.iter().filter_map(move |key| stored(source, configs, key))
         });
+
         set.chain(keys.iter().filter_map(|key| {
             let value = key.default?.to_owned();
             Some(Synonym { source: Source::Default, name: Some(key.name), value, unit: key.unit })

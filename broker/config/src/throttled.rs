@@ -9,12 +9,12 @@ use crate::typed::ConfigValue;
 /// The replicas that a topic's `*.replication.throttled.replicas` names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ThrottledReplicas {
-    /// None.
+    /// No replica is throttled.
     #[default]
     None,
-    /// All of them.
+    /// All of the topic's replicas are throttled.
     All,
-    /// These.
+    /// The listed replicas are throttled.
     These(BTreeSet<(PartitionId, BrokerId)>),
 }
 
@@ -24,6 +24,7 @@ impl ConfigValue for ThrottledReplicas {
         if text.trim() == "*" {
             return Some(Self::All);
         }
+
         let pairs = text.split(',').filter_map(|pair| {
             let (partition, broker) = pair.trim().split_once(':')?;
             Some((PartitionId::new(partition.parse().ok()?), BrokerId::new(broker.parse().ok()?)))

@@ -156,6 +156,7 @@ impl Kind {
         let trimmed = trim(value);
         let invalid = |value: &str, expected| Err((value.to_owned(), expected));
         let not_a = |kind| (value.to_owned(), Expected::Number(kind));
+
         match self {
             Self::Text => Ok(trimmed.to_owned()),
             Self::Boolean if trimmed.eq_ignore_ascii_case("true") => Ok("true".to_owned()),
@@ -188,6 +189,7 @@ impl Kind {
                         distinct.push(item);
                     }
                 }
+
                 if distinct.contains(&"") {
                     return invalid(value, Expected::NonEmptyItems);
                 }
@@ -203,6 +205,7 @@ impl Kind {
                 let is_replica = |item: &&str| {
                     item.is_empty() || item.split_once(':').is_some_and(|(a, b)| is_number(a) && is_number(b))
                 };
+
                 if items.concat() == "*" || items.iter().all(is_replica) {
                     return Ok(items.join(","));
                 }
@@ -243,6 +246,7 @@ fn format_double(number: f64) -> String {
     if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
         return format!("{number:?}");
     }
+
     let text = format!("{number:E}");
     match text.split_once('E') {
         Some((digits, exponent)) if !digits.contains('.') => format!("{digits}.0E{exponent}"),
