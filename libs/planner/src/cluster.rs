@@ -36,9 +36,9 @@ pub struct Broker {
 pub enum Presence {
     #[default]
     Live,
-    /// It is not registered, and is expected back.
+    /// The broker is not registered, and is expected back.
     Absent,
-    /// It has been absent for longer than its timeout, so its replicas are rebuilt on others.
+    /// The broker has been absent for longer than its timeout, so its replicas are rebuilt on others.
     Lost,
 }
 
@@ -52,7 +52,7 @@ pub enum BrokerState {
     Maintenance,
     /// `loggos broker drain` has run. Nothing moves back to it until it restarts.
     Drained,
-    /// Its replicas move away, and it gets no new ones.
+    /// The broker's replicas move away, and it gets no new ones.
     Retiring,
 }
 

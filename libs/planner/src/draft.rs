@@ -38,16 +38,16 @@ pub struct Node {
     pub state: BrokerState,
     pub disk: Option<Disk>,
     pub quota_bytes: Option<u64>,
-    /// Its load once all moves have completed.
+    /// The broker's load once all moves have completed.
     pub load: Load,
-    /// What it holds now, without the replicas that are being added.
+    /// What the broker holds now, without the replicas that are being added.
     pub held: Load,
     /// The whole size of the replicas that are being added to it.
     pub incoming_bytes: u64,
     /// The size of the replicas that it holds and will drop.
     pub leaving_bytes: u64,
     pub traffic: Traffic,
-    /// Its load from topics outside the draft, which breaks ties.
+    /// The broker's load from topics outside the draft, which breaks ties.
     pub background: Load,
 }
 
@@ -57,9 +57,9 @@ pub struct Slot<'a> {
     pub partition: &'a Partition,
     /// An index into the cluster's topics.
     pub topic: usize,
-    /// Its replicas once all moves have completed, with the preferred leader first.
+    /// The partition's replicas once all moves have completed, with the preferred leader first.
     pub target: Members,
-    /// 0 if its size is unknown.
+    /// The partition's size; 0 if it is unknown.
     pub bytes: u64,
     /// The highest reason for which this round has changed `target`.
     pub reason: Option<Reason>,

@@ -84,7 +84,7 @@ pub struct BrokerStatus {
     pub load: Load,
     /// The partitions that it leads now.
     pub leads: usize,
-    /// Those of them that another replica in sync could lead.
+    /// The partitions that the broker leads, and that another replica in sync could lead.
     pub transferable_leads: usize,
 }
 

@@ -52,7 +52,7 @@ impl Reason {
         Self::Requested,
     ];
 
-    /// Its name in the registry and in metrics.
+    /// The reason's name in the registry and in metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::LostReplica => "lost_replica",

@@ -32,8 +32,8 @@ pub fn whole_plan(cluster: &Cluster, scope: Scope) -> (Plan, BTreeMap<BrokerId, 
     let mut reasons: Vec<Option<Reason>> = vec![None; cluster.partitions().count()];
     let mut obstacles = Vec::new();
     for _ in 0..FORECAST_ROUNDS_MAX {
-        let changes;
-        (changes, obstacles) = round(&future, scope, Mode::Forecast);
+        let (changes, remaining_obstacles) = round(&future, scope, Mode::Forecast);
+        obstacles = remaining_obstacles;
         if changes.is_empty() && !future.partitions().any(Partition::is_reassigning) {
             break;
         }

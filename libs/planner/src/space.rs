@@ -22,12 +22,12 @@ pub enum Room {
 }
 
 impl Disk {
-    /// Whether it is above the mark at which it is relieved, and new partitions avoid it.
+    /// Whether the disk is above the mark at which it is relieved, and new partitions avoid it.
     pub fn is_nearly_full(self) -> bool {
         self.excess_bytes() > 0
     }
 
-    /// Whether it is well below that mark.
+    /// Whether the disk is well below the mark at which it is relieved.
     pub fn has_ample_room(self) -> bool {
         self.used_bytes() <= self.percent(AMPLE_PERCENT)
     }

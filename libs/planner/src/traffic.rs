@@ -12,7 +12,7 @@ pub struct Copies {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     all: Copies,
-    /// Those that restore lost replicas.
+    /// The copies that restore lost replicas.
     urgent: Copies,
 }
 

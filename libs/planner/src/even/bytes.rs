@@ -43,7 +43,10 @@ pub fn even_out(draft: &mut Draft<'_>) {
         let candidates = candidates.get_or_insert_with(|| Candidates::new(draft));
         let Exchange { large, small } = match find_exchange(draft, candidates, heavy, light) {
             Ok(exchange) => exchange,
-            Err(miss) if miss.passes_soon() => return miss.report(draft, REASON, light),
+            Err(miss) if miss.passes_soon() => {
+                miss.report(draft, REASON, light);
+                return;
+            }
             Err(miss) => {
                 // Uneven bytes are common and harmless. Only what `--execute` would change is worth a word.
                 if matches!(miss, Miss::Blocked { cause: Cause::WouldUndo, .. }) {
@@ -57,7 +60,8 @@ pub fn even_out(draft: &mut Draft<'_>) {
         let is_admitted = limits::admits(draft, large, light, REASON)
             && small.is_none_or(|small| limits::admits(draft, small, heavy, REASON));
         if !is_admitted {
-            return draft.mark_due(REASON);
+            draft.mark_due(REASON);
+            return;
         }
 
         candidates.shift(draft, large, heavy, light, REASON);
