@@ -45,7 +45,7 @@ pub use super::batch_queue::{Failure, OutgoingBatch};
 pub struct Settings {
     /// The codec.
     pub compression: Compression,
-    /// Its level.
+    /// The codec's level.
     pub level: Option<i32>,
     /// How long an open batch waits to be filled.
     pub linger: Duration,
@@ -53,13 +53,13 @@ pub struct Settings {
     pub batch_bytes: usize,
     /// No record may be larger.
     pub record_limit: usize,
-    /// Bytes of unresolved records.
+    /// The most bytes of unresolved records.
     pub buffer_bytes: usize,
-    /// Batches of one partition in flight.
+    /// The most batches of one partition in flight.
     pub in_flight: usize,
     /// Whether batches carry sequence numbers.
     pub idempotent: bool,
-    /// Whether they belong to transactions.
+    /// Whether batches belong to transactions.
     pub transactional: bool,
     /// How long a record may stay here.
     pub delivery_timeout: Duration,
@@ -80,6 +80,7 @@ pub struct Accumulator {
     identity: Option<(ProducerId, ProducerEpoch)>,
     /// Records up to this number don't linger.
     flush_to: u64,
+    /// The highest batch number that was given out.
     batches: u64,
     /// Why no records are accepted: the transaction has failed, or the producer is closed.
     failure: Option<ClientError>,
@@ -104,7 +105,10 @@ impl Accumulator {
     pub fn take_effects(&mut self) -> Option<Effects> {
         let effects = &mut self.ledger.effects;
         let has_any = effects.has_freed || effects.wake_senders || effects.wake_supervisor;
-        (has_any || !effects.wakers.is_empty()).then(|| std::mem::take(effects))
+        if !has_any && effects.wakers.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(effects))
     }
 
     /// Sets the producer id and epoch. An idempotent producer sends nothing before.
@@ -117,7 +121,11 @@ impl Accumulator {
     /// resolved. Responses to those that expired in flight are ignored.
     pub fn restart(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         assert_eq!(self.metrics().records_pending(), 0, "a record of the last epoch is unresolved");
-        (self.queues, self.ids, self.schedule, self.failure) = Default::default();
+
+        self.queues = Vec::new();
+        self.ids = BTreeMap::new();
+        self.schedule = Schedule::default();
+        self.failure = None;
         self.ledger.metrics.buffered_bytes = 0;
         self.identity = Some((id, epoch));
     }
@@ -169,33 +177,41 @@ impl Accumulator {
         if !options.compression.is_available() {
             return Err(BatchError::Codec { codec: options.compression.code() }.into());
         }
+
         let empty = BatchBuilder::new(options);
         let record_bytes = empty.record_len(record);
         let alone = empty.len() + record_bytes;
         if alone > self.settings.record_limit {
             return Err(ClientError::RecordTooLarge { bytes: alone, limit: self.settings.record_limit });
         }
+
         // A record larger than the whole buffer goes through alone.
         let ProducerMetrics { buffered_bytes, records_queued, .. } = self.ledger.metrics;
         if buffered_bytes > 0 && buffered_bytes + alone > self.settings.buffer_bytes {
             self.flush();
             return Ok(None);
         }
+
         let id = self.queue_of(topic, partition);
         let queue = &mut self.queues[id];
         queue.close_unless_fits(record, at);
+
         let mut changed_at = None;
         let open = queue.open.get_or_insert_with(|| {
             self.batches += 1;
-            let age = Age { first_record: records_queued + 1, created: *changed_at.insert(clock()) };
+            let created = clock();
+            changed_at = Some(created);
+            let age = Age { first_record: records_queued + 1, created };
             let builder = BatchBuilder::with_capacity(options, record_bytes);
             Entry::new(self.batches, builder, age, at.map(GivenOffset::start))
         });
+
         let delivery = open.push(record, at, &mut self.ledger);
         if open.bytes >= queue.batch_bytes {
             queue.close();
             changed_at.get_or_insert_with(clock);
         }
+
         if let Some(now) = changed_at {
             // A queue that was emptied while it had no leader is still lined up, so no sender routes it.
             self.ledger.effects.wake_supervisor |=
@@ -210,11 +226,14 @@ impl Accumulator {
         if let Some(id) = self.ids.get(topic).and_then(|ids| *ids.get(index)?) {
             return id;
         }
+
         let ids = self.ids.entry(topic.clone()).or_default();
         ids.resize(ids.len().max(index + 1), None);
         let partition = TopicPartition { topic: topic.clone(), partition };
         self.queues.push(BatchQueue::new(partition, self.settings.batch_bytes));
-        *ids[index].insert(self.queues.len() - 1)
+        let id = self.queues.len() - 1;
+        ids[index] = Some(id);
+        id
     }
 
     fn batch_options(&self) -> BatchOptions {
@@ -226,7 +245,8 @@ impl Accumulator {
     fn reschedule(&mut self, now: Duration, id: QueueId) {
         let queue = &self.queues[id];
         let wait = self.sendable(queue, now).err().unwrap_or(Wait::Turn);
-        self.ledger.effects.wake_senders |= self.schedule.set(id, wait, queue.oldest_unresolved());
+        let wakes_earlier = self.schedule.set(id, wait, queue.oldest_unresolved());
+        self.ledger.effects.wake_senders |= wakes_earlier;
     }
 
     /// The size of the batch that `queue` may send now, or what it waits for.
@@ -235,6 +255,7 @@ impl Accumulator {
         if queue.window() >= limit || (queue.restart && queue.in_flight > 0) {
             return Err(Wait::Event);
         }
+
         let bytes = match (queue.first_waiting(), &queue.open) {
             (Some((index, entry)), _) if entry.attempts == 0 || index == 0 => entry.bytes,
             (None, Some(open)) if now < self.linger_end(open.age) => return Err(Wait::Linger(open.age)),
@@ -264,9 +285,12 @@ impl Accumulator {
 
     /// Lines up the queues that have become ready at their leaders.
     pub fn route(&mut self, now: Duration, leader: impl Fn(&TopicPartition) -> Option<BrokerId>) {
-        while let Some((_, id)) = self.next_timer().filter(|(at, _)| *at <= now) {
+        while let Some((due, id)) = self.next_timer()
+            && due <= now
+        {
             self.reschedule(now, id);
         }
+
         if self.schedule.route(|id| leader(&self.queues[id].partition)) {
             self.ledger.effects.wake_senders = true;
             self.ledger.effects.wake_supervisor |= self.schedule.ready(None).next().is_some();
@@ -286,20 +310,24 @@ impl Accumulator {
 
     /// The queue whose turn it is at `broker`.
     pub fn next_ready(&self, broker: BrokerId) -> Option<QueueId> {
-        self.schedule.ready(Some(broker)).next().filter(|_| !self.lacks_identity())
+        if self.lacks_identity() {
+            return None;
+        }
+        self.schedule.ready(Some(broker)).next()
     }
 
     /// Takes one batch from each queue that is ready at `broker`, up to `max_bytes` in all but at least one.
     pub fn drain(&mut self, now: Duration, broker: BrokerId, max_bytes: usize) -> Vec<OutgoingBatch> {
         let mut drained = Vec::new();
         let mut total = 0;
-        let producer = self.identity.filter(|_| self.settings.idempotent);
+        let producer = if self.settings.idempotent { self.identity } else { None };
         while let Some(id) = self.next_ready(broker) {
             if let Ok(bytes) = self.sendable(&self.queues[id], now) {
                 total += bytes;
                 if total > max_bytes && !drained.is_empty() {
                     break;
                 }
+
                 let queue = &mut self.queues[id];
                 if queue.restart {
                     if producer.is_some_and(|(id, _)| queue.has_used_up(id)) {
@@ -312,6 +340,7 @@ impl Accumulator {
                 }
                 drained.extend(queue.take(id, producer));
             }
+
             self.schedule.pop(broker);
             self.reschedule(now, id);
         }
@@ -333,15 +362,24 @@ impl Accumulator {
         let error = failure.error().clone();
         let Some(queue) = self.queues.get_mut(id) else { return };
         let Some(index) = queue.returned(outgoing.batch) else { return };
+
         self.batches += 1;
-        let is_split = matches!(failure, Failure::TooLarge(_))
-            && queue.split(index, &outgoing, options, self.batches, &mut self.ledger).is_some();
-        let is_moved = matches!(failure, Failure::Moved(_));
-        if !is_split && queue.requeue(index, outgoing, failure, &mut self.ledger) {
-            let attempts = queue.first_waiting().map_or(1, |(_, entry)| entry.attempts);
-            let delay = if is_moved { Duration::ZERO } else { self.settings.backoff.delay(attempts) };
-            queue.not_before = now.saturating_add(delay);
+        let is_split = match failure {
+            Failure::TooLarge(_) => {
+                queue.split(index, &outgoing, options, self.batches, &mut self.ledger).is_some()
+            }
+            _ => false,
+        };
+        if !is_split {
+            let is_moved = matches!(failure, Failure::Moved(_));
+            let will_retry = queue.requeue(index, outgoing, failure, &mut self.ledger);
+            if will_retry {
+                let attempts = queue.first_waiting().map_or(1, |(_, entry)| entry.attempts);
+                let delay = if is_moved { Duration::ZERO } else { self.settings.backoff.delay(attempts) };
+                queue.not_before = now.saturating_add(delay);
+            }
         }
+
         if let Some(why) = &self.failure {
             queue.fail_waiting(why, &mut self.ledger);
         } else if self.settings.transactional && queue.restart {
@@ -363,6 +401,7 @@ impl Accumulator {
             if now < deadline {
                 return deadline;
             }
+
             let queue = &mut self.queues[id];
             let last = queue.last_error().map(ToString::to_string).or_else(|| cause.map(str::to_owned));
             let error = ClientError::Undelivered { partition: queue.partition.clone(), after, last };
@@ -391,6 +430,7 @@ impl Accumulator {
             self.queues[id].fail_oldest(ClientError::Closed, &mut self.ledger);
             self.reschedule(now, id);
         }
+
         // The caller reports them all at once.
         self.ledger.effects.failures.clear();
         self.ledger.effects.has_freed = true;

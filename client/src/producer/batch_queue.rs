@@ -27,7 +27,7 @@ enum Body {
 pub struct OutgoingBatch {
     pub partition: TopicPartition,
     pub(super) queue: QueueId,
-    /// Its id in the accumulator.
+    /// The batch's number in the accumulator.
     pub batch: u64,
     body: Body,
     producer: Option<BatchProducer>,
@@ -42,6 +42,7 @@ impl OutgoingBatch {
             Body::Open(builder) => builder.build(),
             Body::Sealed(batch) => batch,
         };
+
         if let Some(BatchProducer { id, epoch, base_sequence }) = self.producer {
             let header = &batch.header;
             if (header.producer_id, header.producer_epoch, header.base_sequence) != (id, epoch, base_sequence)
@@ -146,7 +147,7 @@ pub(super) struct Entry {
     /// Absent once the batch has expired in flight. It stays in the queue until its request ends.
     promise: Option<Arc<Promise>>,
     records: usize,
-    /// Its offsets, the skipped ones included.
+    /// How many offsets the batch spans, the skipped ones included.
     count: i32,
     pub(super) bytes: usize,
     pub(super) age: Age,
@@ -158,6 +159,7 @@ pub(super) struct Entry {
     sequence: Option<Sequence>,
     /// The offset at which the batch must begin.
     base: Option<Offset>,
+    /// The error of the last attempt.
     last: Option<ClientError>,
 }
 
@@ -200,6 +202,7 @@ impl Entry {
         let skipped = at.map_or(0, |at| at.skipped);
         builder.skip(skipped);
         builder.push(record);
+
         self.bytes = builder.len();
         self.count += skipped + 1;
         self.records += 1;
@@ -224,6 +227,7 @@ impl Entry {
             };
             error = ClientError::OutcomeUnknown { partition: partition.clone(), reason };
         }
+
         ledger.effects.failures.push((partition.topic.clone(), error.clone()));
         ledger.metrics.records_failed += self.records as u64;
         ledger.effects.wakers.extend(promise.resolve(Outcome::Failed(Box::new(error))));
@@ -300,6 +304,7 @@ impl BatchQueue {
         assert!(entry.promise.is_none(), "a record would wait forever");
         ledger.metrics.buffered_bytes -= entry.bytes;
         ledger.effects.has_freed = true;
+
         if self.closed.front().is_none_or(|front| front.age.first_record > self.newest_overtaker) {
             self.overtakers = 0;
         }
@@ -327,13 +332,21 @@ impl BatchQueue {
             self.close();
         }
         let entry = self.closed.iter_mut().find(|entry| entry.body.is_some())?;
+
         let producer = producer.map(|newest| {
             let (id, epoch) = *self.identity.get_or_insert(newest);
-            let next = &mut self.next_sequence;
-            let base_sequence =
-                *entry.sequence.get_or_insert_with(|| std::mem::replace(next, next.plus(entry.count)));
+            let base_sequence = match entry.sequence {
+                Some(sequence) => sequence,
+                None => {
+                    let sequence = self.next_sequence;
+                    self.next_sequence = sequence.plus(entry.count);
+                    entry.sequence = Some(sequence);
+                    sequence
+                }
+            };
             BatchProducer { id, epoch, base_sequence }
         });
+
         let body = entry.body.take()?;
         self.in_flight += 1;
         Some(OutgoingBatch {
@@ -360,6 +373,7 @@ impl BatchQueue {
             self.overtakers += 1;
             self.newest_overtaker = self.newest_overtaker.max(entry.age.first_record);
         }
+
         if let Some(promise) = entry.promise.take() {
             let Ledger { metrics, effects } = ledger;
             metrics.records_written += entry.records as u64;
@@ -369,6 +383,7 @@ impl BatchQueue {
             let base = RecordMeta { partition: self.partition.partition, offset };
             effects.wakers.extend(promise.resolve(Outcome::Written(base)));
         }
+
         self.not_before = Duration::ZERO;
         self.proven = true;
         self.remove(index, ledger);
@@ -388,8 +403,9 @@ impl BatchQueue {
             // The leader lacks this batch, and so those with later sequence numbers.
             self.closed.iter_mut().for_each(|entry| entry.deposed = false);
         }
+
         let entry = &mut self.closed[index];
-        let (error, again) = match failure {
+        let (error, may_retry) = match failure {
             Failure::Retry(error) | Failure::Moved(error) => (error, true),
             // After another batch, this only means that the other one isn't written yet.
             Failure::Sequence(error) if index > 0 || self.restart => (error, true),
@@ -399,12 +415,14 @@ impl BatchQueue {
             }
             Failure::Fatal(error) | Failure::TooLarge(error) => (error, false),
         };
+
         entry.attempts = entry.attempts.saturating_add(1);
         entry.ambiguous |= error.outcome_unknown();
         entry.deposed |=
             matches!(error.code(), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR));
         entry.body = Some(outgoing.body);
-        if !again || entry.promise.is_none() {
+
+        if !may_retry || entry.promise.is_none() {
             self.discard(index, error, ledger);
             return false;
         }
@@ -430,6 +448,7 @@ impl BatchQueue {
             return None;
         }
         let whole = entry.promise.take()?;
+
         let built = |records: &[Record], mut next: Offset| {
             let mut builder = BatchBuilder::new(options);
             for Record { offset, timestamp, key, value, headers } in records {
@@ -445,9 +464,11 @@ impl BatchQueue {
         let middle = records[half - 1].offset.next();
         let front = built(&records[..half], start);
         let back = built(&records[half..], middle);
+
         ledger.metrics.buffered_bytes =
             ledger.metrics.buffered_bytes - entry.bytes + front.len() + back.len();
         self.batch_bytes = entry.bytes / 2;
+
         let count = (middle.raw() - start.raw()) as i32;
         let base = entry.base.map(|base| base.plus(i64::from(count)));
         let mut rest = Entry::new(second, back, entry.age, base);
@@ -455,18 +476,21 @@ impl BatchQueue {
         rest.sequence = entry.sequence.map(|sequence| sequence.plus(count));
         rest.ambiguous = entry.ambiguous;
         rest.deposed = entry.deposed;
+
         entry.bytes = front.len();
         entry.records = half;
         entry.count = count;
         entry.attempts = 0;
         entry.body = Some(Body::Open(front));
-        let [front, back] = [entry, &mut rest].map(|half| Arc::clone(half.promise.get_or_insert_default()));
+
+        let front = Arc::clone(entry.promise.get_or_insert_default());
+        let back = Arc::clone(rest.promise.get_or_insert_default());
         ledger.effects.wakers.extend(whole.resolve(Outcome::Split { at: count, front, back }));
         self.closed.insert(index + 1, rest);
         Some(())
     }
 
-    /// Whether it has no further epoch under this producer id.
+    /// Whether the queue has no further epoch under this producer id.
     pub(super) fn has_used_up(&self, producer: ProducerId) -> bool {
         self.identity.is_some_and(|(id, epoch)| id == producer && epoch.raw() >= i16::MAX - 1)
     }
@@ -475,6 +499,7 @@ impl BatchQueue {
     /// batches that may have been written in the old epoch.
     pub(super) fn start_over(&mut self, ledger: &mut Ledger) {
         assert_eq!(self.in_flight, 0, "a batch of the old epoch is in flight");
+
         while let Some(index) = self.closed.iter().position(|entry| entry.may_be_written()) {
             let last = self.closed[index].last.as_ref();
             let reason = last.map_or_else(|| "no response came".to_owned(), ToString::to_string);
@@ -484,17 +509,19 @@ impl BatchQueue {
                 ledger,
             );
         }
+
         for entry in &mut self.closed {
             entry.sequence = None;
             entry.attempts = 0;
         }
+
         self.restart = false;
         self.proven = false;
         self.overtakers = 0;
-        self.identity = self
-            .identity
-            .filter(|(id, _)| !self.has_used_up(*id))
-            .map(|(id, epoch)| (id, ProducerEpoch::new(epoch.raw() + 1)));
+        self.identity = match self.identity {
+            Some((id, epoch)) if !self.has_used_up(id) => Some((id, ProducerEpoch::new(epoch.raw() + 1))),
+            _ => None,
+        };
         self.next_sequence = Sequence::new(0);
     }
 
@@ -504,6 +531,7 @@ impl BatchQueue {
         if index == self.closed.len() {
             self.close();
         }
+
         match self.closed[index].body {
             Some(_) => self.discard(index, error, ledger),
             None => self.closed[index].fail(&self.partition, error, ledger),

@@ -21,7 +21,7 @@ pub struct RecordMeta {
 /// What became of a batch.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// With its base offset.
+    /// The batch was written at this base offset.
     Written(RecordMeta),
     Failed(Box<ClientError>),
     /// It goes on as two batches, the second from offset delta `at`.
@@ -56,7 +56,7 @@ impl Promise {
 pub struct Delivery {
     batch: Arc<Promise>,
     offset_delta: i32,
-    /// Its index among the batch's wakers.
+    /// The index of this future's waker among the batch's wakers.
     waker: Option<u32>,
 }
 
@@ -91,6 +91,7 @@ impl Future for Delivery {
             if let Some(outcome) = this.try_outcome() {
                 return Poll::Ready(outcome);
             }
+
             let mut wakers = this.batch.wakers.lock();
             // `resolve` may have taken the wakers meanwhile.
             if this.batch.outcome.get().is_none() {

@@ -44,12 +44,12 @@ impl MessageSet {
         self
     }
 
-    /// How many messages it has.
+    /// The number of messages in the set.
     pub const fn len(&self) -> usize {
         self.messages.len()
     }
 
-    /// Whether it has none.
+    /// Whether the set has no messages.
     pub const fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
@@ -103,6 +103,7 @@ impl Producer {
                 Some(PartitionId::new((random() % count.cast_unsigned()).cast_signed()))
             }
         };
+
         let mut deliveries = Vec::with_capacity(set.len());
         for message in set.messages {
             deliveries.push(self.queue(&topic, partition, message).await?);

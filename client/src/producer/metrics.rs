@@ -15,9 +15,9 @@ pub struct ProducerMetrics {
     pub records_failed: u64,
     /// Batches that were acknowledged.
     pub batches_written: u64,
-    /// Their bytes before compression.
+    /// The bytes of the acknowledged batches, before compression.
     pub bytes_written: u64,
-    /// The sum of their times from the first record to the acknowledgement.
+    /// The time from a batch's first record to its acknowledgement, summed over the acknowledged batches.
     pub batch_latency: Duration,
     /// How often a batch was queued again after a failed attempt.
     pub retries: u64,

@@ -147,6 +147,7 @@ impl Producer {
             delivery_timeout: config.delivery_timeout,
             backoff: Backoff { first: config.cluster.retry_backoff, max: config.cluster.retry_backoff_max },
         };
+
         let routing = Mutex::new(Routing::new(cluster.clone()));
         let shared = Arc::new(Shared::new(cluster, config, settings, transactional));
         let supervisor = tokio::spawn(Supervisor(Arc::clone(&shared)).run()).abort_handle();
@@ -248,6 +249,7 @@ impl Producer {
         if self.handle.closed.load(Ordering::Acquire) {
             return Err(ClientError::Closed);
         }
+
         if let Some(partition) = self.route(&mut target, message)
             && let Some(delivery) = self.push(&target, partition, message)?
         {
@@ -262,6 +264,7 @@ impl Producer {
         let after = self.shared.config.max_block;
         let deadline = deadline_after(after);
         let partition = self.refresh_and_route(target, message).await?;
+
         loop {
             let mut freed = std::pin::pin!(self.shared.freed.notified());
             // Registered before the attempt, so that space freed in between isn't missed.
@@ -269,6 +272,7 @@ impl Producer {
             if let Some(delivery) = self.push(&target, partition, message)? {
                 return Ok(delivery);
             }
+
             if timeout_at(deadline, freed).await.is_err() {
                 let partition = TopicPartition::new(target.topic.clone(), partition);
                 return Err(ClientError::Undelivered {
@@ -307,12 +311,16 @@ impl Producer {
 
     /// Chooses the target's partition, and returns it if the cached metadata has it.
     fn route(&self, target: &mut Target<'_>, message: &Message) -> Option<PartitionId> {
-        if let Some(partitioner) = self.partitioner.as_ref().filter(|_| !target.is_partitioned) {
+        if !target.is_partitioned
+            && let Some(partitioner) = &self.partitioner
+        {
             let count = self.known_count(target.topic)?;
             target.partition = partitioner(target.topic, message, count);
             target.is_partitioned = true;
         }
-        let (mut routing, batch_bytes) = (self.handle.routing.lock(), self.shared.config.batch_bytes);
+
+        let mut routing = self.handle.routing.lock();
+        let batch_bytes = self.shared.config.batch_bytes;
         let chosen = routing.with(target.topic, |all| all.choose(target.partition, message, batch_bytes))?;
         target.partition = Some(chosen);
         target.partition
@@ -328,6 +336,7 @@ impl Producer {
         if let Some(count) = self.known_count(topic) {
             return Ok(count);
         }
+
         if let Err(error) =
             self.cluster().with_topic(topic, deadline_after(self.shared.config.max_block)).await
         {
@@ -337,6 +346,7 @@ impl Producer {
             }
             return Err(error);
         }
+
         let partition = TopicPartition::new(topic.clone(), PartitionId::new(0));
         self.known_count(topic).ok_or(ClientError::UnknownPartition { partition })
     }
@@ -352,6 +362,7 @@ impl Producer {
         if let Some(partition) = self.route(&mut target, message) {
             return Ok(partition);
         }
+
         // The topic may have gained partitions since the last refresh.
         self.cluster().refresh_topic(target.topic, deadline).await?;
         let routed = self.route(&mut target, message);
@@ -367,6 +378,7 @@ impl Producer {
     pub async fn flush(&self) -> Result<(), ClientError> {
         let to = self.shared.with(Accumulator::flush);
         let max_wait = bounded(self.shared.config.delivery_timeout) + FLUSH_GRACE;
+
         let resolved = async {
             loop {
                 let mut resolved = std::pin::pin!(self.shared.freed.notified());

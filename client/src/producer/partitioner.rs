@@ -17,12 +17,14 @@ pub fn murmur2(key: &[u8]) -> u32 {
         word ^= word >> 24;
         hash = hash.wrapping_mul(MIX) ^ word.wrapping_mul(MIX);
     }
+
     for (index, byte) in tail.iter().enumerate() {
         hash ^= u32::from(*byte) << (8 * index);
     }
     if !tail.is_empty() {
         hash = hash.wrapping_mul(MIX);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(MIX);
     hash ^ (hash >> 15)
@@ -56,12 +58,14 @@ impl Sticky {
         if available.get(self.index) != Some(&self.partition) {
             self.index = available.partition_point(|partition| *partition < self.partition) % available.len();
         }
+
         if available[self.index] != self.partition {
             self.bytes = 0;
         } else if self.bytes >= switch_after {
             self.index = (self.index + 1) % available.len();
             self.bytes = 0;
         }
+
         self.partition = available[self.index];
         self.bytes += bytes;
         self.partition

@@ -14,7 +14,7 @@ use crate::random::random;
 pub(super) struct Routing {
     cluster: Cluster,
     changes: watch::Receiver<()>,
-    /// The changes that were seen.
+    /// How many changes of the metadata were seen.
     generation: u64,
     topics: BTreeMap<TopicName, Partitions>,
 }
@@ -43,6 +43,7 @@ impl Routing {
             self.changes.mark_unchanged();
             self.generation += 1;
         }
+
         match self.topics.get_mut(topic) {
             Some(partitions) if partitions.generation == self.generation => choose(partitions),
             _ => choose(self.derive(topic)?),
@@ -53,11 +54,13 @@ impl Routing {
         let metadata = self.cluster.known();
         let before = self.topics.remove(topic);
         let count = i32::try_from(metadata.require_topic(topic).ok()?.partitions.len()).ok()?;
+
         let all = (0..count).map(PartitionId::new);
         let mut available: Vec<_> = all.clone().filter(|id| metadata.leader(topic, *id).is_some()).collect();
         if available.is_empty() {
             available = all.collect();
         }
+
         let first = available[(random() as usize).checked_rem(available.len())?];
         let sticky = before.map_or(Sticky::new(first), |before| before.sticky);
         let partitions = Partitions { generation: self.generation, count, available, sticky };

@@ -23,7 +23,7 @@ pub enum Wait {
     Event,
     Linger(Age),
     Backoff(Duration),
-    /// Its turn at its leader.
+    /// The queue's turn at its leader.
     Turn,
 }
 
@@ -48,13 +48,17 @@ impl Schedule {
         if self.keys.len() <= id {
             self.keys.resize(id + 1, Default::default());
         }
+
         let (waited, was_oldest) = &mut self.keys[id];
         if *was_oldest != oldest {
             if let Some(age) = std::mem::replace(was_oldest, oldest) {
                 self.unresolved.remove(&age);
             }
-            self.unresolved.extend(oldest.map(|age| (age, id)));
+            if let Some(age) = oldest {
+                self.unresolved.insert(age, id);
+            }
         }
+
         if *waited == wait || *waited == Wait::Turn {
             return false;
         }
@@ -63,6 +67,7 @@ impl Schedule {
             Wait::Backoff(until) => _ = self.backing_off.remove(&(until, id)),
             Wait::Event | Wait::Turn => {}
         }
+
         match wait {
             Wait::Event => false,
             Wait::Linger(age) => {
@@ -112,7 +117,7 @@ impl Schedule {
         self.ready.get(&leader).into_iter().flatten().copied()
     }
 
-    /// Ends the turn of the first of them. The caller must [`set`](Self::set) its state again.
+    /// Ends the turn of the first queue at `leader`. The caller must [`set`](Self::set) its state again.
     pub fn pop(&mut self, leader: BrokerId) {
         if let Some(id) = self.ready.get_mut(&Some(leader)).and_then(VecDeque::pop_front) {
             self.keys[id].0 = Wait::Event;

@@ -32,7 +32,7 @@ const PARTITIONS_PER_CHECK: usize = 2_000;
 #[derive(Default)]
 struct InFlight {
     responses: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// Their topics.
+    /// The topics that the requests write to.
     topics: BTreeSet<TopicName>,
     connection: Option<Arc<Connection>>,
     /// When to check whether the broker still leads.
@@ -44,11 +44,13 @@ struct InFlight {
 impl InFlight {
     fn note_response(&mut self) {
         self.checks = 0;
-        self.failover = (!self.responses.is_empty()).then(|| Instant::now() + FAILOVER_CHECK);
         if self.responses.is_empty() {
+            self.failover = None;
             // Don't keep an unused connection alive.
             self.topics = BTreeSet::new();
             self.connection = None;
+        } else {
+            self.failover = Some(Instant::now() + FAILOVER_CHECK);
         }
     }
 
@@ -59,11 +61,14 @@ impl InFlight {
         }
         self.failover = Some(Instant::now() + FAILOVER_CHECK);
         self.checks += 1;
+
         let known = shared.cluster.known();
         let widths = self.topics.iter().filter_map(|topic| Some(known.topics.get(topic)?.partitions.len()));
         if self.checks * PARTITIONS_PER_CHECK < widths.sum() {
-            return shared.mark_stale([]);
+            shared.mark_stale([]);
+            return;
         }
+
         self.checks = 0;
         shared.mark_stale(self.topics.iter().cloned());
     }
@@ -79,8 +84,10 @@ pub(super) async fn send_to(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
             // Its partitions have other leaders, and a stalled broker may never respond.
             connection.disconnect("it has left the cluster");
         }
+
         in_flight.check_failover(&shared);
         let mut wake = in_flight.failover.unwrap_or_else(|| deadline_after(Duration::MAX));
+
         // The batches of a broken connection return to their queues before later ones are sent.
         let is_broken = in_flight.connection.as_ref().is_some_and(|connection| connection.is_broken());
         if !is_broken && in_flight.responses.len() < shared.config.max_in_flight.max(1) {
@@ -92,8 +99,11 @@ pub(super) async fn send_to(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
                 dispatch(&shared, broker, &mut in_flight).await;
                 continue;
             }
-            wake = next.map_or(wake, |at| wake.min(deadline_after(at.saturating_sub(shared.now()))));
+            if let Some(at) = next {
+                wake = wake.min(deadline_after(at.saturating_sub(shared.now())));
+            }
         }
+
         tokio::select! {
             biased;
             Some(()) = in_flight.responses.next() => in_flight.note_response(),
@@ -107,6 +117,7 @@ pub(super) async fn send_to(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
 async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, in_flight: &mut InFlight) {
     let config = &shared.config;
     let transactional = shared.transactional.as_ref();
+
     // Meanwhile the batches stay in their queues, where they can expire unsent or move to another leader.
     let connected = shared.cluster.connection(broker, Lane::Produce).await;
     let batches =
@@ -114,25 +125,36 @@ async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, in_flight: &mut InFlig
     let connection = match connected {
         Ok(_) if batches.is_empty() => return,
         Ok(connection) => connection,
-        Err(error) => return fail_batches(shared, batches, &error),
+        Err(error) => {
+            fail_batches(shared, batches, &error);
+            return;
+        }
     };
+
     let batches: Vec<OutgoingBatch> = batches.into_iter().map(OutgoingBatch::seal).collect();
     let records = batches.iter().filter_map(|one| Some((&one.partition, one.sealed()?.to_bytes())));
     let timeout = config.cluster.request_timeout;
     let request = produce::request(records, timeout)
         .with_acks(config.acks.raw())
         .with_transactional_id(transactional.map(|one| wire_text(one.id.as_str()).into()));
+
     if config.acks == Acks::None {
-        return match connection.send_only(&request, timeout).await {
+        match connection.send_only(&request, timeout).await {
             Ok(()) => acknowledge(shared, batches.into_iter().map(|one| (one, Offset::new(-1))).collect()),
             Err(error) => fail_batches(shared, batches, &error),
-        };
+        }
+        return;
     }
+
     let version = transactional.map_or(i16::MAX, |one| one.produce_version);
     let pending = match connection.begin_up_to(&request, version, timeout).await {
         Ok(pending) => pending,
-        Err(error) => return fail_batches(shared, batches, &unsent(error)),
+        Err(error) => {
+            fail_batches(shared, batches, &unsent(error));
+            return;
+        }
     };
+
     in_flight.topics.extend(batches.iter().map(|outgoing| outgoing.partition.topic.clone()));
     in_flight.connection = Some(Arc::clone(&connection));
     in_flight.failover.get_or_insert_with(|| Instant::now() + FAILOVER_CHECK);
@@ -146,18 +168,23 @@ async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, in_flight: &mut InFlig
 }
 
 /// Resolves a request's batches by its response.
+///
+/// A batch is acknowledged only if its own partition's result reports it as written or as a duplicate. For a
+/// partition that the response omits, the attempt's outcome is unknown.
 fn complete(shared: &Shared, broker: BrokerId, batches: Vec<OutgoingBatch>, response: &ProduceResponse) {
     let results = response.responses.iter().flat_map(|topic| {
         topic.partition_responses.iter().map(|result| ((result.index, topic.name.as_str()), result))
     });
     let mut results: Vec<_> = results.collect();
     results.sort_unstable_by_key(|(at, _)| *at);
+
     let moved = shared.cluster.apply_hints(results.iter().map(|&((partition, topic), result)| LeaderHint {
         topic,
         partition,
         leader: result.current_leader.leader_id.0,
         epoch: result.current_leader.leader_epoch,
     }));
+
     let mut written = Vec::with_capacity(batches.len());
     for outgoing in batches {
         let TopicPartition { topic, partition } = &outgoing.partition;
@@ -181,13 +208,16 @@ fn complete(shared: &Shared, broker: BrokerId, batches: Vec<OutgoingBatch>, resp
             Err(_) => fail_batches(shared, vec![outgoing], &omitted()),
         }
     }
+
     acknowledge(shared, written);
 }
 
 fn acknowledge(shared: &Shared, written: Vec<(OutgoingBatch, Offset)>) {
     shared.with(|accumulator| {
         let now = shared.now();
-        written.iter().for_each(|(outgoing, base)| accumulator.acknowledged(now, outgoing, *base));
+        for (outgoing, base) in &written {
+            accumulator.acknowledged(now, outgoing, *base);
+        }
     });
 }
 
@@ -195,6 +225,7 @@ fn fail_batches(shared: &Shared, batches: Vec<OutgoingBatch>, error: &ClientErro
     if error.stale_metadata() {
         shared.mark_stale(batches.iter().map(|outgoing| outgoing.partition.topic.clone()));
     }
+
     let failure = classify(error.clone(), shared.with(|accumulator| accumulator.is_idempotent()));
     if matches!(failure, Failure::Retry(_)) {
         *shared.retry_reason.lock() = Some(error.clone());
@@ -203,9 +234,12 @@ fn fail_batches(shared: &Shared, batches: Vec<OutgoingBatch>, error: &ClientErro
         true => shared.cluster.warn(PRODUCING, error),
         false => tracing::debug!(%error, "a batch was not written"),
     }
+
     shared.with(|accumulator| {
         let now = shared.now();
-        batches.into_iter().for_each(|outgoing| accumulator.failed(now, outgoing, failure.clone()));
+        for outgoing in batches {
+            accumulator.failed(now, outgoing, failure.clone());
+        }
     });
 }
 
@@ -234,6 +268,7 @@ fn classify(error: ClientError, idempotent: bool) -> Failure {
     );
     let too_large =
         matches!(error.code(), Some(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE));
+
     if too_large {
         Failure::TooLarge(error)
     } else if is_sequence_error && idempotent {

@@ -85,9 +85,9 @@ impl Shared {
     fn report(&self, failures: &[(TopicName, ClientError)]) {
         // A transaction reports them at its commit.
         if self.transactional.is_none() {
-            failures.iter().for_each(|(topic, error)| {
-                self.cluster.warn_for_topic("delivering records", Some(topic), error)
-            });
+            for (topic, error) in failures {
+                self.cluster.warn_for_topic("delivering records", Some(topic), error);
+            }
         }
     }
 

@@ -28,8 +28,10 @@ impl Cluster {
         let leader = self.known().leader(&partition.topic, partition.partition);
         let leader = leader.ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })?;
         let connection = self.connection(leader, Lane::Produce).await?;
+
         let request = produce::request([(partition, batch.to_bytes())], timeout);
         let pending = connection.begin(&request, timeout.saturating_mul(2)).await.map_err(unsent)?;
+
         let partitions = [partition];
         let response = tokio::select! {
             biased;

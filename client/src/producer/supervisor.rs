@@ -49,11 +49,13 @@ async fn follow_metadata(shared: &Arc<Shared>) {
                 senders.spawn(send_to(Arc::clone(shared), broker));
             }
         }
+
         shared.with(|accumulator| {
             accumulator.forget_leaders();
             shared.route(accumulator);
         });
         shared.wake_senders.notify_waiters();
+
         tokio::select! {
             biased;
             Some(Ok(broker)) = senders.join_next() => {
@@ -85,6 +87,7 @@ async fn maintain(shared: &Shared) {
                 Err(error)
             }
         };
+
         *shared.last_failure.lock() = outcome.as_ref().err().map(ToString::to_string);
         match outcome {
             Ok(pause) => {
@@ -106,6 +109,7 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
     {
         return Ok(());
     }
+
     // Without a transactional id the timeout means nothing; Java's client says the same.
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
@@ -125,6 +129,7 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
         Err(error) => return Err(error),
     };
     check(response.error_code, "requesting a producer id")?;
+
     let id = ProducerId::new(response.producer_id.0);
     let epoch = ProducerEpoch::new(response.producer_epoch);
     shared.with(|accumulator| accumulator.set_identity(id, epoch));
@@ -139,16 +144,25 @@ async fn refresh_metadata(shared: &Shared) -> Result<Duration, ClientError> {
         shared.route(accumulator);
         accumulator.leaderless().map(|at| (at.topic.clone(), at.clone())).collect()
     });
+
     // Without a broker there is no sender that would notice a missing leader.
     let has_senders = !shared.cluster.known().brokers.is_empty() || shared.cluster.known().topics.is_empty();
     if stale.is_none() && leaderless.is_empty() && has_senders {
         shared.cluster.refresh_expired().await?;
         return Ok(bounded(shared.config.cluster.metadata_max_age / 20).max(LEADER_CHECK));
     }
+
     let mut topics = stale.unwrap_or_default();
     topics.extend(leaderless.keys().cloned());
     let topics = Vec::from_iter(topics);
-    let known = shared.cluster.refresh(&topics).await.inspect_err(|_| shared.mark_stale(topics.clone()))?;
+    let known = match shared.cluster.refresh(&topics).await {
+        Ok(known) => known,
+        Err(error) => {
+            shared.mark_stale(topics.clone());
+            return Err(error);
+        }
+    };
+
     for error in leaderless.values().filter_map(|at| known.require_leader(at).err()) {
         shared.cluster.warn(PRODUCING, &error);
     }

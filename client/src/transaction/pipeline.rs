@@ -24,9 +24,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Output {
-    /// Its topic.
+    /// The topic to write to.
     pub topic: TopicName,
-    /// Its partition; with `None` the key decides.
+    /// The partition to write to; with `None` the key decides.
     pub partition: Option<PartitionId>,
     /// The record.
     pub message: Message,
@@ -77,6 +77,7 @@ impl Pipeline {
             let turn = Arc::clone(&waiting);
             async move { drop(turn.lock().await) }
         };
+
         consumer.on_revoke(wait_for_batch).await?;
         consumer.subscribe(subscription).await?;
         Ok(Self { max_records: 1000, consumer, producer, turn, unfinished: None })
@@ -102,13 +103,21 @@ impl Pipeline {
             Ok(count) => return Ok(count),
             Err(failure) => failure,
         };
+
         let error: E = match failure {
-            Failure::Consumer(error) if is_transient_for_consumer(&error) => return Ok(pause(&error).await),
-            Failure::Producer(error) if is_transient(&error) => return Ok(pause(&error).await),
+            Failure::Consumer(error) if is_transient_for_consumer(&error) => {
+                warn_and_pause(&error).await;
+                return Ok(0);
+            }
+            Failure::Producer(error) if is_transient(&error) => {
+                warn_and_pause(&error).await;
+                return Ok(0);
+            }
             Failure::Transform(error) => error,
             Failure::Consumer(error) => error.into(),
             Failure::Producer(error) => error.into(),
         };
+
         // The caller may never call again, and an open transaction would hold the output's consumers back.
         drop(self.recover::<()>().await);
         Err(error)
@@ -117,8 +126,8 @@ impl Pipeline {
     /// Ends an unfinished transaction, and leaves the group. It takes at most 10 s.
     ///
     /// # Errors
-    /// The producer's or the consumer's. The brokers then end the transaction and the membership after their
-    /// timeouts.
+    /// The error of the producer or the consumer. The brokers then end the transaction and the membership
+    /// after their timeouts.
     pub async fn close(self) -> Result<(), crate::AnyError> {
         self.close_within(CLOSE_TIMEOUT).await
     }
@@ -149,10 +158,12 @@ impl Pipeline {
         O: IntoIterator<Item = Output>,
     {
         self.recover().await?;
+
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let polled = self.consumer.poll(self.max_records, POLL_WAIT).await;
         self.unfinished = Some(turn);
         let records = polled.map_err(Failure::Consumer)?;
+
         let count = records.len();
         for record in records {
             let outputs: Vec<Output> =
@@ -161,6 +172,7 @@ impl Pipeline {
                 drop(self.producer.queue(&topic, partition, message).await.map_err(Failure::Producer)?);
             }
         }
+
         // Without records, the offsets may still have passed transaction markers.
         let offsets = self.consumer.take_offsets().await.map_err(Failure::Consumer)?;
         self.producer.send_offsets(&offsets).await.map_err(Failure::Producer)?;
@@ -187,10 +199,9 @@ impl Pipeline {
     }
 }
 
-async fn pause(error: &(impl std::error::Error + Sync)) -> usize {
+async fn warn_and_pause(error: &(impl std::error::Error + Sync)) {
     tracing::warn!(%error, "a batch was not committed; it is processed again");
     tokio::time::sleep(RETRY_PAUSE).await;
-    0
 }
 
 fn is_transient_for_consumer(error: &ConsumerError) -> bool {

@@ -104,12 +104,14 @@ impl TransactionalProducer {
         let classify = |error| {
             if is_transient(&error) { TransactionError::Retry(error) } else { TransactionError::Fatal(error) }
         };
+
         let cluster = Cluster::with_security(producer.cluster.clone(), security);
         let mut coordinators = Coordinators::new(cluster.clone(), id.clone(), timeout, producer.max_block);
         coordinators.init().await.map_err(classify)?;
         if epoch_per_transaction {
             coordinators.protocol = Protocol::of(&cluster).await.map_err(classify)?;
         }
+
         let transactional = Transactional { id, produce_version: coordinators.protocol.produce_version() };
         let records = Producer::start(
             cluster,
@@ -183,6 +185,7 @@ impl TransactionalProducer {
         if consumed.offsets.is_empty() {
             return Ok(());
         }
+
         self.state = TransactionState::Adding;
         if let Err(error) = self.coordinators.send_offsets(consumed).await {
             return Err(self.fail(error).await);
@@ -201,12 +204,16 @@ impl TransactionalProducer {
             if matches!(self.state, TransactionState::Idle) {
                 return Ok(());
             }
+
+            // EndTxn follows only once every record is written: a record that fails also fails the
+            // transaction, and the flush waits for all of them.
             let flushed = self.records.flush().await;
             if let Some(error) = self.records.failure().or(flushed.err()) {
                 return Err(self.fail(error).await);
             }
             self.state = TransactionState::Committing;
         }
+
         match self.coordinators.end(Outcome::Commit).await {
             Ok(()) => {
                 self.finish(self.coordinators.protocol == Protocol::V2);
@@ -236,6 +243,7 @@ impl TransactionalProducer {
             }
             TransactionState::MustAbort(error) => error,
         };
+
         self.state = TransactionState::MustAbort(why.clone());
         self.records.fail_transaction(why);
         match self.abort_and_bump().await {
@@ -275,16 +283,15 @@ impl TransactionalProducer {
         message: &Message,
     ) -> Result<Delivery, ClientError> {
         if self.coordinators.protocol == Protocol::V1 {
-            let chosen = TopicPartition::new(
-                topic.clone(),
-                self.records.choose_partition(topic, partition, message).await?,
-            );
+            let index = self.records.choose_partition(topic, partition, message).await?;
+            let chosen = TopicPartition::new(topic.clone(), index);
             partition = Some(chosen.partition);
             if !self.added.contains(&chosen) {
                 self.coordinators.add_partition(&chosen).await?;
                 self.added.insert(chosen);
             }
         }
+
         self.records.queue(topic, partition, message).await
     }
 
@@ -295,6 +302,7 @@ impl TransactionalProducer {
         if self.coordinators.protocol == Protocol::V2 {
             return ended;
         }
+
         match ended {
             // The transaction may have timed out or never begun. If the producer is fenced, the bump fails
             // too.
@@ -321,6 +329,7 @@ impl TransactionalProducer {
         if is_permanent || error.is_login_failure() {
             return self.give_up(error);
         }
+
         self.state = TransactionState::MustAbort(error.clone());
         self.records.fail_transaction(error.clone());
         if is_fenced(&error) {

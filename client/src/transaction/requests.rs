@@ -52,12 +52,13 @@ impl Protocol {
         }
     }
 
-    /// The newest that the cluster has finalized.
+    /// The newest protocol that the cluster has finalized.
     pub(super) async fn of(cluster: &Cluster) -> Result<Self, ClientError> {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(wire_text("loggos"))
             .with_client_software_version(wire_text(env!("CARGO_PKG_VERSION")));
         let features = cluster.call_any(&request, Some(FEATURES_VERSION)).await?.finalized_features;
+
         let is_v2 = features
             .iter()
             .any(|feature| feature.name.as_str() == "transaction.version" && feature.max_version_level >= 2);
@@ -108,6 +109,7 @@ impl Coordinators {
             .with_transaction_timeout_ms(millis(self.timeout))
             .with_producer_id(self.producer.id.raw().into())
             .with_producer_epoch(self.producer.epoch.raw());
+
         let response = self
             .send(None, "getting a producer epoch", &request, i16::MAX, |response| response.error_code)
             .await?;
@@ -124,6 +126,7 @@ impl Coordinators {
             .with_v3_and_below_producer_id(self.producer.id.raw().into())
             .with_v3_and_below_producer_epoch(self.producer.epoch.raw())
             .with_v3_and_below_topics(vec![topic]);
+
         let code = |response: &messages::AddPartitionsToTxnResponse| {
             let results =
                 response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
@@ -145,6 +148,7 @@ impl Coordinators {
                 .with_group_id(group.clone());
             self.send(None, &what, &request, i16::MAX, |response| response.error_code).await?;
         }
+
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(self.wire_id())
             .with_producer_id(self.producer.id.raw().into())
@@ -154,6 +158,7 @@ impl Coordinators {
             .with_generation_id(consumed.epoch)
             .with_group_instance_id(consumed.instance.as_deref().map(wire_text))
             .with_topics(consumed.request_topics());
+
         let code = |response: &messages::TxnOffsetCommitResponse| {
             first_error(
                 response
@@ -172,6 +177,7 @@ impl Coordinators {
             .with_producer_id(self.producer.id.raw().into())
             .with_producer_epoch(self.producer.epoch.raw())
             .with_committed(outcome == Outcome::Commit);
+
         let what = if outcome == Outcome::Commit { "committing" } else { "aborting" };
         let response =
             self.send(None, what, &request, self.protocol.version(), |response| response.error_code).await?;
@@ -201,6 +207,7 @@ impl Coordinators {
             links.push(CoordinatorLink::new(key));
         }
         let link = &mut links[index];
+
         let timeout = cluster.config().request_timeout;
         let mut retry =
             cluster.retry("a request of a transaction").within(BLOCK_MIN.max(*max_block)).refreshing(&[]);
@@ -212,6 +219,7 @@ impl Coordinators {
                 },
                 Err(error) => error,
             };
+
             if error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS) {
                 retry.poll_again(error, MARKERS_PAUSE).await?;
             } else if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_ID) {
