@@ -34,7 +34,7 @@ pub enum ConsumerError {
     OtherKind {
         /// The group.
         group: GroupId,
-        /// How it is run.
+        /// Who runs the group.
         run_by: RunBy,
     },
     /// The group has removed this member, because it was silent or too slow. It rejoins by itself, and other

@@ -26,7 +26,7 @@ pub struct ConsumerMetrics {
     pub partitions_lost: u64,
     /// Partitions that are read now.
     pub partitions: usize,
-    /// Those of them that an error has stopped until a seek.
+    /// Partitions that an error has stopped until a seek.
     pub stopped: Vec<TopicPartition>,
     /// Bytes that are fetched and not delivered yet.
     pub prefetched_bytes: usize,

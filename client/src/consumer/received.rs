@@ -7,7 +7,7 @@ use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 /// A message as a consumer gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// The partition that it is from.
+    /// The partition that the record is from.
     pub partition: TopicPartition,
     /// The record: offset, time, key, value, headers.
     pub record: Record,
@@ -34,12 +34,12 @@ impl Received {
         &self.record.headers
     }
 
-    /// Its offset.
+    /// The record's offset in its partition.
     pub const fn offset(&self) -> Offset {
         self.record.offset
     }
 
-    /// Its create time, or its log append time if the topic is configured so.
+    /// The record's create time, or its log append time if the topic is configured so.
     pub const fn timestamp(&self) -> Timestamp {
         self.record.timestamp
     }

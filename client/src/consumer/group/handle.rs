@@ -54,12 +54,16 @@ impl GroupHandle {
 
     /// Stops fetching and delivering a partition until it is resumed.
     pub fn pause(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.prefetch.cursor(partition).map(|cursor| cursor.update(|progress| progress.is_paused = true))
+        let cursor = self.prefetch.cursor(partition)?;
+        cursor.update(|progress| progress.is_paused = true);
+        Ok(())
     }
 
     /// Resumes a paused partition.
     pub fn resume(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.prefetch.cursor(partition).map(|cursor| cursor.update(|progress| progress.is_paused = false))
+        let cursor = self.prefetch.cursor(partition)?;
+        cursor.update(|progress| progress.is_paused = false);
+        Ok(())
     }
 
     /// The consumer's counters and its lag.
@@ -112,6 +116,7 @@ impl GroupHandle {
                 other => Ok(other),
             }
         };
+
         let retry = self.prefetch.consumer.cluster().retry(operation).until(deadline);
         retry
             .when(|error| is_transient(error) && error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))

@@ -41,7 +41,7 @@ pub enum Subscription {
 }
 
 impl Subscription {
-    /// These topics.
+    /// A subscription to the topics with these names.
     pub fn topics<T: Into<TopicName>>(names: impl IntoIterator<Item = T>) -> Self {
         Self::Topics(names.into_iter().map(Into::into).collect())
     }
@@ -159,6 +159,7 @@ impl<R> Heartbeat<R> {
             failures: 0,
             heartbeats: 0,
         };
+
         let (mailbox, mut commands) = Mailbox::new();
         let failure = Arc::new(OnceLock::new());
         let reason = Arc::clone(&failure);
@@ -169,6 +170,7 @@ impl<R> Heartbeat<R> {
                 reason.get_or_init(|| error);
             }
         });
+
         Self { mailbox, failure, _task: task }
     }
 }
@@ -188,7 +190,8 @@ impl Member {
                 command = commands.recv() => match command {
                     Some(Command::Subscribe(new)) if new == self.subscription => {}
                     Some(Command::Subscribe(new)) => {
-                        (self.subscription, self.is_subscription_new) = (new, true);
+                        self.subscription = new;
+                        self.is_subscription_new = true;
                         self.next_heartbeat = Instant::now();
                     }
                     Some(Command::Request(request)) => assignee.handle(self, request).await,
@@ -203,6 +206,7 @@ impl Member {
                 () = sleep_until(self.next_heartbeat), if self.subscription.is_some() => {}
                 () = sleep_until(commit_at) => {}
             }
+
             // Each duty gets its turn in every round, so that none starves another.
             self.check_lease(assignee);
             if self.subscription.is_some() && self.next_heartbeat <= Instant::now() {
@@ -211,6 +215,7 @@ impl Member {
                     Err(error) => self.recover(assignee, error)?,
                 }
             }
+
             if commit_at <= Instant::now() {
                 // While heartbeats fail, a commit would only use up the lease.
                 if self.is_confirmed {
@@ -248,9 +253,14 @@ impl Member {
 
     async fn heartbeat(&mut self, assignee: &mut impl Assignee) -> Result<(), ClientError> {
         if self.must_leave {
-            self.broker.leave().await.or_else(|error| if is_fenced(&error) { Ok(()) } else { Err(error) })?;
+            if let Err(error) = self.broker.leave().await
+                && !is_fenced(&error)
+            {
+                return Err(error);
+            }
             self.must_leave = false;
         }
+
         if assignee.is_stalled(self.rebalance_timeout) {
             if self.broker.epoch != JOIN_EPOCH {
                 tracing::warn!(group = %self.broker.group, limit = ?self.rebalance_timeout, "the consumer was not polled within the rebalance timeout; leaving the group until it is");
@@ -262,11 +272,13 @@ impl Member {
             }
             return Ok(());
         }
+
         if self.is_subscription_new
             && let Some(subscription) = self.subscription.clone()
         {
             assignee.subscribe(self, &subscription).await?;
         }
+
         // An omitted field keeps its value, so the other kind of subscription is cleared explicitly.
         let (names, pattern) = match &self.subscription {
             Some(Subscription::Topics(names)) => (names.as_slice(), self.had_pattern.then(StrBytes::default)),
@@ -280,17 +292,22 @@ impl Member {
             .with_subscribed_topic_names(Some(names.iter().map(wire_name).collect()))
             .with_subscribed_topic_regex(pattern)
             .with_topic_partitions(Some(encode_partitions(&assignee.owned(self))));
+
         self.sent_at = Instant::now();
-        if std::mem::take(&mut self.is_confirmed) {
+        if self.is_confirmed {
+            self.is_confirmed = false;
             self.unconfirmed_since = self.sent_at;
         }
-        if std::mem::take(&mut self.is_subscription_new) {
+        if self.is_subscription_new {
+            self.is_subscription_new = false;
             self.heartbeats = 0;
         }
         let response = self.broker.heartbeat(request).await?;
+
         self.broker.epoch = response.member_epoch;
         let interval_ms = response.heartbeat_interval_ms.max(1).unsigned_abs();
         self.next_heartbeat = Instant::now() + Duration::from_millis(interval_ms.into());
+
         let was_idle = self.target.is_empty();
         if let Some(assignment) = response.assignment {
             self.target = decode_assignment(&self.broker, &assignment).await?;
@@ -298,6 +315,7 @@ impl Member {
         self.is_confirmed = true;
         self.heartbeats =
             if was_idle == self.target.is_empty() { self.heartbeats.saturating_add(1) } else { 1 };
+
         assignee.reconcile(self).await?;
         if self.heartbeats == IDLE_HEARTBEATS {
             self.explain_idle_topics().await;
@@ -321,6 +339,7 @@ impl Member {
                     .is_none_or(|topic| topic.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
             });
         }
+
         for topic in &missing {
             tracing::warn!(%group, %topic, "a subscribed topic does not exist; waiting until it is created");
         }
@@ -355,6 +374,7 @@ impl Member {
         if self.broker.epoch == JOIN_EPOCH {
             return Ok(());
         }
+
         self.broker.leave().await?;
         assignee.left();
         Ok(())

@@ -53,18 +53,25 @@ impl Hooks {
     }
 
     pub fn assigned(&mut self, partitions: BTreeSet<TopicPartition>) {
-        let hook = self.on_assign.as_mut().filter(|_| !partitions.is_empty()).map(|hook| hook.0(partitions));
-        self.spawn(hook);
+        if !partitions.is_empty()
+            && let Some(callback) = &mut self.on_assign
+        {
+            let hook = callback.0(partitions);
+            self.spawn(hook);
+        }
     }
 
     pub fn revoked(&mut self, partitions: BTreeSet<TopicPartition>, is_lost: bool) {
-        let hook = self.on_revoke.as_mut().filter(|_| !partitions.is_empty());
-        let hook = hook.map(|hook| hook.0(Revocation { partitions, is_lost }));
-        self.spawn(hook);
+        if !partitions.is_empty()
+            && let Some(callback) = &mut self.on_revoke
+        {
+            let hook = callback.0(Revocation { partitions, is_lost });
+            self.spawn(hook);
+        }
     }
 
-    fn spawn(&mut self, hook: Option<BoxFuture<'static, ()>>) {
-        let (Some(hook), limit) = (hook, self.limit) else { return };
+    fn spawn(&mut self, hook: BoxFuture<'static, ()>) {
+        let limit = self.limit;
         self.running.spawn(async move {
             if timeout(limit, hook).await.is_err() {
                 tracing::error!(?limit, "a rebalance hook exceeded the rebalance timeout; cancelling it");

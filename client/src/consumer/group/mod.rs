@@ -117,11 +117,13 @@ impl GroupConsumer {
         let prefetch = Prefetch::start(config.clone(), security, false);
         let mut receiver = prefetch.receiver();
         receiver.advanced = is_transactional.then(BTreeMap::new);
+
         let (sender, assignment) = watch::channel(BTreeSet::new());
         let reconciler =
             Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender, is_transactional);
         let broker = GroupCoordinator::new(prefetch.consumer.cluster().clone(), config.group, instance);
         let heartbeat = Heartbeat::start(broker, config.rebalance_timeout, config.auto_commit, reconciler);
+
         let handle = GroupHandle { prefetch, mailbox: heartbeat.mailbox.clone() };
         Self { handle, receiver, heartbeat, assignment, ended: false }
     }
@@ -198,10 +200,12 @@ impl GroupConsumer {
         if self.receiver.take_yield(Instant::now()) {
             tokio::task::yield_now().await;
         }
+
         let first = match timeout(max_wait, self.recv()).await {
             Err(_) => return Ok(Vec::new()),
             Ok(first) => first?,
         };
+
         let mut records = vec![first];
         while records.len() < count {
             match self.receiver.try_next() {
@@ -376,6 +380,7 @@ impl Stream for GroupConsumer {
         if !matches!(polled, Poll::Ready(None)) || self.ended {
             return polled;
         }
+
         self.ended = true;
         let fatal = self.heartbeat.failure.get().cloned();
         Poll::Ready(fatal.map(Err))

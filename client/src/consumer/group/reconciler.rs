@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub enum Request {
-    /// Makes one attempt to commit the stored positions of these.
+    /// Makes one attempt to commit the stored positions of these cursors.
     Commit(Vec<Arc<Cursor>>, Reply<()>),
     CommitInBackground,
     Committed(BTreeSet<TopicPartition>, Reply<Positions>),
@@ -77,7 +77,11 @@ impl Assignee for Reconciler {
         let lost = BTreeSet::from_iter(self.prefetch.assignment().into_keys());
         self.prefetch.remove(&lost, CursorState::Lost);
         self.hooks.revoked(lost, true);
-        (self.starting, self.stopping, self.releasing, self.release_by) = Default::default();
+
+        self.starting = Vec::new();
+        self.stopping = Vec::new();
+        self.releasing = Vec::new();
+        self.release_by = None;
         self.assignment.send_replace(BTreeSet::new());
     }
 
@@ -99,6 +103,7 @@ impl Assignee for Reconciler {
         if self.observed.as_ref() == Some(subscription) {
             return Ok(());
         }
+
         let names = subscription.names();
         let metadata = member.broker.metadata(names).await?;
         self.observed = Some(subscription.clone());
@@ -119,19 +124,27 @@ impl Assignee for Reconciler {
         if self.is_waiting() || self.is_closing {
             return Ok(());
         }
+
+        // Heartbeats report a partition as owned until it is removed here. A failed commit returns before
+        // that, so the partition is not released to its next owner without its offset.
         if !self.releasing.is_empty() {
             for partition in self.write(member, &self.releasing).await? {
                 tracing::warn!(%partition, group = %member.broker.group, "the partition's topic was deleted; discarding its offset");
             }
-            self.prefetch.remove(&partitions(&std::mem::take(&mut self.releasing)), CursorState::Closed);
+            let released = partitions(&self.releasing);
+            self.releasing = Vec::new();
+            self.prefetch.remove(&released, CursorState::Closed);
             self.publish(member);
         }
+
         self.start_missing(member).await?;
         self.write(member, &self.unanchored).await?;
-        self.unanchored
-            .drain(..)
-            .filter(|_| self.is_transactional)
-            .for_each(|cursor| cursor.deliver_position());
+        for cursor in self.unanchored.drain(..) {
+            if self.is_transactional {
+                cursor.deliver_position();
+            }
+        }
+
         if member.broker.is_session_timeout_stale() {
             member.broker.learn_session_timeout().await?;
         }
@@ -212,11 +225,17 @@ impl Reconciler {
         let is_revoking = !self.stopping.is_empty() || !self.releasing.is_empty();
         let release_by = self.release_by.unwrap_or(member.unconfirmed_since + member.rebalance_timeout);
         self.release_by = is_revoking.then_some(release_by);
+
+        let mut removed_at = member.sent_at + length;
+        if is_revoking {
+            removed_at = removed_at.min(release_by);
+        }
         // The margin is for clocks that run at different rates.
-        let mut until = self.release_by.into_iter().fold(member.sent_at + length, Instant::min) - length / 20;
+        let mut until = removed_at - length / 20;
         if Bug::LeaseNeverEnds.is_planted() {
             until = deadline_after(Duration::MAX);
         }
+
         self.prefetch.renew_lease(until);
         member.broker.lease = Some(until);
         member.next_heartbeat = member.next_heartbeat.min(member.sent_at + length / 3);
@@ -245,15 +264,21 @@ impl Reconciler {
         if self.hooks.are_running() {
             return;
         }
-        self.starting.drain(..).for_each(|cursor| cursor.enter(CursorState::Reading));
+
+        for cursor in self.starting.drain(..) {
+            cursor.enter(CursorState::Reading);
+        }
         if self.stopping.iter().any(|cursor| cursor.progress().is_processing)
             && !Bug::RevocationIgnoresProcessing.is_planted()
         {
             return;
         }
+
         self.hooks.revoked(partitions(&self.stopping), false);
         self.releasing.append(&mut self.stopping);
-        if let Some(reply) = self.drained.take_if(|_| !self.hooks.are_running()) {
+        if !self.hooks.are_running()
+            && let Some(reply) = self.drained.take()
+        {
             drop(reply.send(Ok(())));
         }
     }
@@ -262,6 +287,7 @@ impl Reconciler {
         let missing = member.target.iter().filter(|(partition, _)| self.prefetch.cursor(partition).is_err());
         let missing: Assignment = missing.map(|(partition, topic)| (partition.clone(), *topic)).collect();
         let committed = member.broker.committed(&missing.keys().cloned().collect()).await?;
+
         let is_latest = self.prefetch.config.reset == OffsetReset::Latest;
         let outdated =
             if is_latest { member.broker.inherit_baseline(&missing).await? } else { BTreeSet::new() };
@@ -275,6 +301,7 @@ impl Reconciler {
         if starts.is_empty() {
             return Ok(());
         }
+
         for (partition, start) in starts {
             let is_committed = committed.contains_key(&partition) && !outdated.contains(&partition);
             let cursor = self.prefetch.assign(partition, &self.queue, start, is_committed);
@@ -283,6 +310,7 @@ impl Reconciler {
             }
             self.starting.push(cursor);
         }
+
         self.publish(member);
         self.hooks.assigned(partitions(&self.starting));
         self.advance();
@@ -304,17 +332,23 @@ impl Reconciler {
         if cursors.iter().any(|cursor| cursor.progress().is_lost()) {
             return Err(fenced);
         }
-        let deleted = self.write(member, cursors).await.map_err(|error| {
-            if is_fenced(&error) || is_transient(&error) {
-                // A heartbeat finds the coordinator and the member's epoch.
-                member.next_heartbeat = Instant::now();
+
+        let deleted = match self.write(member, cursors).await {
+            Ok(deleted) => deleted,
+            Err(error) => {
+                if is_fenced(&error) || is_transient(&error) {
+                    // A heartbeat finds the coordinator and the member's epoch.
+                    member.next_heartbeat = Instant::now();
+                }
+                return Err(if is_fenced(&error) { fenced } else { error.into() });
             }
-            if is_fenced(&error) { fenced } else { error.into() }
-        })?;
-        deleted.first().map_or(Ok(()), |partition| {
+        };
+
+        if let Some(partition) = deleted.first() {
             let what = format!("committing the offset of {partition}");
-            Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).into())
-        })
+            return Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).into());
+        }
+        Ok(())
     }
 
     /// Commits the stored positions, and returns the partitions whose topics are deleted.
@@ -326,9 +360,13 @@ impl Reconciler {
         if self.is_transactional {
             return Ok(BTreeSet::new());
         }
+
         let mut positions = uncommitted(cursors);
         let deleted = member.broker.commit(&positions).await;
-        positions.retain(|partition, _| !deleted.as_ref().is_ok_and(|deleted| deleted.contains(partition)));
+
+        if let Ok(deleted) = &deleted {
+            positions.retain(|partition, _| !deleted.contains(partition));
+        }
         self.prefetch.record_commit(&positions, deleted.is_ok());
         deleted
     }

@@ -65,7 +65,7 @@ pub struct GroupCoordinator {
     /// Empty unless the reset policy is `Latest`.
     pub baseline: Baseline,
     link: CoordinatorLink,
-    /// With when it was read.
+    /// The group's session timeout, and when it was read.
     session_timeout: Option<(Duration, Instant)>,
     /// When the ids of recently committed topics were looked up.
     verified: BTreeMap<TopicName, Instant>,
@@ -101,7 +101,10 @@ impl GroupCoordinator {
         timeout: Duration,
     ) -> Result<T::Response, ClientError> {
         let response = within(self.lease, self.link.send(&self.cluster, request, max_version, timeout)).await;
-        response.inspect_err(|_| self.invalidate())
+        if response.is_err() {
+            self.invalidate();
+        }
+        response
     }
 
     /// Fresh metadata of these topics, or of all.
@@ -116,7 +119,8 @@ impl GroupCoordinator {
         self.session_timeout.map_or(DEFAULT_SESSION_TIMEOUT, |(timeout, _)| timeout)
     }
 
-    /// An operator may lower it. A request that was denied is not repeated.
+    /// Whether to read the session timeout again, since an operator may lower it. A request that was denied
+    /// is not repeated.
     pub fn is_session_timeout_stale(&self) -> bool {
         self.session_timeout.is_some_and(|(_, at)| at.elapsed() >= SESSION_TIMEOUT_AGE_MAX)
     }
@@ -128,6 +132,7 @@ impl GroupCoordinator {
             .with_resource_name(wire_text(self.group.as_str()))
             .with_configuration_keys(Some(vec![wire_text(SESSION_TIMEOUT_KEY)]));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+
         let results = match self.send(&request, i16::MAX, HEARTBEAT_TIMEOUT).await {
             Err(ClientError::Unsupported { .. }) => Vec::new(),
             response => response?.results,
@@ -139,6 +144,7 @@ impl GroupCoordinator {
             }
             _ => {}
         }
+
         let config = results
             .iter()
             .flat_map(|result| &result.configs)
@@ -156,6 +162,7 @@ impl GroupCoordinator {
         let mut topics: Vec<_> = positions.keys().map(|partition| partition.topic.clone()).collect();
         topics.dedup();
         topics.retain(|topic| !self.verified.contains_key(topic));
+
         let metadata =
             if topics.is_empty() { self.cluster.known() } else { self.metadata(Some(&topics)).await? };
         let id_of = |topic: &TopicName| {
@@ -163,6 +170,7 @@ impl GroupCoordinator {
         };
         self.verified
             .extend(topics.into_iter().filter(|topic| id_of(topic).is_some()).map(|topic| (topic, now)));
+
         let replaced =
             positions.iter().filter(|(at, position)| id_of(&at.topic).is_some_and(|id| id != position.topic));
         Ok(replaced.map(|(partition, _)| partition.clone()).collect())
@@ -176,6 +184,7 @@ impl GroupCoordinator {
         request.group_id = messages::GroupId(wire_text(self.group.as_str()));
         request.member_id = wire_text(&self.member);
         request.instance_id = self.instance.as_deref().map(wire_text);
+
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
         let response = self.send(&request, i16::MAX, timeout).await?;
         let code = response.error_code;
@@ -199,6 +208,7 @@ impl GroupCoordinator {
         if deleted.len() == offsets.len() {
             return Ok(deleted);
         }
+
         let entries = offsets.iter().filter(|(at, _)| !deleted.contains(at)).map(|(partition, position)| {
             let metadata = self.baseline.metadata(partition, position.topic);
             let entry = OffsetCommitRequestPartition::default()
@@ -220,8 +230,10 @@ impl GroupCoordinator {
             .with_member_id(wire_text(&self.member))
             .with_group_instance_id(self.instance.as_deref().map(wire_text))
             .with_topics(topics);
+
         let timeout = self.cluster.config().request_timeout;
         let response = self.send(&request, OFFSETS_VERSION, timeout).await?;
+
         let group = &self.group;
         for topic in &response.topics {
             for partition in &topic.partitions {
@@ -258,7 +270,9 @@ impl GroupCoordinator {
         for (partition, (_, metadata)) in self.fetch_offsets(&keepers, false).await? {
             self.baseline.inherit(&partition.topic, &metadata);
             let own = partitions.get(&partition).and_then(|topic| self.baseline.metadata(&partition, *topic));
-            outdated.extend(own.is_some_and(|own| own != metadata.as_str()).then_some(partition));
+            if own.is_some_and(|own| own != metadata.as_str()) {
+                outdated.insert(partition);
+            }
         }
         Ok(outdated)
     }
@@ -271,6 +285,7 @@ impl GroupCoordinator {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let topics = indexes_by_topic(partitions, |name, indexes| {
             OffsetFetchRequestTopics::default().with_name(name).with_partition_indexes(indexes)
         });
@@ -283,8 +298,10 @@ impl GroupCoordinator {
             .with_topics(Some(topics));
         let request =
             OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(require_stable);
+
         let timeout = self.cluster.config().request_timeout;
         let response = self.send(&request, OFFSETS_VERSION, timeout).await?;
+
         let mut check = |code| {
             check(code, format_args!("fetching the offsets of group '{}'", self.group))
                 .inspect_err(|_| self.link.invalidate())
@@ -314,7 +331,8 @@ async fn within<T>(
     request: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     let began = Instant::now();
-    timeout_at(lease.unwrap_or_else(|| deadline_after(Duration::MAX)), request).await.unwrap_or_else(|_| {
+    let deadline = lease.unwrap_or_else(|| deadline_after(Duration::MAX));
+    timeout_at(deadline, request).await.unwrap_or_else(|_| {
         Err(ClientError::Timeout { what: "a request of a group member".to_owned(), after: began.elapsed() })
     })
 }
@@ -346,6 +364,7 @@ pub async fn decode_assignment(
     if ids.iter().any(|id| find(&metadata, *id).is_none()) {
         metadata = broker.metadata(None).await?;
     }
+
     let mut named = Assignment::new();
     for topic in &assignment.topic_partitions {
         let Some(name) = find(&metadata, TopicId::new(topic.topic_id)) else {

@@ -69,12 +69,10 @@ impl TransactionalConsumer {
     }
 
     fn take_advanced(&mut self) -> Vec<Arc<Cursor>> {
-        self.0
-            .receiver
-            .advanced
-            .iter_mut()
-            .flat_map(|advanced| std::mem::take(advanced).into_values())
-            .collect()
+        match &mut self.0.receiver.advanced {
+            Some(advanced) => std::mem::take(advanced).into_values().collect(),
+            None => Vec::new(),
+        }
     }
 
     /// The offsets after all records that were polled since the last call or [`rewind`](Self::rewind).
@@ -92,6 +90,7 @@ impl TransactionalConsumer {
             .mailbox
             .call(|reply| Command::Request(Request::Identify(offsets, reply)))
             .await?;
+
         // Checked after the epoch is known: the broker would accept a later epoch for a partition that has
         // moved.
         match delivered.iter().find(|cursor| cursor.progress().state >= CursorState::Closed) {
@@ -109,6 +108,7 @@ impl TransactionalConsumer {
         let cursors = self.0.handle.prefetch.cursors();
         let committed =
             self.0.handle.committed(cursors.iter().map(|cursor| cursor.partition.clone()).collect()).await?;
+
         self.take_advanced();
         for cursor in cursors {
             let start = cursor.progress().stored;
@@ -116,6 +116,7 @@ impl TransactionalConsumer {
             if position.is_set() {
                 cursor.update(|progress| progress.seek_with_epoch(position.offset, position.epoch));
             }
+
             // The aborted transaction may have had the start, which another lookup would not find again.
             if !committed.contains_key(&cursor.partition)
                 && self.0.handle.prefetch.config.reset == OffsetReset::Latest

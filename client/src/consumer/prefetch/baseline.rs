@@ -22,7 +22,12 @@ pub struct Baseline {
 impl Baseline {
     /// Only the first sight of a topic counts. Returns whether this is it.
     pub fn observe(&mut self, topic: &TopicName, id: TopicId, partitions: usize) -> bool {
-        !self.topics.contains_key(topic) && self.topics.insert(topic.clone(), (id, partitions)).is_none()
+        if self.topics.contains_key(topic) {
+            return false;
+        }
+
+        self.topics.insert(topic.clone(), (id, partitions));
+        true
     }
 
     pub fn retain(&mut self, is_subscribed: impl Fn(&TopicName) -> bool) {
@@ -50,7 +55,11 @@ impl Baseline {
 
     /// The metadata to commit with a partition's offset.
     pub fn metadata(&self, partition: &TopicPartition, topic: TopicId) -> Option<String> {
-        let count = (partition.partition == FIRST).then(|| self.count(&partition.topic, topic))??;
+        if partition.partition != FIRST {
+            return None;
+        }
+
+        let count = self.count(&partition.topic, topic)?;
         Some(format!("{METADATA_PREFIX}{count}"))
     }
 

@@ -26,7 +26,7 @@ pub struct Chunk {
     pub generation: u64,
     /// `None` if it only moves the position. An error stops the partition.
     pub content: Result<Option<FetchedBatches>, ClientError>,
-    /// The position after it.
+    /// The position after the chunk.
     pub next: Position,
     pub bytes: usize,
 }
@@ -71,13 +71,14 @@ impl Cursor {
         if progress.next_fetch().is_some_and(|position| !position.is_set()) {
             self.push(&mut progress, Err(ClientError::NoOffset { partition: self.partition.clone() }));
         }
+
         if !self.is_announced.swap(true, Ordering::AcqRel) {
             // The fetcher ends before its cursors do.
             let _ = self.changes.send(Arc::clone(self));
         }
     }
 
-    /// The fetcher has taken it from its channel.
+    /// Notes that the fetcher has taken the cursor from its channel.
     pub fn noticed(&self) {
         self.is_announced.store(false, Ordering::Release);
     }
@@ -101,7 +102,8 @@ impl Cursor {
 
     /// The offset of the next record to deliver.
     pub fn position(&self) -> Option<Offset> {
-        Some(self.progress().delivered).filter(Position::is_set).map(|position| position.offset)
+        let delivered = self.progress().delivered;
+        delivered.is_set().then_some(delivered.offset)
     }
 
     /// Applies what the leader of epoch `leader` responded to a fetch at `from`. Without a `reset` policy,
@@ -119,6 +121,7 @@ impl Cursor {
         if progress.fetch != Some(from) || progress.state != CursorState::Reading {
             return false;
         }
+
         match (outcome, reset) {
             (Ok(Outcome::Batches(batches)), _) => {
                 let headers = batches.batches().iter().map(|batch| &batch.header);
@@ -141,6 +144,7 @@ impl Cursor {
                     );
                     return false;
                 }
+
                 progress.truncate(point);
                 if end < offset {
                     tracing::warn!(%partition, %offset, reset_to = %end, "the log was truncated; continuing where it diverges");
@@ -168,7 +172,10 @@ impl Cursor {
     }
 
     fn push(self: &Arc<Self>, progress: &mut Progress, content: Result<Option<FetchedBatches>, ClientError>) {
-        progress.fetch.take_if(|_| content.is_err());
+        if content.is_err() {
+            progress.fetch = None;
+        }
+
         let bytes = content.iter().flatten().map(|batches| batches.bytes).sum();
         let generation = progress.generation;
         let next = progress.fetch.unwrap_or(progress.delivered);

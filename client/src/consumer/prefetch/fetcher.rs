@@ -53,12 +53,15 @@ impl Link {
         let mut metrics = self.counters.lock().clone();
         metrics.records = queues.iter().map(|queue| queue.records()).sum();
         metrics.prefetched_bytes = queues.iter().map(|queue| queue.bytes()).sum();
+
         for cursor in cursors {
             let progress = cursor.progress();
             let lag = progress.end.map_or(0, |end| end.raw().saturating_sub(progress.delivered.offset.raw()));
             metrics.lag = metrics.lag.saturating_add(lag.max(0).unsigned_abs());
             metrics.partitions += 1;
-            metrics.stopped.extend((progress.state == CursorState::Failed).then(|| cursor.partition.clone()));
+            if progress.state == CursorState::Failed {
+                metrics.stopped.push(cursor.partition.clone());
+            }
         }
         metrics
     }
@@ -82,7 +85,7 @@ struct Route {
 struct Feed {
     queue: Chunks,
     partitions: BTreeSet<TopicPartition>,
-    /// Whether they are out of the session, because the queue was full.
+    /// Whether the partitions are out of the session, because the queue was full.
     is_held_back: bool,
 }
 
@@ -98,14 +101,12 @@ struct Leader {
 
 impl Leader {
     fn feed(&mut self, queue: &Chunks) -> &mut Feed {
-        let index = self.feeds.iter().position(|feed| Arc::ptr_eq(&feed.queue, queue)).unwrap_or_else(|| {
-            self.feeds.push(Feed {
-                queue: Arc::clone(queue),
-                partitions: BTreeSet::new(),
-                is_held_back: false,
-            });
-            self.feeds.len() - 1
-        });
+        if let Some(index) = self.feeds.iter().position(|feed| Arc::ptr_eq(&feed.queue, queue)) {
+            return &mut self.feeds[index];
+        }
+
+        let index = self.feeds.len();
+        self.feeds.push(Feed { queue: Arc::clone(queue), partitions: BTreeSet::new(), is_held_back: false });
         &mut self.feeds[index]
     }
 
@@ -115,10 +116,12 @@ impl Leader {
         if self.is_busy || self.feeds.iter().all(|feed| feed.queue.is_full()) {
             return false;
         }
+
         for feed in self.feeds.iter_mut().filter(|feed| feed.is_held_back != feed.queue.is_full()) {
             feed.is_held_back = !feed.is_held_back;
             self.changed.extend(feed.partitions.iter().cloned());
         }
+
         for partition in std::mem::take(&mut self.changed) {
             match routes.get(&partition).and_then(|route| self.entry(broker, route)) {
                 Some(entry) => self.session.set(partition, entry),
@@ -129,13 +132,17 @@ impl Leader {
     }
 
     fn entry(&mut self, broker: BrokerId, Route { cursor, leader }: &Route) -> Option<Entry> {
-        let (_, leader_epoch) =
-            leader.filter(|(id, _)| *id == broker && !self.feed(&cursor.queue).is_held_back)?;
+        let (leader_id, leader_epoch) = (*leader)?;
+        if leader_id != broker || self.feed(&cursor.queue).is_held_back {
+            return None;
+        }
+
         let progress = cursor.progress();
         if progress.end.is_none() && self.session.entries().contains_key(&cursor.partition) {
             // The broker would not repeat the end offset that it has told the cursor's predecessor.
             self.session.reset();
         }
+
         let last_epoch = match Bug::FetchOmitsLastEpoch.is_planted() {
             true => LeaderEpoch::NONE,
             false => progress.epoch_to_validate(leader_epoch),
@@ -166,9 +173,18 @@ impl Fetcher {
     pub fn new(consumer: SimpleConsumer, policy: Policy) -> Self {
         let (sender, changes) = mpsc::unbounded_channel();
         let link = Link { changes: sender, drained: Arc::default(), counters: Arc::default() };
-        let (routes, leaders, in_flight, stale, failures) = Default::default();
-        let refreshed_at = Some(Instant::now());
-        Self { link, consumer, policy, changes, routes, leaders, in_flight, stale, refreshed_at, failures }
+        Self {
+            link,
+            consumer,
+            policy,
+            changes,
+            routes: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            in_flight: JoinSet::new(),
+            stale: BTreeSet::new(),
+            refreshed_at: Some(Instant::now()),
+            failures: 0,
+        }
     }
 
     /// Sends the requests that are due.
@@ -176,6 +192,7 @@ impl Fetcher {
         while let Ok(cursor) = self.changes.try_recv() {
             self.changed(cursor);
         }
+
         if !self.stale.is_empty()
             && let Some(at) = self.refreshed_at.take()
         {
@@ -192,10 +209,12 @@ impl Fetcher {
                 Response::Metadata(partitions, cluster.refresh(&topics).await)
             });
         }
+
         for (&broker, leader) in &mut self.leaders {
             if !leader.prepare(broker, &self.routes) {
                 continue;
             }
+
             leader.is_busy = true;
             self.link.counters.lock().fetch_requests += 1;
             let consumer = self.consumer.clone();
@@ -219,7 +238,8 @@ impl Fetcher {
                 Ok(Response::Metadata(partitions, outcome)) => self.refreshed(partitions, outcome),
                 Err(error) => {
                     tracing::error!(%error, "a fetch task panicked; retrying after a backoff");
-                    (self.in_flight, self.leaders) = Default::default();
+                    self.in_flight = JoinSet::new();
+                    self.leaders = BTreeMap::new();
                     self.routes.values_mut().for_each(|route| route.leader = None);
                     self.stale = self.routes.keys().cloned().collect();
                     self.refreshed_at = Some(Instant::now());
@@ -234,6 +254,7 @@ impl Fetcher {
         cursor.noticed();
         let partition = cursor.partition.clone();
         let is_active = cursor.progress().is_active();
+
         // A closed cursor's successor may have come first.
         if is_active || self.routes.get(&partition).is_some_and(|route| Arc::ptr_eq(&route.cursor, &cursor)) {
             self.set_leader(&partition, None);
@@ -254,9 +275,13 @@ impl Fetcher {
             if progress.delivered.topic == TopicId::NONE {
                 progress.identify(topic.id);
             }
-            let is_same = topic.id == progress.delivered.topic || topic.id == TopicId::NONE;
-            Some((known.leader.filter(|_| is_same)?, known.leader_epoch))
+            let is_same_topic = topic.id == progress.delivered.topic || topic.id == TopicId::NONE;
+            if !is_same_topic {
+                return None;
+            }
+            Some((known.leader?, known.leader_epoch))
         });
+
         self.set_leader(&partition, leader);
         if leader.is_none() {
             self.stale.insert(partition);
@@ -281,16 +306,19 @@ impl Fetcher {
         let outcomes = outcomes.unwrap_or_else(|error| {
             session.entries().iter().map(|(at, entry)| (at.clone(), *entry, Err(error.clone()))).collect()
         });
+
         let leader = self.leaders.entry(broker).or_default();
         leader.is_busy = false;
         leader.session = session;
         leader.changed.extend(outcomes.iter().map(|(partition, ..)| partition.clone()));
+
         let metadata = self.consumer.cluster().known();
         for (partition, entry, outcome) in outcomes {
             let requested = Some((broker, entry.leader_epoch));
             let Some(route) = self.routes.get(&partition).filter(|route| route.leader == requested) else {
                 continue;
             };
+
             match &outcome {
                 Ok(Outcome::Batches(batches)) => {
                     self.link.counters.lock().fetched_bytes += batches.bytes as u64
@@ -298,6 +326,7 @@ impl Fetcher {
                 Ok(Outcome::Diverged { .. }) => {}
                 Err(_) => self.link.counters.lock().fetch_errors += 1,
             }
+
             if let Err(error) = &outcome
                 && error.retriable_read()
             {
@@ -308,7 +337,11 @@ impl Fetcher {
                 } else {
                     self.route(partition, &metadata);
                 }
-            } else if route.cursor.apply(entry.from, entry.leader_epoch, outcome, self.policy.reset) {
+                continue;
+            }
+
+            let was_reset = route.cursor.apply(entry.from, entry.leader_epoch, outcome, self.policy.reset);
+            if was_reset {
                 self.link.counters.lock().offset_resets += 1;
             }
         }
@@ -323,6 +356,7 @@ impl Fetcher {
         if let Err(error) = &outcome {
             self.consumer.cluster().warn(OPERATION, error);
         }
+
         let metadata = self.consumer.cluster().known();
         for partition in partitions {
             if outcome.is_ok()
@@ -344,10 +378,12 @@ impl Fetcher {
             .ok()
             .map_err(|code| ClientError::refused(format!("topic '{}'", partition.topic), code))?;
         let known = topic.partitions.get(&partition.partition).ok_or_else(unknown)?;
+
         if self.policy.reset.is_none() && cursor.progress().end.is_none() {
             // A reader's first offset has no topic id, and the cached one may have been out of date.
             cursor.progress().identify(topic.id);
         }
+
         let read = cursor.progress().delivered.topic;
         if self.policy.follows_recreation && read != topic.id && ![read, topic.id].contains(&TopicId::NONE) {
             tracing::warn!(%partition, "the topic was deleted and created again; discarding its position");
@@ -357,6 +393,10 @@ impl Fetcher {
                 _ => progress.restart(Position::at(topic.id, Offset::ZERO)),
             });
         }
-        known.leader.map(drop).ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })
+
+        match known.leader {
+            Some(_) => Ok(()),
+            None => Err(ClientError::NoLeader { partition: partition.clone() }),
+        }
     }
 }

@@ -75,6 +75,7 @@ impl Prefetch {
             Fetcher::new(consumer.clone(), Policy { reset: Some(config.reset), follows_recreation });
         let link = fetcher.link.clone();
         let lease = Arc::new(Lease::expired());
+
         let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
@@ -82,8 +83,18 @@ impl Prefetch {
                 fetcher.send();
             }
         });
-        let (finished, cursors, lost, queues) = Default::default();
-        Arc::new(Self { consumer, config, finished, cursors, lost, queues, lease, link, _task: task })
+
+        Arc::new(Self {
+            consumer,
+            config,
+            finished: Arc::default(),
+            cursors: Mutex::default(),
+            lost: Mutex::default(),
+            queues: Mutex::default(),
+            lease,
+            link,
+            _task: task,
+        })
     }
 
     /// Creates a queue, and returns its reading end.
@@ -95,7 +106,8 @@ impl Prefetch {
 
     /// Allows delivery until then.
     pub fn renew_lease(&self, until: Instant) {
-        if self.lease.renew(until) {
+        let had_expired = self.lease.renew(until);
+        if had_expired {
             self.queues.lock().iter().for_each(|queue| queue.wake());
         }
     }
@@ -119,11 +131,14 @@ impl Prefetch {
                 (Some(position), _) => {
                     starts.insert(partition.clone(), Position { topic, ..*position });
                 }
-                (None, OffsetReset::Fail) => drop(starts.insert(partition.clone(), Position::unset(topic))),
+                (None, OffsetReset::Fail) => {
+                    starts.insert(partition.clone(), Position::unset(topic));
+                }
                 (None, OffsetReset::Latest) if !is_added => latest.push(partition.clone()),
                 (None, _) => earliest.push(partition.clone()),
             }
         }
+
         let (earliest, latest) = tokio::join!(
             self.consumer.offsets_of(earliest, OffsetSpec::Earliest, timeout),
             self.consumer.offsets_of(latest, OffsetSpec::Latest, timeout),
@@ -162,7 +177,8 @@ impl Prefetch {
 
     /// Ends the cursors of these partitions as `Closed` or `Lost`.
     pub fn remove<'a>(&self, partitions: impl IntoIterator<Item = &'a TopicPartition>, state: CursorState) {
-        for cursor in partitions.into_iter().filter_map(|at| self.cursors.lock().remove(at)) {
+        for partition in partitions {
+            let Some(cursor) = self.cursors.lock().remove(partition) else { continue };
             cursor.enter(state);
             if state == CursorState::Lost && cursor.progress().expects_commit() {
                 self.lost.lock().insert(cursor.partition.clone(), cursor);
@@ -179,6 +195,7 @@ impl Prefetch {
         if !matches!(commit, Ok(()) | Err(ConsumerError::Fenced { .. })) {
             return commit;
         }
+
         let lost = std::mem::take(&mut *self.lost.lock());
         match lost.values().any(|cursor| cursor.progress().expects_commit()) {
             true => Err(ConsumerError::Fenced { group: self.config.group.clone() }),
@@ -223,6 +240,7 @@ impl Prefetch {
         if let Some((partition, offset)) = chosen.iter().find(|(_, offset)| offset.raw() < 0) {
             return Err(ConsumerError::Invalid(format!("cannot commit offset {offset} for {partition}")));
         }
+
         let cursors = chosen.keys().map(|partition| self.cursor(partition)).collect::<Result<Vec<_>, _>>()?;
         for (cursor, offset) in cursors.iter().zip(chosen.values()) {
             let mut progress = cursor.progress();
@@ -239,6 +257,7 @@ impl Prefetch {
                 cursor.progress().committed = has_succeeded.then_some(*position);
             }
         }
+
         match has_succeeded {
             true => self.counters().commits += u64::from(!positions.is_empty()),
             false => self.counters().commit_errors += 1,
@@ -265,5 +284,8 @@ pub fn uncommitted(cursors: &[Arc<Cursor>]) -> Positions {
 pub fn check_committed(cursors: &[Arc<Cursor>]) -> Result<(), ConsumerError> {
     let mut closed = cursors.iter().filter(|cursor| cursor.progress().state >= CursorState::Closed);
     let missed = closed.find(|cursor| cursor.progress().uncommitted().is_some());
-    missed.map_or(Ok(()), |cursor| Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }))
+    match missed {
+        Some(cursor) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
+        None => Ok(()),
+    }
 }

@@ -23,7 +23,7 @@ impl Position {
         Self { topic, epoch: LeaderEpoch::NONE, offset }
     }
 
-    /// Of a partition that has neither a committed offset nor a reset policy.
+    /// The position of a partition that has neither a committed offset nor a reset policy.
     pub const fn unset(topic: TopicId) -> Self {
         Self::at(topic, Offset::new(i64::MIN))
     }
@@ -100,11 +100,11 @@ impl Progress {
     }
 
     pub fn next_fetch(&self) -> Option<Position> {
-        self.fetch.filter(|_| self.is_active())
+        if self.is_active() { self.fetch } else { None }
     }
 
     pub fn uncommitted(&self) -> Option<Position> {
-        Some(self.stored).filter(|stored| stored.is_set() && self.committed != Some(*stored))
+        if self.stored.is_set() && self.committed != Some(self.stored) { Some(self.stored) } else { None }
     }
 
     /// Whether the partition went away before its stored position was committed.
@@ -133,6 +133,7 @@ impl Progress {
     pub fn fetched(&mut self, leader: LeaderEpoch, batches: impl Iterator<Item = (LeaderEpoch, Offset)>) {
         let Some(fetch) = &mut self.fetch else { return };
         self.validated = leader;
+
         for (epoch, next) in batches {
             if next <= fetch.offset {
                 continue;
@@ -192,6 +193,7 @@ impl Progress {
         if self.auto_store {
             self.stored = position;
         }
+
         self.discard_prefetched();
         self.jump(position);
         if self.state == CursorState::Failed {
@@ -239,6 +241,7 @@ impl Progress {
             position.offset = position.offset.min(point.offset);
             position.epoch = position.epoch.min(point.epoch);
         }
+
         self.validated = LeaderEpoch::NONE;
         self.discard_prefetched();
     }

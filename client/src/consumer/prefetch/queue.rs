@@ -85,7 +85,11 @@ impl<T> Queue<T> {
 
     /// Ends the queue, and drops its items.
     pub fn close(&self) {
-        self.update(|state| (state.is_closed, state.bytes, state.items) = (true, 0, VecDeque::new()));
+        self.update(|state| {
+            state.is_closed = true;
+            state.bytes = 0;
+            state.items = VecDeque::new();
+        });
     }
 
     /// Registers the reader's waker. Returns `false` instead if the queue is closed, or if the reader
@@ -114,6 +118,7 @@ impl<T> Queue<T> {
         }
         let unattended = state.alive_at.elapsed();
         drop(state);
+
         // A cancelled poll leaves its waker behind. A reader that still waits registers it again.
         self.wake();
         unattended
@@ -134,6 +139,7 @@ impl<T> Queue<T> {
         change(&mut state);
         let waker = state.waker.take();
         drop(state);
+
         if let Some(waker) = waker {
             waker.wake();
         }

@@ -42,8 +42,16 @@ pub struct Receiver {
 
 impl Receiver {
     pub(super) fn new(queue: Chunks, lease: Arc<Lease>, finished: Arc<Notify>) -> Self {
-        let (current, processing, advanced, deferred, yield_at) = Default::default();
-        Self { queue, lease, finished, current, processing, advanced, deferred, yield_at }
+        Self {
+            queue,
+            lease,
+            finished,
+            current: None,
+            processing: Vec::new(),
+            advanced: None,
+            deferred: None,
+            yield_at: None,
+        }
     }
 
     fn finish(&mut self, mark: impl Fn(&mut Progress)) {
@@ -65,18 +73,21 @@ impl Receiver {
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Received, ClientError>>> {
         self.queue.note_poll();
         self.finish(Progress::acknowledge);
+
         loop {
             let now = Instant::now();
             // Unlike a plain wake, this lets the runtime poll its sockets and timers first.
             if self.take_yield(now) && pin!(tokio::task::yield_now()).poll(context).is_pending() {
                 return Poll::Pending;
             }
+
             if self.lease.holds(now)
                 && let Some(next) = self.try_next()
             {
                 self.yield_at.get_or_insert_with(|| now + TIME_SLICE);
                 return Poll::Ready(Some(next));
             }
+
             let has_rest = self.current.is_some() || self.deferred.is_some();
             if self.queue.park(context.waker(), |has_items| (has_items || has_rest) && self.lease.holds(now))
             {
@@ -94,6 +105,7 @@ impl Receiver {
         if let Some(error) = self.deferred.take() {
             return Some(Err(error));
         }
+
         loop {
             if let Some(next) = self.next_of_chunk() {
                 return Some(next);
@@ -119,6 +131,7 @@ impl Receiver {
             progress.discard_prefetched();
             return None;
         }
+
         let record = match content {
             Ok(Some(batches)) => batches.next().map(|record| Ok((record?, batches.leader_epoch()))),
             Ok(None) => None,
@@ -129,11 +142,13 @@ impl Receiver {
         {
             advanced.entry(Arc::as_ptr(cursor).addr()).or_insert_with(|| Arc::clone(cursor));
         }
+
         match record {
             Some(Ok((record, epoch))) => {
                 progress.delivered.offset = record.offset.next();
                 progress.delivered.epoch = epoch;
-                if !std::mem::replace(&mut progress.is_processing, true) {
+                if !progress.is_processing {
+                    progress.is_processing = true;
                     self.processing.push(Arc::clone(cursor));
                 }
                 self.queue.count_records(1);

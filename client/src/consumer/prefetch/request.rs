@@ -28,6 +28,7 @@ pub async fn fetch(
         && session.has_topic_ids()
         && !Bug::FetchOmitsTopicId.is_planted();
     let version = if by_id { TOPIC_ID_VERSION } else { connection.agreed::<FetchRequest>()? };
+
     let request = session.request(
         consumer.empty_fetch(max_wait),
         version,
@@ -35,6 +36,7 @@ pub async fn fetch(
     );
     let partitions = || session.entries().keys().collect();
     let response = consumer.send_fetch(broker, &connection, &request, version, &partitions).await?;
+
     let is_evicted = matches!(
         ErrorCode::new(response.error_code),
         ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH
@@ -44,6 +46,7 @@ pub async fn fetch(
     }
     check(response.error_code, "fetching")?;
     session.accepted(&request, response.session_id);
+
     let mut outcomes = Vec::new();
     for topic in &response.responses {
         let Some(name) = session.name_of(topic) else { continue };
@@ -51,6 +54,7 @@ pub async fn fetch(
         for data in &topic.partitions {
             let partition = TopicPartition::new(name.clone(), PartitionId::new(data.partition_index));
             let Some(&entry) = session.entries().get(&partition) else { continue };
+
             let is_validated = version >= EPOCH_VERSION && entry.last_epoch != LeaderEpoch::NONE;
             let diverging = &data.diverging_epoch;
             let outcome = match consumer.read(&partition, entry.from.offset, data).await {

@@ -47,7 +47,8 @@ impl Session {
 
     pub fn set(&mut self, partition: TopicPartition, entry: Entry) {
         let replaced = self.entries.insert(partition.clone(), entry).map(|old| old.from.topic);
-        if replaced.or(self.forgotten.remove(&partition)).is_some_and(|topic| topic != entry.from.topic) {
+        let forgotten = self.forgotten.remove(&partition);
+        if replaced.or(forgotten).is_some_and(|topic| topic != entry.from.topic) {
             self.reset();
         }
         self.changed.insert(partition);
@@ -75,11 +76,13 @@ impl Session {
 
     /// Completes a request. Unless [`accepted`](Self::accepted) follows, the next one is a full one.
     pub fn request(&mut self, mut request: FetchRequest, version: i16, max_bytes: i32) -> FetchRequest {
-        if std::mem::replace(&mut self.version, version) != version {
+        if self.version != version {
+            self.version = version;
             self.reset();
         }
         request.session_id = self.id;
         request.session_epoch = std::mem::take(&mut self.epoch);
+
         let mut named = Vec::from_iter(std::mem::take(&mut self.changed));
         if request.session_epoch == 0 {
             named = self.entries.keys().cloned().collect();
@@ -88,6 +91,7 @@ impl Session {
             self.forgotten.clear();
             self.topics.clear();
         }
+
         let by_id = version >= TOPIC_ID_VERSION;
         let named: Vec<_> = named.iter().map(|id| (id, self.entries[id])).collect();
         for run in named.chunk_by(|a, b| (&a.0.topic, a.1.from.topic) == (&b.0.topic, b.1.from.topic)) {
@@ -113,6 +117,7 @@ impl Session {
                 topic.with_topic(wire_name(name))
             });
         }
+
         let forgotten = Vec::from_iter(std::mem::take(&mut self.forgotten));
         for run in forgotten.chunk_by(|a, b| (&a.0.topic, a.1) == (&b.0.topic, b.1)) {
             let name = &run[0].0.topic;

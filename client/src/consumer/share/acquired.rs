@@ -25,6 +25,7 @@ impl Portion {
             let index = ranges.partition_point(|range| range.last_offset < offset);
             ranges.get(index).is_some_and(|range| range.first_offset <= offset)
         };
+
         let mut found = Vec::new();
         let mut read_end = 0;
         let mut read = || -> Result<(), BatchError> {
@@ -32,7 +33,10 @@ impl Portion {
                 batch.check_crc()?;
                 if !batch.header.is_control() {
                     for record in records(&batch)? {
-                        found.extend(Some(record?).filter(|record| is_acquired(record.offset.raw())));
+                        let record = record?;
+                        if is_acquired(record.offset.raw()) {
+                            found.push(record);
+                        }
                     }
                 }
                 read_end = batch.header.next_offset().raw();
@@ -40,19 +44,29 @@ impl Portion {
             Ok(())
         };
         let mut portion = Self { error: read().err(), ..Self::default() };
+
+        // A gap is never delivered again, so only offsets before `read_end` count as gaps: up to there,
+        // every batch has passed its CRC and was read whole.
         let mut found = found.into_iter().peekable();
         for range in ranges {
             let mut next = range.first_offset;
             let last = range.last_offset.min(read_end.saturating_sub(1));
             while let Some(record) = found.next_if(|record| record.offset.raw() <= last) {
                 let offset = record.offset.raw();
-                portion.gaps.extend((next < offset).then(|| next..=offset - 1));
+                if next < offset {
+                    portion.gaps.push(next..=offset - 1);
+                }
                 portion.records.push((record, range.delivery_count.unsigned_abs()));
                 next = offset + 1;
             }
-            portion.gaps.extend((next <= last).then_some(next..=last));
+            if next <= last {
+                portion.gaps.push(next..=last);
+            }
+
             let unread = range.first_offset.max(read_end)..=range.last_offset;
-            portion.unread.extend(Some(unread).filter(|unread| !unread.is_empty()));
+            if !unread.is_empty() {
+                portion.unread.push(unread);
+            }
         }
         portion
     }

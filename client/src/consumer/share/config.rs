@@ -21,11 +21,11 @@ pub enum AcquireMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareConfig {
-    /// The cluster.
+    /// How to connect to the cluster.
     pub cluster: ClusterConfig,
     /// The share group.
     pub group: GroupId,
-    /// Default: `BatchOptimized`.
+    /// How strictly a fetch keeps to `max_records`. Default: `BatchOptimized`.
     pub acquire_mode: AcquireMode,
     /// The most records of one fetch. Default: 500.
     pub max_records: u32,

@@ -83,6 +83,7 @@ impl Locks {
         if self.pending.get(&id.partition).is_some_and(|acks| acks.contains(id.offset)) {
             return false;
         }
+
         let due = id.acquired + duration / 3;
         self.renew_at = Some(self.renew_at().map_or(due, |at| at.min(due)));
         let lock = Lock { acquired: id.acquired, expires: id.acquired + duration };
@@ -101,7 +102,10 @@ impl Locks {
 
     /// Queues an acknowledgement. `None` if the lock is lost: the broker would reject its neighbours with it.
     pub fn acknowledge(&mut self, id: LockId, kind: AckType, now: Instant) -> Option<&mut Acks> {
-        self.holds(id, now).then_some(())?;
+        if !self.holds(id, now) {
+            return None;
+        }
+
         self.held.remove(&(id.partition, id.offset));
         let acks = self.pending.entry(id.partition).or_default();
         acks.add(id.offset..=id.offset, kind);
@@ -109,7 +113,7 @@ impl Locks {
     }
 
     pub fn renew_at(&self) -> Option<Instant> {
-        self.renew_at.filter(|_| !self.held.is_empty())
+        if self.held.is_empty() { None } else { self.renew_at }
     }
 
     /// The renewals, if they are due. All locks are renewed together, after a third of their `duration`.

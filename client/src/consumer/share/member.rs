@@ -32,9 +32,12 @@ pub async fn run(shared: Arc<Shared>) {
         () = shared.wait_for(|state| state.is_closing.then_some(())) => {}
     }
     sessions.join_all().await;
+
     // A join may have succeeded although it was cancelled.
-    let has_joined = std::mem::replace(&mut member.epoch, LEAVE_EPOCH) != JOIN_EPOCH;
-    if let (Err(error), true) = (member.heartbeat().await, has_joined) {
+    let has_joined = member.epoch != JOIN_EPOCH;
+    member.epoch = LEAVE_EPOCH;
+    let left = member.heartbeat().await;
+    if has_joined && let Err(error) = left {
         tracing::warn!(%error, "failed to leave the share group; the member will time out");
     }
 }
@@ -58,6 +61,7 @@ impl Member<'_> {
                 }
                 Err(error) => error,
             };
+
             match error.code() {
                 Some(ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID) => {
                     self.epoch = JOIN_EPOCH
@@ -65,13 +69,14 @@ impl Member<'_> {
                 _ if error.retriable() => self.link.invalidate(),
                 _ => return error,
             }
+
             self.shared.cluster.warn("the share group heartbeat", &error);
             failures += 1;
             sleep(self.shared.cluster.backoff(failures)).await;
         }
     }
 
-    /// Returns the time until the next one.
+    /// Sends a heartbeat, and returns the time until the next one.
     async fn heartbeat(&mut self) -> Result<Duration, ClientError> {
         let shared = self.shared;
         // With the subscription in it, the response repeats an assignment that may have been lost.
@@ -83,6 +88,7 @@ impl Member<'_> {
         let response = self.link.send(&shared.cluster, &request, i16::MAX, HEARTBEAT_TIMEOUT).await?;
         let what = format!("taking part in share group '{}'", shared.config.group);
         check_with(response.error_code, response.error_message, what)?;
+
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
@@ -104,7 +110,8 @@ async fn route(shared: &Arc<Shared>, sessions: &mut JoinSet<()>) {
         // This pauses between refreshes, and a failure leaves the routes as they are.
         let is_refreshed = shared.cluster.refresh(&shared.topics).await.is_ok();
         let config = &shared.config.cluster;
-        let is_settled = distribute(shared, sessions) && is_refreshed;
+        let is_distributed = distribute(shared, sessions);
+        let is_settled = is_distributed && is_refreshed;
         let pause = if is_settled { config.metadata_max_age } else { config.retry_backoff };
         let _ = timeout(pause, shared.reroute.notified()).await;
         distribute(shared, sessions);
@@ -126,6 +133,7 @@ fn distribute(shared: &Arc<Shared>, sessions: &mut JoinSet<()>) -> bool {
                 is_settled = false;
                 continue;
             };
+
             if !state.leaders.contains_key(&broker) {
                 sessions.spawn(Session::run(Arc::clone(shared), broker));
             }

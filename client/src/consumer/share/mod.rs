@@ -80,6 +80,7 @@ impl ShareConsumer {
             topics,
             config,
         });
+
         let mut task = JoinSet::new();
         task.spawn(member::run(Arc::clone(&shared)));
         Self { shared, task }
@@ -94,9 +95,16 @@ impl ShareConsumer {
         if let Some(found) = self.try_recv() {
             return found;
         }
+
         let mut demand = Demand::new(&self.shared);
         // The demand ends together with the take, or a session would see it once more and fetch too much.
-        self.shared.wait_for(|state| self.take(state).inspect(|_| demand.end(state))).await
+        self.shared
+            .wait_for(|state| {
+                let found = self.take(state)?;
+                demand.end(state);
+                Some(found)
+            })
+            .await
     }
 
     /// As [`recv`](Self::recv), for a record that is fetched already. It starts no fetch.
@@ -119,7 +127,12 @@ impl ShareConsumer {
                 }));
             }
         }
-        state.failure.clone().or_else(|| state.fetch_error.take().map(ConsumerError::from)).map(Err)
+
+        if let Some(failure) = &state.failure {
+            return Some(Err(failure.clone()));
+        }
+        let error = state.fetch_error.take()?;
+        Some(Err(ConsumerError::from(error)))
     }
 
     /// Changes `max_records` for the fetches to come.
@@ -132,7 +145,7 @@ impl ShareConsumer {
         &self.shared.member
     }
 
-    /// The partitions that it fetches from. Other members may have the same.
+    /// The partitions that this member fetches from. Other members may fetch from them too.
     pub fn assignment(&self) -> Vec<TopicPartition> {
         let state = self.shared.state.lock();
         state.assignment.iter().filter_map(|key| state.names.get(key).cloned()).collect()
@@ -141,7 +154,7 @@ impl ShareConsumer {
     /// Waits for the results of all acknowledgements so far.
     ///
     /// # Errors
-    /// The first failure of one since the last call. Its record may be delivered again.
+    /// The first failure of an acknowledgement since the last call. Its record may be delivered again.
     #[boxed]
     pub async fn flush(&self) -> Result<(), ConsumerError> {
         let mut awaited = BTreeMap::new();
@@ -152,9 +165,13 @@ impl ShareConsumer {
                 let last = *awaited.entry(*broker).or_insert(leader.acks_begun + u64::from(is_pending));
                 is_done &= leader.acks_ended >= last || !leader.has_unconfirmed_acks();
             }
-            is_done.then(|| state.ack_error.take())
+            if is_done { Some(state.ack_error.take()) } else { None }
         });
-        error.await.map_or(Ok(()), |error| Err(error.into()))
+
+        match error.await {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     /// Sends the last acknowledgements, releases the records that it still holds, and leaves the group. It
@@ -191,7 +208,10 @@ impl Drop for ShareConsumer {
     /// Fails the confirmations that nothing would send any more.
     fn drop(&mut self) {
         self.task.abort_all();
-        self.shared.update(|state| (state.leaders, state.is_closing) = (BTreeMap::new(), true));
+        self.shared.update(|state| {
+            state.leaders = BTreeMap::new();
+            state.is_closing = true;
+        });
     }
 }
 
@@ -205,7 +225,9 @@ impl<'a> Demand<'a> {
     }
 
     fn end(&mut self, state: &mut ShareState) {
-        state.receivers -= usize::from(self.0.take().is_some());
+        if self.0.take().is_some() {
+            state.receivers -= 1;
+        }
     }
 }
 
@@ -227,22 +249,23 @@ pub struct Acquired {
 }
 
 impl Acquired {
-    /// How often the group has delivered it, this time included.
+    /// How often the group has delivered the record, this time included.
     pub const fn delivery_count(&self) -> u16 {
         self.ready.delivery_count
     }
 
-    /// Says that it was processed.
+    /// Acknowledges the record as processed.
     pub fn accept(self) -> Confirmation {
         self.finish(AckType::Accept)
     }
 
-    /// Hands it back for another attempt, after the group's back-off and up to its delivery count limit.
+    /// Hands the record back for another attempt, after the group's back-off and up to its delivery count
+    /// limit.
     pub fn release(self) -> Confirmation {
         self.finish(AckType::Release)
     }
 
-    /// Says that no attempt can succeed. It goes to the group's dead-letter topic, if there is one.
+    /// Says that no attempt can succeed. The record goes to the group's dead-letter topic, if there is one.
     pub fn reject(self) -> Confirmation {
         self.finish(AckType::Reject)
     }
@@ -257,7 +280,8 @@ impl Acquired {
         self.is_acknowledged = true;
         let Ready { message, broker, lock, .. } = &self.ready;
         self.shared.update(|state| {
-            match (state.leader(*broker).locks.acknowledge(*lock, kind, Instant::now()), reply) {
+            let queued = state.leader(*broker).locks.acknowledge(*lock, kind, Instant::now());
+            match (queued, reply) {
                 (Some(acks), reply) => acks.replies.extend(reply),
                 (None, None) => {}
                 (None, Some(reply)) => {

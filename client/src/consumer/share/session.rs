@@ -60,6 +60,7 @@ impl Session {
         let lock_duration = DEFAULT_LOCK;
         let mut session =
             Self { shared, broker, connection: None, epoch: OPEN_EPOCH, partitions, lock_duration, sent };
+
         loop {
             let step = session.next_step().await;
             let is_last = matches!(step, Step::Close);
@@ -71,6 +72,7 @@ impl Session {
                 Step::Close if session.epoch == OPEN_EPOCH => Ok(()),
                 step => session.acknowledge(&step).await,
             };
+
             session.finish(&result);
             if is_last {
                 return;
@@ -92,6 +94,7 @@ impl Session {
                 }
                 state.leader(self.broker).locks.renew_at()
             };
+
             match renew_at {
                 Some(at) => drop(timeout(at.saturating_duration_since(Instant::now()), changed).await),
                 None => changed.await,
@@ -114,6 +117,7 @@ impl Session {
                 (!leader.partitions.is_empty()).then_some(Step::Connect)
             };
         };
+
         // Renewals go alone, since a group that forbids them would also reject what came with them.
         self.sent = leader.locks.renewals(now, self.lock_duration, self.shared.config.max_hold);
         if !self.sent.is_empty() && connection.version_of(ApiKey::ShareAcknowledge) >= Some(RENEW_VERSION) {
@@ -121,6 +125,7 @@ impl Session {
             return Some(Step::Renew);
         }
         self.sent.clear();
+
         // A fetch would add the partition of an acknowledgement to the session.
         let can_carry = leader.locks.pending.keys().all(|key| leader.partitions.contains(key));
         let step = match wait {
@@ -135,14 +140,18 @@ impl Session {
             _ if leader.locks.pending.is_empty() => return None,
             _ => Step::Acknowledge,
         };
+
         self.sent = std::mem::take(&mut leader.locks.pending);
-        leader.acks_begun += u64::from(!self.sent.is_empty());
+        if !self.sent.is_empty() {
+            leader.acks_begun += 1;
+        }
         leader.activity = Activity::Acknowledging;
         if matches!(step, Step::Fetch { .. }) {
             leader.activity = Activity::Fetching;
             leader.last_fetch = fetches + 1;
             state.fetches += 1;
         }
+
         // In `RecordLimit` mode, another session may have left the turn to this one.
         self.shared.changed.notify_waiters();
         Some(step)
@@ -157,11 +166,16 @@ impl Session {
         if config.acquire_mode == AcquireMode::BatchOptimized {
             return Some(config.max_wait);
         }
+
         let leaders = state.leaders.iter().filter(|(_, leader)| !leader.partitions.is_empty());
         let idle = leaders.clone().filter(|(_, leader)| leader.activity == Activity::Idle);
         let (next, _) = idle.min_by_key(|(_, leader)| leader.last_fetch)?;
         let is_taken = state.leaders.values().any(|leader| leader.activity == Activity::Fetching);
-        (*next == self.broker && !is_taken).then(|| match leaders.count() {
+        if *next != self.broker || is_taken {
+            return None;
+        }
+
+        Some(match leaders.count() {
             1 => config.max_wait,
             // An empty broker must not slow down the backlog of another.
             count if state.empty_fetches < count => Duration::ZERO,
@@ -177,6 +191,7 @@ impl Session {
         for acks in std::mem::take(&mut self.sent).into_values() {
             state.confirm(acks, &Err(result.clone().err().unwrap_or_else(unanswered)));
         }
+
         if let Err(error) = result {
             tracing::debug!(%error, broker = %self.broker, "a share session has ended");
             if let Some(connection) = self.connection.take() {
@@ -187,6 +202,7 @@ impl Session {
             state.lose(self.broker, |_| true, error);
             self.report(&mut state, error.clone());
         }
+
         let leader = state.leader(self.broker);
         leader.acks_ended = leader.acks_begun;
         leader.activity = if self.connection.is_some() { Activity::Idle } else { Activity::Disconnected };
@@ -219,6 +235,7 @@ impl Session {
         let connection = self.connection.as_ref().ok_or(ClientError::Closed)?;
         let pending = connection.begin(request, wait + cluster.config().request_timeout).await?;
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+
         // A silent broker may stay in the cluster while others take over its partitions.
         let is_live = |metadata: &Metadata| {
             self.shared.reroute.notify_one();
@@ -250,24 +267,24 @@ impl Session {
             .with_topics(by_topic_id(partitions, |id, partitions| {
                 ack::AcknowledgeTopic::default().with_topic_id(id).with_partitions(partitions)
             }));
+
         let response = self.call(&request, Duration::ZERO).await?;
         check_with(response.error_code, response.error_message, "acknowledging records")?;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
+
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (topic.topic_id, data.partition_index);
-                match self.sent.get(&key).filter(|_| is_renewal) {
-                    Some(renewals) if data.error_code == 0 => {
+                if is_renewal && let Some(renewals) = self.sent.get(&key) {
+                    if data.error_code == 0 {
                         state.leader(self.broker).locks.renewed(key, renewals, sent_at + self.lock_duration);
-                    }
-                    Some(_) => {
+                    } else {
                         let partition = state.name(key);
                         let code = ErrorCode::new(data.error_code);
                         tracing::warn!(%partition, %code, "locks were not renewed; their records will be delivered again");
                     }
-                    None => {}
                 }
                 self.confirm(&mut state, key, data.error_code, data.error_message);
             }
@@ -298,6 +315,7 @@ impl Session {
             let partition = fetch::FetchPartition::default().with_partition_index(key.1);
             (key.0, partition.with_acknowledgement_batches(batches.collect()))
         });
+
         ShareFetchRequest::default()
             .with_group_id(Some(self.shared.group.clone()))
             .with_member_id(Some(self.shared.member.clone()))
@@ -328,6 +346,7 @@ impl Session {
         check_with(response.error_code, response.error_message, what)?;
         self.partitions = wanted;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
+
         let mut has_records = false;
         let mut has_errors = false;
         for topic in response.responses {
@@ -337,6 +356,7 @@ impl Session {
                 self.receive((topic.topic_id, data.partition_index), data);
             }
         }
+
         self.shared
             .update(|state| state.empty_fetches = if has_records { 0 } else { state.empty_fetches + 1 });
         if has_errors && !has_records {
@@ -353,6 +373,7 @@ impl Session {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         self.confirm(&mut state, key, data.acknowledge_error_code, data.acknowledge_error_message);
+
         let Some(partition) = state.names.get(&key).cloned() else { return };
         if let Err(error) =
             check_with(data.error_code, data.error_message, format_args!("fetching {partition}"))
@@ -365,11 +386,13 @@ impl Session {
         if let Some(error) = portion.error {
             self.report(&mut state, error.into());
         }
+
         for (ranges, kind) in [(portion.gaps, AckType::Gap), (portion.unread, AckType::Release)] {
             for offsets in ranges {
                 state.leader(broker).locks.pending.entry(key).or_default().add(offsets, kind);
             }
         }
+
         for (record, delivery_count) in portion.records {
             let lock = LockId { partition: key, offset: record.offset.raw(), acquired };
             if state.leader(broker).locks.acquire(lock, self.lock_duration) {
@@ -382,6 +405,8 @@ impl Session {
 
 fn by_topic_id<P, T>(entries: impl Iterator<Item = (Uuid, P)>, topic: impl Fn(Uuid, Vec<P>) -> T) -> Vec<T> {
     let mut topics: BTreeMap<Uuid, Vec<P>> = BTreeMap::new();
-    entries.for_each(|(id, entry)| topics.entry(id).or_default().push(entry));
+    for (id, entry) in entries {
+        topics.entry(id).or_default().push(entry);
+    }
     topics.into_iter().map(|(id, entries)| topic(id, entries)).collect()
 }

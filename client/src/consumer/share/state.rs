@@ -54,7 +54,7 @@ pub struct ShareState {
 /// The member's business with one broker.
 #[derive(Debug, Default)]
 pub struct Leader {
-    /// The assigned partitions that it leads.
+    /// The assigned partitions that the broker leads.
     pub partitions: BTreeSet<PartitionKey>,
     pub locks: Locks,
     pub activity: Activity,
@@ -96,7 +96,9 @@ impl ShareState {
 
     /// Tells the program how its acknowledgements have ended.
     pub fn confirm(&mut self, acks: Acks, result: &Result<(), ClientError>) {
-        if let (Err(error), false) = (result, acks.replies.is_empty()) {
+        if !acks.replies.is_empty()
+            && let Err(error) = result
+        {
             self.ack_error.get_or_insert_with(|| error.clone());
         }
         for reply in acks.replies {

@@ -54,11 +54,13 @@ fn threads<'a>(
 pub fn assign(registries: &Registries, consumer: &MemberId) -> BTreeMap<TopicPartition, usize> {
     let mut mine = BTreeMap::new();
     let Some(subscription) = registries.consumers.get(consumer) else { return mine };
+
     for topic in subscription.keys() {
         let Some(partitions) = registries.topics.get(topic) else { continue };
         let threads = threads(registries, topic);
         let share = partitions.len() / threads.len().max(1);
         let extra = partitions.len() % threads.len().max(1);
+
         let mut unassigned = partitions.iter();
         for (index, (owner, number)) in threads.into_values().enumerate() {
             let count = share + usize::from(index < extra);

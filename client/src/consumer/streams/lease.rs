@@ -15,7 +15,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// session turns out to be alive.
 pub async fn renew(session: Session, id: i64, prefetch: Arc<Prefetch>) {
     let mut keep_alive = KeepAlive::new(session);
-    let mut expiry = None;
+    let mut expiry: Option<Instant> = None;
     loop {
         let sent = Instant::now();
         let probed = {
@@ -24,7 +24,8 @@ pub async fn renew(session: Session, id: i64, prefetch: Arc<Prefetch>) {
                 Some(at) if at > sent => timeout_at(at, &mut probe).await.ok(),
                 _ => None,
             };
-            if in_time.is_none() && expiry.take().is_some() {
+            if in_time.is_none() && expiry.is_some() {
+                expiry = None;
                 tracing::warn!(group = %prefetch.config.group, "the coordinator has not confirmed the session in time; delivery stops until it does");
             }
             match in_time {
@@ -32,9 +33,14 @@ pub async fn renew(session: Session, id: i64, prefetch: Arc<Prefetch>) {
                 None => probe.await,
             }
         };
+
         match probed {
             // A ZooKeeper follower may take a quarter of the timeout to tell its leader of the probe.
-            Ok(Some((_, timeout))) => prefetch.renew_lease(*expiry.insert(sent + timeout * 7 / 10)),
+            Ok(Some((_, timeout))) => {
+                let until = sent + timeout * 7 / 10;
+                expiry = Some(until);
+                prefetch.renew_lease(until);
+            }
             Ok(None) => return,
             Err(error) => tracing::debug!(%error, "failed to probe the session; retrying"),
         }

@@ -50,7 +50,7 @@ const SLOW_RELEASE: Duration = Duration::from_secs(10);
 pub enum Command {
     /// Read a topic with this many streams.
     Subscribe(TopicName, usize, Reply<Vec<MessageStream>>),
-    /// Commit the stored positions of these.
+    /// Commit the stored positions of these cursors.
     Commit(Vec<Arc<Cursor>>, Reply<()>),
     /// Seek in these partitions.
     Rewind(Vec<TopicPartition>, OffsetSpec, Reply<Offsets>),
@@ -143,6 +143,7 @@ impl Member {
         sessions.mark_unchanged();
         let mut commit_at = next_commit(self.config.group.auto_commit);
         let mut review_at = Instant::now();
+
         loop {
             while !sessions.has_changed().unwrap_or(true) && !self.awaits_release() {
                 let Some(action) = self.actions.pop_front() else { break };
@@ -153,6 +154,7 @@ impl Member {
             if self.machine.is_gone() {
                 break;
             }
+
             let deadline = self.machine.next_deadline().map(Instant::from_std);
             tokio::select! {
                 biased;
@@ -183,6 +185,7 @@ impl Member {
                 }
             }
         }
+
         self.prefetch.close();
     }
 
@@ -200,6 +203,7 @@ impl Member {
         let session = self.config.session_timeout;
         // A program may drop its streams before its last commit.
         let dropped = if self.config.group.auto_commit.is_some() { hung.min(session) } else { hung };
+
         let changed = self.readers.review(|queue: &Chunks| if queue.is_closed() { dropped } else { hung });
         if !changed.is_empty() {
             self.renumbered.extend(changed);
@@ -219,6 +223,7 @@ impl Member {
             }
         }
         self.actions.extend(actions);
+
         let reading = self.machine.reading().iter();
         let partitions =
             reading.filter_map(|(at, number)| Some((at.clone(), self.readers.get(&at.topic, *number)?.0)));
@@ -229,6 +234,7 @@ impl Member {
         if is_stable {
             self.failures = 0;
         }
+
         self.status.send_if_modified(|known| {
             let modified = *known != status;
             *known = status;
@@ -241,11 +247,13 @@ impl Member {
         self.actions.retain(|action| matches!(action, Action::Abandon(_)));
         let former = std::mem::replace(&mut self.member.consumer, fresh_id(&self.config));
         self.former.push(former);
+
         self.watches.clear();
         self.lease = JoinSet::new();
         self.abandon(&self.revoked.keys().cloned().collect());
         self.waiting.abort_all();
         self.known.clear();
+
         if !self.readers.is_empty() {
             self.step(Event::Session(self.member.consumer.clone()));
         }
@@ -253,6 +261,7 @@ impl Member {
 
     async fn apply_changes(&mut self) {
         sleep(COALESCE_DELAY).await;
+
         let members = path::members(&self.member.group);
         match self.watches.take() {
             None => self.known.clear(),
@@ -261,7 +270,9 @@ impl Member {
                     let name = path.strip_prefix(&members).and_then(|rest| rest.strip_prefix('/'));
                     match name {
                         Some(name) => {
-                            path::member_of(name).map(|member| self.known.remove(&member));
+                            if let Some(member) = path::member_of(name) {
+                                self.known.remove(&member);
+                            }
                         }
                         None if path == members => self.known.clear(),
                         None => {}
@@ -269,6 +280,7 @@ impl Member {
                 }
             }
         }
+
         self.step(Event::Changed);
     }
 
@@ -294,10 +306,12 @@ impl Member {
         if self.readers.topics().any(|known| *known == topic) {
             return Err(ConsumerError::Invalid(format!("topic '{topic}' has its streams already")));
         }
+
         let first = self.readers.is_empty();
         let receivers: Vec<_> = (0..count).map(|_| self.prefetch.receiver()).collect();
         self.readers.add(topic, receivers.iter().map(|receiver| Arc::clone(&receiver.queue)).collect());
         let streams = receivers.into_iter().map(MessageStream::new).collect();
+
         let me = self.member.consumer.clone();
         self.step(if first { Event::Session(me) } else { Event::Resubscribed });
         Ok(streams)
@@ -335,15 +349,18 @@ impl Member {
                 done.map(|()| Event::Deregistered).map_err(ConsumerError::from)
             }
         };
-        Some(done.unwrap_or_else(|error| {
-            self.failures = self.failures.saturating_add(1);
-            if self.failures == self.config.rebalance_attempts.max(1) {
-                tracing::warn!(%error, group = %self.member.group, "the rebalance keeps failing; retrying");
-            } else {
-                tracing::debug!(%error, group = %self.member.group, "a step of the rebalance failed");
-            }
-            Event::Failed
-        }))
+
+        let error = match done {
+            Ok(event) => return Some(event),
+            Err(error) => error,
+        };
+        self.failures = self.failures.saturating_add(1);
+        if self.failures == self.config.rebalance_attempts.max(1) {
+            tracing::warn!(%error, group = %self.member.group, "the rebalance keeps failing; retrying");
+        } else {
+            tracing::debug!(%error, group = %self.member.group, "a step of the rebalance failed");
+        }
+        Some(Event::Failed)
     }
 
     fn abandon(&mut self, partitions: &BTreeSet<TopicPartition>) {
@@ -358,16 +375,19 @@ impl Member {
             self.registry.deregister_consumer(&Membership { group: group.clone(), consumer }).await?;
             self.former.pop();
         }
+
         let session = self.registry.session();
         if self.lease.is_empty() {
             // The partitions of the previous session are abandoned by now, so the lease can't cover them.
             self.lease.spawn(super::lease::renew(session.clone(), session.id(), Arc::clone(&self.prefetch)));
         }
+
         self.watches.watch(session, &path::members(group), false).await?;
         self.watches.watch(session, path::BROKER_IDS, false).await?;
         for topic in self.readers.topics() {
             self.watches.watch(session, &path::topic(topic), true).await?;
         }
+
         let topics = self.readers.subscription().into_iter();
         let topics =
             topics.map(|(topic, count)| (topic.to_string(), i32::try_from(count).unwrap_or(i32::MAX)));
@@ -381,6 +401,7 @@ impl Member {
         self.registry.session().sync().await?;
         let ids = self.registry.consumer_ids(&self.member.group).await?;
         self.known.retain(|id, _| ids.contains(id));
+
         let unknown: Vec<MemberId> = ids.into_iter().filter(|id| !self.known.contains_key(id)).collect();
         let reads = unknown.into_iter().map(|id| async {
             let found = self.registry.consumer(&self.member.group, &id).await;
@@ -395,6 +416,7 @@ impl Member {
             });
             self.known.insert(id, topics.collect());
         }
+
         let mut topics = BTreeMap::new();
         let mut ids = BTreeMap::new();
         let owned = self.prefetch.assignment();
@@ -414,6 +436,7 @@ impl Member {
                 topics.insert(topic.clone(), partitions);
             }
         }
+
         self.topics = ids;
         Ok(Registries { consumers: self.known.clone(), topics })
     }
@@ -438,6 +461,7 @@ impl Member {
         if partitions.is_empty() {
             return Ok(false);
         }
+
         self.commit(&cursors).await?;
         // Never commit these again: after the release, the next owner may have advanced.
         self.prefetch.remove(&lost, CursorState::Lost);
@@ -445,6 +469,7 @@ impl Member {
         if !self.renumbered.is_empty() {
             self.step(Event::Changed);
         }
+
         self.registry.release(&self.member, &partitions).await?;
         self.revoked.retain(|partition, _| !partitions.contains(partition));
         Ok(true)
@@ -452,10 +477,15 @@ impl Member {
 
     async fn continue_release(&mut self) {
         let released = self.release().await;
-        let due = self.revoked.iter_mut().filter_map(|(partition, warn_at)| {
-            warn_at.take_if(|at| *at <= Instant::now()).map(|_| partition.to_string())
-        });
-        let partitions = due.collect::<Vec<_>>().join(" ");
+
+        let mut overdue = Vec::new();
+        for (partition, warn_at) in &mut self.revoked {
+            if warn_at.is_some_and(|at| at <= Instant::now()) {
+                *warn_at = None;
+                overdue.push(partition.to_string());
+            }
+        }
+        let partitions = overdue.join(" ");
         if !partitions.is_empty() {
             let cause = released
                 .as_ref()
@@ -463,19 +493,21 @@ impl Member {
                 .map_or("their streams are not polled".to_owned(), ToString::to_string);
             tracing::warn!(group = %self.member.group, partitions, cause, "revoked partitions are not released yet");
         }
+
         if matches!(released, Ok(true)) {
             self.step(Event::Changed);
         }
     }
 
     async fn claim(&mut self, mut claims: Claims) -> Result<BTreeSet<TopicPartition>, ConsumerError> {
-        // Another stream of this member may still work on it.
+        // Another stream of this member may still work on a revoked partition.
         claims.retain(|partition, _| !self.revoked.contains_key(partition));
         let threads = claims.into_iter().map(|(partition, stream)| {
             (partition, ThreadId::new(&self.member.consumer, stream).as_str().to_owned())
         });
         let threads: BTreeMap<TopicPartition, String> = threads.collect();
         let claimed = self.registry.claim(&self.member, &threads).await?;
+
         self.waiting.abort_all();
         if let Some(partition) = threads.keys().find(|partition| !claimed.contains(*partition)) {
             let owner = path::owner(&self.member.group, &partition.topic, partition.partition);
@@ -497,7 +529,10 @@ impl Member {
         let mut records = self.registry.committed_of(&self.member.group, &wanted).await?;
         records
             .retain(|partition, record| self.topics.get(&partition.topic).is_none_or(|id| record.is_of(*id)));
-        records.iter().for_each(|(at, record)| self.baseline.inherit(&at.topic, &record.metadata));
+        for (at, record) in &records {
+            self.baseline.inherit(&at.topic, &record.metadata);
+        }
+
         let position = |record: &OffsetRecord| Position {
             topic: TopicId::NONE,
             epoch: record.leader_epoch,
@@ -509,6 +544,7 @@ impl Member {
             claims.keys().filter_map(|at| Some((at.clone(), *self.topics.get(&at.topic)?))).collect();
         let starts =
             self.prefetch.start_positions(&partitions, &committed, &self.baseline, OFFSETS_DEADLINE).await?;
+
         // A new start offset or baseline is committed at once, so that the next owner skips nothing.
         let mut new = starts.clone();
         new.retain(|partition, start| {
@@ -517,9 +553,11 @@ impl Member {
                 && records.get(partition).is_none_or(|record| own.is_some_and(|own| own != record.metadata))
         });
         self.write_offsets(&new).await?;
+
         for (partition, start) in &starts {
             if let Some((_, queue)) = self.readers.get(&partition.topic, claims[partition]) {
-                self.prefetch.assign(partition.clone(), queue, *start, true).enter(CursorState::Reading);
+                let cursor = self.prefetch.assign(partition.clone(), queue, *start, true);
+                cursor.enter(CursorState::Reading);
             }
         }
         Ok(claims.into_iter().filter(|(partition, _)| starts.contains_key(partition)).collect())
@@ -536,9 +574,13 @@ impl Member {
         {
             offsets.insert(partition, offset?);
         }
-        cursors.iter().for_each(|cursor| cursor.seek(offsets[&cursor.partition]));
+
+        for cursor in &cursors {
+            cursor.seek(offsets[&cursor.partition]);
+        }
         // The next rebalance would undo a rewind that is not committed.
-        self.commit(&self.prefetch.store_offsets(&offsets)?).await?;
+        let stored = self.prefetch.store_offsets(&offsets)?;
+        self.commit(&stored).await?;
         Ok(offsets)
     }
 
@@ -546,6 +588,7 @@ impl Member {
         if cursors.iter().any(|cursor| cursor.progress().is_lost()) {
             return Err(ConsumerError::Fenced { group: self.member.group.clone() });
         }
+
         let positions = uncommitted(cursors);
         let written = self.write_offsets(&positions).await;
         self.prefetch.record_commit(&positions, written.is_ok());
@@ -553,7 +596,10 @@ impl Member {
     }
 
     fn metadata(&self, partition: &TopicPartition, topic: TopicId) -> Option<String> {
-        self.baseline.metadata(partition, topic).filter(|_| self.config.group.reset == OffsetReset::Latest)
+        if self.config.group.reset != OffsetReset::Latest {
+            return None;
+        }
+        self.baseline.metadata(partition, topic)
     }
 
     /// Writes offsets to the registry, except those of deleted topics.

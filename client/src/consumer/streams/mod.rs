@@ -94,6 +94,7 @@ impl ConsumerConnector {
         if run_by != RunBy::Members {
             return Err(ConsumerError::OtherKind { group, run_by });
         }
+
         let prefetch = Prefetch::start(config.group.clone(), security, true);
         let (sender, commands) = Mailbox::new();
         let (publisher, status) = watch::channel(Status::default());
@@ -211,6 +212,7 @@ impl ConsumerConnector {
     ) -> Result<Offsets, ConsumerError> {
         let topic = topic.into();
         self.assigned(|_| false).await?;
+
         let mine = self.status.borrow().partitions.clone().into_keys();
         let mine = mine.filter(|partition| partition.topic == topic).collect();
         self.commands.call(|reply| Command::Rewind(mine, spec, reply)).await
@@ -221,11 +223,15 @@ impl ConsumerConnector {
         let mut status = self.status.clone();
         let after = self.prefetch.consumer.cluster().config().request_timeout;
         let waited = timeout(after, status.wait_for(|status| !status.is_acquiring || suffices(status))).await;
-        let late = |_| ClientError::Timeout { what: "the group's rebalance".to_owned(), after };
-        waited.map_err(late)?.map(drop).map_err(|_| ConsumerError::Closed)
+        match waited {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ConsumerError::Closed),
+            Err(_) => Err(ClientError::Timeout { what: "the group's rebalance".to_owned(), after }.into()),
+        }
     }
 
-    /// The same for one partition.
+    /// Moves one assigned partition to `spec`, and commits and returns that offset. Its prefetched messages
+    /// are discarded.
     ///
     /// # Errors
     /// `NotAssigned`; those of [`rewind`](Self::rewind).

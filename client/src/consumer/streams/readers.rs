@@ -48,11 +48,12 @@ impl Readers {
         let mut changed = Vec::new();
         for (topic, Streams { queues, live }) in &mut self.0 {
             let is_live = |index: &usize| queues[*index].unattended_for() < limit(&queues[*index]);
-            let now: Vec<_> = (0..queues.len()).filter(is_live).collect();
-            for stream in live.iter().filter(|index| !now.contains(index)) {
+            let live_now: Vec<_> = (0..queues.len()).filter(is_live).collect();
+            for stream in live.iter().filter(|index| !live_now.contains(index)) {
                 tracing::warn!(%topic, stream, "a message stream was dropped or is not polled; giving up its partitions");
             }
-            if std::mem::replace(live, now) != *live {
+            if *live != live_now {
+                *live = live_now;
                 changed.push(topic.clone());
             }
         }

@@ -106,9 +106,9 @@ pub struct Rebalance {
     leaving: bool,
     /// Partitions whose owner node may be ours.
     held: Claims,
-    /// Whether a claim has shown that all of them are.
+    /// Whether a claim has shown that the owner nodes of all `held` partitions are ours.
     is_confirmed: bool,
-    /// Those of them that are read.
+    /// The held partitions that are read.
     reading: Claims,
     target: Claims,
     /// When contended partitions are claimed again.
@@ -225,6 +225,7 @@ impl Rebalance {
     fn begin_session(&mut self, me: MemberId, actions: &mut Vec<Action>) {
         self.me = me;
         self.registered = false;
+
         // All held partitions, not only those being read: a revocation in progress must no longer commit.
         let lost: BTreeSet<TopicPartition> = std::mem::take(&mut self.held).into_keys().collect();
         if !lost.is_empty() {
@@ -232,6 +233,7 @@ impl Rebalance {
         }
         self.reading.clear();
         self.target.clear();
+
         if self.leaving || self.phase == Phase::Gone {
             self.phase = Phase::Gone;
             return;
@@ -243,17 +245,21 @@ impl Rebalance {
     /// Takes the next step towards the target: register, read, revoke the excess, claim what is missing.
     fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.leaving {
-            return self.leave(actions);
+            self.leave(actions);
+            return;
         }
         if !self.registered {
             self.phase = Phase::Registering;
-            return actions.push(Action::Register);
+            actions.push(Action::Register);
+            return;
         }
         if self.stale {
             self.stale = false;
             self.phase = Phase::Reading;
-            return actions.push(Action::Read);
+            actions.push(Action::Read);
+            return;
         }
+
         let excess: BTreeSet<TopicPartition> = self
             .held
             .iter()
@@ -264,8 +270,10 @@ impl Rebalance {
             // Reading stops now, whatever the outcome of the commit.
             self.reading.retain(|partition, _| !excess.contains(partition));
             self.phase = Phase::Revoking;
-            return actions.push(Action::Revoke(excess));
+            actions.push(Action::Revoke(excess));
+            return;
         }
+
         let owned = if self.is_confirmed { &self.held } else { &self.reading };
         let missing = difference(&self.target, owned);
         let unstarted = difference(owned, &self.reading);
@@ -274,17 +282,24 @@ impl Rebalance {
             self.held.extend(missing.clone());
             self.retry_at = None;
             self.phase = Phase::Claiming;
-            return actions.push(Action::Claim(missing));
+            actions.push(Action::Claim(missing));
+            return;
         }
+
         // Claimed partitions start at once; the others are claimed again later.
         if !unstarted.is_empty() {
             self.phase = Phase::Beginning;
-            return actions.push(Action::Begin(unstarted));
+            actions.push(Action::Begin(unstarted));
+            return;
         }
-        if let Some(at) = self.retry_at.filter(|_| !missing.is_empty()) {
+
+        if !missing.is_empty()
+            && let Some(at) = self.retry_at
+        {
             self.phase = Phase::Waiting(at);
             return;
         }
+
         self.failures = 0;
         self.phase = Phase::Stable(now + self.timing.recheck);
     }
@@ -293,8 +308,10 @@ impl Rebalance {
         if !registries.consumers.contains_key(&self.me) {
             // The node was deleted, or the server lags.
             self.registered = false;
-            return self.wait(now);
+            self.wait(now);
+            return;
         }
+
         self.target = assign(registries, &self.me);
         let crowded = crowded(registries, &self.me);
         if crowded != self.crowded {
@@ -304,6 +321,7 @@ impl Rebalance {
             );
             self.crowded = crowded;
         }
+
         // Claims whose response was lost are repeated, to learn their outcome.
         self.is_confirmed = false;
         self.advance(now, actions);
@@ -316,6 +334,7 @@ impl Rebalance {
             .collect();
         self.held.retain(|partition, _| !contended.contains(partition));
         self.is_confirmed = true;
+
         if !contended.is_empty() {
             self.failures += 1;
             self.retry_at = Some(now + self.timing.backoff);
@@ -331,8 +350,10 @@ impl Rebalance {
         self.reading.clear();
         if self.held.is_empty() {
             self.phase = Phase::Leaving;
-            return actions.push(Action::Deregister);
+            actions.push(Action::Deregister);
+            return;
         }
+
         self.phase = Phase::Revoking;
         actions.push(Action::Revoke(self.held.keys().cloned().collect()));
     }

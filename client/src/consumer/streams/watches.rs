@@ -62,8 +62,10 @@ impl Watches {
         if self.watched.contains(path) {
             return Ok(());
         }
+
         let mut watch = session.watch_tree(path).await?;
         self.watched.insert(path.to_owned());
+
         let notifier = self.notifier.clone();
         let path = path.to_owned();
         let session = session.clone();
@@ -74,6 +76,7 @@ impl Watches {
                         notifier.notify(changed);
                     }
                 }
+
                 // The connection was lost, and changes in between are not reported.
                 watch = loop {
                     match session.watch_tree(&path).await {
