@@ -127,10 +127,12 @@ impl Cache {
     pub async fn multi(&self, ops: &[Op], timeout: Duration) -> Result<Vec<Done>, LockError> {
         let deadline = deadline_after(timeout);
         let (path, writer) = self.retrying(deadline, || self.invalidate_all()).await?;
+
         // Without the writer's node there may be new copies, so the write must fail.
         let fenced = [ops, &[Op::Delete { path, version: None }]].concat();
         let response = self.shared.service.session().multi(&fenced);
         let response = tokio::time::timeout_at((deadline + RESPONSE_GRACE).into(), response).await;
+
         match response.unwrap_or(Err(RegistryError::Timeout)) {
             Ok(mut done) => {
                 writer.disarm();
@@ -203,6 +205,7 @@ impl Cache {
         if let Some(value) = self.cached() {
             return Ok(value);
         }
+
         let reader = match filling.as_deref_mut() {
             Ok(rejected) if rejected.is_none_or(|at| at.elapsed() >= REJECTION_BACKOFF) => {
                 match self.register_reader().await {
@@ -216,11 +219,13 @@ impl Cache {
             }
             _ => None,
         };
+
         let value = service.session().get_latest(&paths.node).await?.map(Arc::new);
         if let Some((path, reader)) = reader {
             let modified = value.as_ref().map(|node| node.modified);
             // The lock keeps the task from invalidating the entry before it is stored.
-            let (mut entry, mut task) = (entry.lock(), JoinSet::new());
+            let mut entry = entry.lock();
+            let mut task = JoinSet::new();
             task.spawn_on(invalidate(Arc::downgrade(&self.shared), path, modified), &service.runtime);
             *entry = Some(Entry { value: value.clone(), generation, _invalidation: task, reader });
         }
@@ -235,11 +240,13 @@ impl Cache {
         if paths.node.contains(SUFFIX) {
             return Ok(None);
         }
+
         // This first look only saves writes while a writer waits.
         let names = session.children(&paths.writers).await?;
         if has_writer(&names) {
             return Ok(None);
         }
+
         // A read must not create the node's ancestors.
         if names.is_empty()
             && let Some((parent, _)) = paths.node.rsplit_once('/').filter(|(parent, _)| !parent.is_empty())
@@ -247,8 +254,13 @@ impl Cache {
         {
             return Ok(None);
         }
+
         let reader = self.register(&paths.readers).await?;
-        Ok((!has_writer(&session.latest_children(&paths.writers).await?)).then_some(reader))
+        let writers = session.latest_children(&paths.writers).await?;
+        if has_writer(&writers) {
+            return Ok(None);
+        }
+        Ok(Some(reader))
     }
 
     /// Creates a writer's node, and waits until no client has a copy.
@@ -257,6 +269,7 @@ impl Cache {
         let paths = &self.shared.paths;
         self.shared.entry.lock().take();
         let writer = self.register(&paths.writers).await?;
+
         // Later readers see our node, so they can't starve us.
         let mut earlier = BTreeSet::from_iter(session.latest_children(&paths.readers).await?);
         while !earlier.is_empty() {

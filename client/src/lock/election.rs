@@ -18,9 +18,9 @@ pub struct Election {
 /// The elected leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The location that it published.
+    /// The location that the leader published.
     pub location: Vec<u8>,
-    /// Its node's path.
+    /// The path of the leader's node.
     pub path: String,
 }
 
@@ -78,6 +78,7 @@ impl Election {
                     session.wait_children(path, deadline, |names| !queue(names).is_empty()).await.map(drop)
                 }
             };
+
             match waited {
                 Err(RegistryError::Timeout) if Instant::now() >= deadline => return Err(LockError::Timeout),
                 Err(RegistryError::Timeout) | Ok(()) => {}

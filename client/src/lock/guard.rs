@@ -25,12 +25,14 @@ impl Guard {
     pub async fn watch(service: &LockService, sequencer: Sequencer) -> Result<Option<Self>, LockError> {
         let session = service.session();
         let generation = service.view().generation;
+
         // A server that lags could show a holder that is gone.
         session.sync().await?;
         let found = session.get(&sequencer.path()).await?;
         if found.is_none_or(|node| node.created != sequencer.generation) {
             return Ok(None);
         }
+
         let (sender, gone) = watch::channel(false);
         let watching = service.runtime.spawn(watch_node(session.clone(), sequencer.path(), sender));
         Ok(Some(Self { service: service.clone(), sequencer, generation, gone, watching }))

@@ -41,7 +41,7 @@ impl Lock {
         Ok(Self { service, path: path.to_owned() })
     }
 
-    /// Its path.
+    /// The lock's path.
     pub fn path(&self) -> &str {
         &self.path
     }
@@ -57,6 +57,7 @@ impl Lock {
         // The guard exists before anything is sent, so dropping this future also leaves the queue.
         let mut queued = OwnedNode::below(&self.service, &self.path, &token);
         let contender = Contender { lock: self, mode, token, identifier };
+
         // A call sent just before the deadline may still succeed, but a silent ensemble is not waited for.
         match until(deadline + RESPONSE_GRACE, contender.acquire(deadline, generation)).await {
             Ok(sequencer) => {
@@ -119,6 +120,9 @@ impl Contender<'_> {
     }
 
     /// Waits for the contenders ahead of us.
+    ///
+    /// The ensemble numbers the nodes in the order of their creation. So a list that has our node has all
+    /// earlier ones that still exist, and no contender can get ahead of us once none of those conflicts.
     async fn wait(&self, own: String, deadline: Instant) -> Result<Sequencer, LockError> {
         let session = self.lock.service.session();
         let path = self.lock.path.as_str();
@@ -127,6 +131,7 @@ impl Contender<'_> {
             // Our node was deleted, so the retry queues up again.
             let Ok(before) = predecessor(&names, &own) else { return Err(RegistryError::Lost.into()) };
             let Some(before) = before else { break };
+
             let left = deadline.saturating_duration_since(Instant::now());
             match session.wait_gone(&format!("{path}/{before}"), left).await {
                 Ok(()) => {}
@@ -134,6 +139,7 @@ impl Contender<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let node = session.get(&format!("{path}/{own}")).await?.ok_or(RegistryError::Lost)?;
         Ok(Sequencer {
             lock: path.to_owned(),

@@ -63,7 +63,12 @@ impl GracedLease {
 
     /// Begins anew if it has expired but was renewed beyond `now` since; true if so.
     pub fn restart(&mut self, now: Moment) -> bool {
-        self.lease.holds(now) && std::mem::take(&mut self.expired)
+        if !self.lease.holds(now) || !self.expired {
+            return false;
+        }
+
+        self.expired = false;
+        true
     }
 
     /// The state at `now`, and when it ends without a renewal. Only a restart ends an expiry.

@@ -141,6 +141,7 @@ impl LockService {
         let mut options = SessionOptions::new(session_timeout, security);
         options.grace = grace;
         let session = Session::connect_with(cluster, options).await?;
+
         let monitor = Arc::new(monitor::Monitor::start(session.clone(), grace, linger).await);
         Ok(Self { session, monitor, runtime: Handle::current(), has_container_parents: false })
     }
@@ -195,8 +196,12 @@ impl LockService {
 
     /// Creates a lock's node. The ensemble may delete it again before it has a child, so callers loop.
     async fn create_container(&self, path: &str) -> Result<(), RegistryError> {
-        let ancestors = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]);
-        let containers: Vec<&str> = ancestors.filter(|_| self.has_container_parents).chain([path]).collect();
+        let mut containers: Vec<&str> = Vec::new();
+        if self.has_container_parents {
+            containers.extend(path.match_indices('/').skip(1).map(|(end, _)| &path[..end]));
+        }
+        containers.push(path);
+
         for container in containers {
             match self.session.create_container(container).await {
                 // An empty ancestor was deleted just now. A missing chroot is an error.

@@ -32,11 +32,13 @@ struct Current {
 impl Monitor {
     /// Starts the task for a session that was just established.
     pub async fn start(session: Session, grace: Duration, linger: Duration) -> Self {
-        let (mut generation, mut began) = (*session.generation().borrow(), clock::moment());
+        let mut generation = *session.generation().borrow();
+        let mut began = clock::moment();
         let mut delay = configure(&session, linger).await;
         let view = watch::Sender::new(LeaseView { generation, state: LeaseState::Safe });
         let lease = GracedLease::new(session.timeout(), grace, began);
         let current = Arc::new(Mutex::new(Current { generation, lease, view }));
+
         let shared = Arc::clone(&current);
         let mut task = JoinSet::new();
         let mut id = session.id();
@@ -49,11 +51,16 @@ impl Monitor {
                     _ = generations.wait_for(|newest| *newest != generation) => {}
                     () = renew(&shared, &mut keep_alive, id, Probes::since(began), delay) => {}
                 }
+
                 shared.lock().lease.expire();
                 shared.lock().publish();
-                (generation, id, began) = (*generations.borrow(), session.id(), clock::moment());
+
+                generation = *generations.borrow();
+                id = session.id();
+                began = clock::moment();
                 keep_alive.restart();
                 delay = configure(&session, linger).await;
+
                 let mut current = shared.lock();
                 current.generation += 1;
                 current.lease = GracedLease::new(session.timeout(), grace, began);
@@ -82,7 +89,10 @@ impl Current {
     /// again.
     fn renew(&mut self, heard: Moment) {
         self.lease.renew(heard);
-        self.generation += u64::from(self.lease.restart(clock::moment()));
+        let has_restarted = self.lease.restart(clock::moment());
+        if has_restarted {
+            self.generation += 1;
+        }
     }
 
     /// Publishes the present state, and returns how long it lasts without a renewal.
@@ -91,9 +101,16 @@ impl Current {
         let generation = self.generation;
         let (state, until) = self.lease.state(now);
         let view = LeaseView { generation, state };
-        if self.view.send_if_modified(|published| std::mem::replace(published, view) != view) {
+
+        let has_changed = self.view.send_if_modified(|published| {
+            let differs = *published != view;
+            *published = view;
+            differs
+        });
+        if has_changed {
             tracing::info!(?state, generation, "the lock service's lease changed state");
         }
+
         until.map_or(Duration::MAX, |until| Duration::from_millis(until.since(now).unsigned_abs()))
     }
 }

@@ -32,8 +32,8 @@ const CURATOR_MARKS: [(Mode, &str); 3] =
 /// A contender's mode and sequence number.
 fn contender(name: &str) -> Option<(Mode, i64)> {
     let own = [Mode::Exclusive, Mode::Shared].map(|mode| (mode, mode.mark()));
-    let curator = CURATOR_MARKS.into_iter().filter(|_| name.starts_with(CURATOR_PREFIX));
-    own.into_iter().chain(curator).find_map(|(mode, mark)| {
+    let curator: &[(Mode, &str)] = if name.starts_with(CURATOR_PREFIX) { &CURATOR_MARKS } else { &[] };
+    own.into_iter().chain(curator.iter().copied()).find_map(|(mode, mark)| {
         let (_, number) = name.rsplit_once(mark)?;
         Some((mode, number.parse().ok()?))
     })

@@ -85,6 +85,7 @@ async fn remove(session: Session, target: Target) -> bool {
                 return false;
             }
         }
+
         tokio::time::sleep(pause).await;
         pause = BACKOFF.after(pause);
         if *session.generation().borrow() != generation {
@@ -93,6 +94,8 @@ async fn remove(session: Session, target: Target) -> bool {
     }
 }
 
+/// Deletes without a version or an owner check. That can't hit another client's node, since each name begins
+/// with a random token that this client has drawn for that one acquisition or registration.
 async fn attempt(session: &Session, target: &Target) -> Result<(), RegistryError> {
     match target {
         Target::At(path) => session.delete(path).await,

@@ -34,6 +34,7 @@ impl Semaphore {
     pub async fn acquire(&self, identifier: &[u8], timeout: Duration) -> Result<Place, LockError> {
         let deadline = deadline_after(timeout);
         until(deadline + RESPONSE_GRACE, self.check_capacity()).await?;
+
         let left = deadline.saturating_duration_since(Instant::now());
         let turn = self.lock.acquire(Mode::Exclusive, identifier, left).await?;
         let taken = until(deadline + RESPONSE_GRACE, self.take(&turn, identifier, deadline)).await;
@@ -47,6 +48,7 @@ impl Semaphore {
         let path = format!("{}/{holder}", self.path);
         // The guard exists before the node, so neither a lost response nor a dropped future leaks a permit.
         let permit = OwnedNode::at(&self.service, path.clone());
+
         // Whether an earlier attempt may have created it, with the response lost.
         let mut maybe_created = false;
         loop {
@@ -62,12 +64,15 @@ impl Semaphore {
                 }
                 Err(error) => error,
             };
+
             let left = deadline.saturating_duration_since(Instant::now());
-            match error {
-                error if !error.retriable() => return Err(error.into()),
-                _ if left.is_zero() => return Err(LockError::Timeout),
-                _ => {}
+            if !error.retriable() {
+                return Err(error.into());
             }
+            if left.is_zero() {
+                return Err(LockError::Timeout);
+            }
+
             maybe_created = true;
             tokio::time::sleep(RETRY_PAUSE.min(left)).await;
             if !self.service.wait_safe(generation, left).await {
@@ -88,6 +93,7 @@ impl Semaphore {
         if maybe_created && let Some(node) = session.get_latest(path).await? {
             return Ok(node);
         }
+
         session.wait_children(&self.path, deadline, |taken| taken.len() < self.permits).await?;
         session.create_passing(path, identifier, false).await?;
         session.get(path).await?.ok_or(RegistryError::Lost)
@@ -102,6 +108,7 @@ impl Semaphore {
             session.create_container(&format!("{}-{}", self.path, Mode::Exclusive.mark())).await?;
             session.create_if_absent(&self.path, count.as_bytes()).await?;
         }
+
         let found = session.get(&self.path).await?.ok_or(RegistryError::Absent)?;
         // As in kazoo, data that is not a number is ignored.
         let found = std::str::from_utf8(&found.data).ok().and_then(|text| text.parse().ok());

@@ -25,13 +25,13 @@ const HEAD: &str = "loggos-sequencer-1";
 /// A fencing token: a lock's holder, mode and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
-    /// The lock.
+    /// The lock's path.
     pub lock: String,
-    /// The holder's node below it.
+    /// The name of the holder's node below the lock.
     pub holder: String,
-    /// How it is held.
+    /// How the lock is held.
     pub mode: Mode,
-    /// Grows from holder to holder.
+    /// The zxid that created the holder's node. It grows from holder to holder.
     pub generation: Zxid,
     /// The holder's session.
     pub session: i64,
@@ -50,7 +50,7 @@ pub enum SequencerError {
         lock: String,
         /// The generation that was shown.
         shown: Zxid,
-        /// The highest that was seen before.
+        /// The highest generation that was seen before.
         seen: Zxid,
     },
 }
@@ -87,12 +87,14 @@ impl FromStr for Sequencer {
         if text.len() > TEXT_MAX {
             return Err(malformed);
         }
+
         let mut words = text.splitn(6, ' ');
         let mut word = || words.next().ok_or(SequencerError::Malformed);
         let number = |text: &str| parse_hex(text).ok_or(SequencerError::Malformed);
         if word()? != HEAD {
             return Err(malformed);
         }
+
         let mode = match word()? {
             "x" => Mode::Exclusive,
             "s" => Mode::Shared,
@@ -102,6 +104,7 @@ impl FromStr for Sequencer {
         let session = number(word()?)?;
         let holder = word()?.to_owned();
         let lock = word()?.to_owned();
+
         if holder.is_empty() || holder.contains('/') || !lock.starts_with('/') {
             return Err(malformed);
         }
@@ -139,6 +142,7 @@ impl Highest {
             let shown = shown.generation;
             return Err(SequencerError::Stale { lock, shown, seen });
         }
+
         let exclusive = match shown.mode {
             Mode::Exclusive => shown.generation,
             Mode::Shared => exclusive,
