@@ -71,7 +71,7 @@ struct Inner {
     last_responder: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
     redirect: OnceLock<Redirect>,
-    /// `None` once they are muted.
+    /// `None` once warnings are muted.
     warnings: Mutex<Option<Warnings>>,
 }
 
@@ -132,12 +132,12 @@ impl Cluster {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The settings.
+    /// The cluster's connection settings.
     pub fn config(&self) -> &ClusterConfig {
         &self.inner.config
     }
 
-    /// How its connections are secured.
+    /// The TLS and login settings of the cluster's connections.
     pub fn security(&self) -> &Security {
         &self.inner.security
     }
@@ -167,11 +167,18 @@ impl Cluster {
         if hints.is_empty() {
             return BTreeSet::new();
         }
+
         let mut known = self.inner.metadata.lock();
         self.inner.changes.send_replace(());
         let metadata = Arc::make_mut(&mut known);
-        let taken = hints.into_iter().filter(|hint| metadata.apply_hint(hint));
-        taken.map(|hint| (hint.topic, hint.partition)).collect()
+
+        let mut moved = BTreeSet::new();
+        for hint in hints {
+            if metadata.apply_hint(&hint) {
+                moved.insert((hint.topic, hint.partition));
+            }
+        }
+        moved
     }
 
     /// A topic's metadata, from the cache unless that is too old.
@@ -225,6 +232,7 @@ impl Cluster {
                 Err(error) if error.outcome_unknown() => ClientError::Unreachable { last: error.to_string() },
                 Err(error) => error,
             };
+
             match error.code() {
                 Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) if Instant::now() >= unknown_deadline => {
                     return Err(error);
@@ -270,6 +278,7 @@ impl Cluster {
         if old.is_empty() {
             return Ok(());
         }
+
         let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
         self.fetch_metadata(Some(&old), false).await?;
         self.note_refreshed(&old);
@@ -294,7 +303,8 @@ impl Cluster {
     pub async fn refresh(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
         let called = Instant::now();
         let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
-        let newest_allowed = {
+
+        let not_before = {
             let refreshed = self.inner.refreshed.lock();
             let times: Vec<Option<Instant>> =
                 topics.iter().map(|topic| refreshed.get(topic).copied()).collect();
@@ -303,9 +313,10 @@ impl Cluster {
             }
             times.into_iter().flatten().min().map(|time| time + bounded(self.inner.config.retry_backoff))
         };
-        if let Some(at) = newest_allowed {
+        if let Some(at) = not_before {
             sleep_until(at).await;
         }
+
         let metadata = self.fetch_metadata(Some(topics), self.inner.config.auto_create_topics).await?;
         self.note_refreshed(topics);
         Ok(metadata)
@@ -334,11 +345,13 @@ impl Cluster {
         let request = MetadataRequest::default()
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(may_create);
+
         let response = self.call_any(&request, None).await?;
         check(response.error_code, "fetching metadata")?;
         if is_withheld(&response) {
             return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
         }
+
         let mut current = self.inner.metadata.lock();
         let mut updated = current.reported(&response, topics);
         if let Some(redirect) = self.inner.redirect.get() {
@@ -346,6 +359,7 @@ impl Cluster {
                 redirect.apply(node);
             }
         }
+
         if topics.is_some() {
             // Most refreshes change nothing, and a copy costs as much as there are partitions.
             if current.contains(&updated) {
@@ -355,6 +369,7 @@ impl Cluster {
                 updated.topics.entry(name.clone()).or_insert_with(|| topic.clone());
             }
         }
+
         *current = Arc::new(updated);
         self.inner.changes.send_replace(());
         Ok(Arc::clone(&current))
@@ -372,6 +387,7 @@ impl Cluster {
         let first = self.any().await?.address().to_owned();
         let others: Vec<String> = self.addresses().into_iter().filter(|address| *address != first).collect();
         let mut others = others.iter();
+
         let mut delay = HEDGE_DELAY;
         let mut responses = FuturesUnordered::new();
         responses.push(self.call_at_address(&first, request, version, deadline));
@@ -392,8 +408,9 @@ impl Cluster {
                 },
                 () = sleep(delay), if !others.as_slice().is_empty() => {
                     delay = delay.saturating_mul(2);
-                    let next = others.next().map(|address| self.call_at_address(address, request, version, deadline));
-                    responses.extend(next);
+                    if let Some(address) = others.next() {
+                        responses.push(self.call_at_address(address, request, version, deadline));
+                    }
                 }
             }
         }
@@ -425,9 +442,10 @@ impl Cluster {
                 addresses.push(address.clone());
             }
         }
+
         let last_responder = self.inner.last_responder.lock().clone();
-        if let Some(at) =
-            last_responder.and_then(|last_responder| addresses.iter().position(|one| *one == last_responder))
+        if let Some(last_responder) = last_responder
+            && let Some(at) = addresses.iter().position(|address| *address == last_responder)
         {
             addresses[..=at].rotate_right(1);
         }
@@ -445,6 +463,7 @@ impl Cluster {
         {
             return Ok(open);
         }
+
         let mut last = ClientError::Unreachable { last: "no address is given".to_owned() };
         let mut attempts = FuturesUnordered::new();
         let mut next = addresses.iter();
@@ -456,6 +475,7 @@ impl Cluster {
                 }
                 None => false,
             };
+
             tokio::select! {
                 biased;
                 Some(outcome) = attempts.next() => match outcome {
@@ -464,7 +484,7 @@ impl Cluster {
                     Err(error) if error.is_login_failure() => last = error,
                     Err(error) => last = ClientError::Unreachable { last: error.to_string() },
                 },
-                // It may be stalled, so the next one is tried in parallel.
+                // The broker may be stalled, so the next one is tried in parallel.
                 () = sleep(CONNECT_HEDGE_DELAY), if has_more => {}
                 else => return Err(last),
             }
@@ -482,6 +502,7 @@ impl Cluster {
         if let Some(open) = self.open_connection(&address, lane) {
             return Ok(open);
         }
+
         let is_live = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
         let connected =
             self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, is_live).await;
@@ -499,6 +520,7 @@ impl Cluster {
         if let Some(open) = self.open_connection(address, lane) {
             return Ok(open);
         }
+
         let slot = {
             let mut slots = self.inner.slots.lock();
             let slot = slots
@@ -511,15 +533,18 @@ impl Cluster {
         if let Some(open) = self.open_connection(address, lane) {
             return Ok(open);
         }
+
         let not_before = slot.state.lock().not_before;
         if let Some(at) = not_before {
             sleep_until(at).await;
         }
+
         let config = &self.inner.config;
         let deadline = deadline_after(config.connect_timeout);
         let opened =
             Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
         let opened = opened.map_err(|error| self.retry_later_logins(address, error));
+
         let mut state = slot.state.lock();
         match opened {
             Ok(connection) => {
@@ -568,8 +593,11 @@ impl Cluster {
         error: &ClientError,
     ) {
         let now = Instant::now().into_std();
-        let is_new =
-            self.inner.warnings.lock().as_mut().is_some_and(|all| all.admit(operation, topic, error, now));
+        let is_new = match self.inner.warnings.lock().as_mut() {
+            Some(warnings) => warnings.admit(operation, topic, error, now),
+            None => false,
+        };
+
         match is_new {
             true => tracing::warn!(%error, "{operation} failed"),
             false => tracing::debug!(%error, "{operation} failed"),

@@ -85,9 +85,9 @@ pub struct ProducerConfig {
     /// The cluster. Assigning it also replaces `auto_create_topics`; [`with_cluster`](Self::with_cluster)
     /// does not.
     pub cluster: ClusterConfig,
-    /// Default: all.
+    /// The replicas that must have a record before it is acknowledged. Default: all.
     pub acks: Acks,
-    /// Default: none.
+    /// The codec of the batches. Default: none.
     pub compression: Compression,
     /// The codec's level; its own default when absent.
     pub level: Option<i32>,
@@ -172,7 +172,7 @@ pub enum Isolation {
 /// How a consumer fetches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// The cluster.
+    /// How to connect to the cluster.
     pub cluster: ClusterConfig,
     /// How long a broker waits for `min_bytes` before it responds. Default: 500 ms.
     pub max_wait: Duration,
@@ -180,9 +180,9 @@ pub struct ConsumerConfig {
     pub min_bytes: usize,
     /// The size limit of a response, which a single batch may exceed. Default: 50 MiB.
     pub max_bytes: usize,
-    /// The same for each partition. Default: 1 MiB.
+    /// The size limit for each partition in a response, which a single batch may exceed. Default: 1 MiB.
     pub partition_max_bytes: usize,
-    /// Default: read uncommitted.
+    /// Whether records of open and aborted transactions are returned. Default: read uncommitted.
     pub isolation: Isolation,
     /// Whether each batch's CRC is verified. Default: true.
     pub check_crcs: bool,
@@ -258,7 +258,7 @@ impl GroupConfig {
 /// The settings of a member of a member-run group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamsConfig {
-    /// The group.
+    /// The group id, and how the member fetches and commits.
     pub group: GroupConfig,
     /// The coordinator, ours or a ZooKeeper: `host:port,…[/chroot]`. Default: `127.0.0.1:2181`.
     pub coordinator: String,

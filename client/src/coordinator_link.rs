@@ -51,6 +51,7 @@ impl Key {
             None if is_batched => (ErrorCode::COORDINATOR_NOT_AVAILABLE.raw(), response.node_id),
             None => (response.error_code, response.node_id),
         };
+
         let (_, kind, name) = self.parts();
         check(code, format_args!("finding the coordinator of {kind} '{name}'"))?;
         Ok(BrokerId::new(id.0))
@@ -84,6 +85,7 @@ impl CoordinatorLink {
     ) -> Result<T::Response, ClientError> {
         let connection = self.connection(cluster).await?;
         let pending = connection.begin_up_to(request, max_version, timeout).await?;
+
         let is_live = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
         cluster.response_unless_replaced(&connection, pending, Duration::ZERO, Vec::new, is_live).await
     }
@@ -100,6 +102,7 @@ impl CoordinatorLink {
         if !cluster.known().brokers.contains_key(&broker) {
             cluster.refresh(&[]).await?;
         }
+
         let connection = cluster.connection(broker, Lane::Control).await?;
         self.known = Some(broker);
         Ok(connection)

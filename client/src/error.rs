@@ -105,7 +105,7 @@ pub enum ClientError {
     /// A record exceeds the size limit of a request.
     #[error("a record of {bytes} bytes is larger than the {limit} allowed")]
     RecordTooLarge {
-        /// Its size in a batch.
+        /// The record's size in a batch.
         bytes: usize,
         /// The limit.
         limit: usize,
@@ -123,9 +123,9 @@ pub enum ClientError {
     Undelivered {
         /// The partition.
         partition: TopicPartition,
-        /// How long it waited.
+        /// How long the record waited.
         after: Duration,
-        /// The last error of its attempts.
+        /// The error of the last attempt to send the record.
         last: Option<String>,
     },
     /// The client was closed first.

@@ -35,6 +35,7 @@ impl Cluster {
             let leaders = || partitions.iter().filter_map(|at| known.leader(&at.topic, at.partition));
             leaders().next().is_none() || leaders().any(|id| id == broker)
         };
+
         self.unless_replaced(std::future::pending::<()>(), usual, topics, may_lead).await;
         ClientError::Disconnected { address: format!("broker {broker}"), reason: REPLACED.to_owned() }
     }
@@ -66,8 +67,8 @@ impl Cluster {
         }
     }
 
-    /// Waits for a response in that way. The connection to a replaced broker is closed, as it may never
-    /// respond.
+    /// Waits for a response as `unless_replaced` does. The connection to a replaced broker is closed, as it
+    /// may never respond.
     pub(crate) async fn response_unless_replaced<T: KafkaRequest>(
         &self,
         connection: &Connection,
@@ -90,6 +91,9 @@ impl Cluster {
         is_current: &(dyn Fn(&Metadata) -> bool + Sync),
     ) -> Result<Bytes, ClientError> {
         let response = self.unless_replaced(sent.response(), usual, topics, is_current).await;
-        response.unwrap_or_else(|| Err(connection.disconnect(REPLACED)))
+        match response {
+            Some(response) => response,
+            None => Err(connection.disconnect(REPLACED)),
+        }
     }
 }

@@ -41,6 +41,7 @@ impl FetchedRaw {
             if fetched.check_crcs {
                 batch.check_crc()?;
             }
+
             let header = batch.header;
             has_gaps |= header.base_offset > end || header.is_sparse();
             end = header.next_offset();
@@ -50,6 +51,7 @@ impl FetchedRaw {
                 batches.push(batch);
             }
         }
+
         let readable_end = fetched.high_watermark;
         let high_watermark = fetched.uncommitted_end;
         Ok(Self { batches, hidden, has_gaps, next: fetched.next, readable_end, high_watermark })
@@ -63,7 +65,10 @@ impl FetchedRaw {
         let mut found = Vec::new();
         for batch in &self.batches {
             for record in records(batch)? {
-                found.extend(Some(record?).filter(|record| record.offset >= offset));
+                let record = record?;
+                if record.offset >= offset {
+                    found.push(record);
+                }
             }
         }
         Ok(found)
@@ -112,6 +117,7 @@ impl FetchedBatches {
             Isolation::ReadCommitted if data.last_stable_offset >= 0 => data.last_stable_offset,
             _ => data.high_watermark,
         };
+
         let bytes: Bytes = data.records.clone().unwrap_or_default();
         let batches: Vec<Batch> = split_any_format(bytes)?;
         let next = batches.iter().map(|batch| batch.header.next_offset()).fold(offset, Offset::max);
@@ -181,6 +187,7 @@ impl FetchedBatches {
             if self.aborted.hides(&batch) {
                 continue;
             }
+
             self.current = Some(records(&batch)?);
             self.leader_epoch = batch.header.leader_epoch;
             return Ok(true);
@@ -225,8 +232,9 @@ impl Iterator for FetchedBatches {
 /// The aborted transactions of a fetch response, tracked while its batches are read.
 #[derive(Debug, Default)]
 struct Aborted {
-    /// Those that have not started yet, by descending first offset.
+    /// The first offset and producer id of each transaction that has not started yet, by descending offset.
     upcoming: Vec<(i64, i64)>,
+    /// The producers whose aborted transaction has started, and whose marker is yet to come.
     open: Vec<i64>,
 }
 
@@ -246,6 +254,7 @@ impl Aborted {
         {
             self.open.push(producer);
         }
+
         let producer = header.producer_id.raw();
         if header.is_control() {
             if Marker::of(batch).is_some_and(|marker| !marker.committed) {

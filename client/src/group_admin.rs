@@ -57,15 +57,15 @@ pub struct GroupMember {
     pub id: String,
     /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// Its client id.
+    /// The member's client id.
     pub client_id: String,
-    /// Its client host.
+    /// The host that the member connects from.
     pub host: String,
-    /// Its assigned partitions.
+    /// The partitions assigned to the member.
     pub partitions: Vec<TopicPartition>,
 }
 
-/// A group.
+/// A group with its state and members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDescription {
     /// The group id.
@@ -78,7 +78,7 @@ pub struct GroupDescription {
     pub assignor: String,
     /// The group coordinator.
     pub broker: BrokerId,
-    /// Its members.
+    /// The group's members.
     pub members: Vec<GroupMember>,
 }
 
@@ -101,6 +101,7 @@ impl Admin {
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
         let key = Key::Group(group.clone());
         let ids = from_ref(group);
+
         if self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some() {
             let describe = |at| async move { only(BrokerAdmin::describe_consumer_groups(at, ids).await?) };
             match self.on_coordinator(key.clone(), describe).await {
@@ -108,11 +109,13 @@ impl Admin {
                 result => return result,
             }
         }
+
         let describe = |at| async move { only(BrokerAdmin::describe_share_groups(at, ids).await?) };
         match self.on_coordinator(key.clone(), describe).await {
             Err(error) if is_other_kind(&error) => {}
             result => return result,
         }
+
         let describe = |at| async move {
             match only(BrokerAdmin::describe_classic_groups(at, ids).await?) {
                 Err(error) if is_other_kind(&error) => {
@@ -137,6 +140,7 @@ impl Admin {
         if self.cluster().any().await?.version_of(ApiKey::OffsetFetch) < Some(BATCHED_VERSION) {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
+
         let offsets =
             self.on_coordinator(Key::Group(group.clone()), |broker| broker.group_offsets(group)).await?;
         Ok(offsets.into_iter().map(|(partition, committed)| (partition, committed.offset)).collect())
@@ -179,6 +183,7 @@ impl BrokerAdmin<'_> {
     pub async fn list_groups(self) -> Result<Vec<(GroupListing, String)>, ClientError> {
         let response = self.call(&ListGroupsRequest::default()).await?;
         check(response.error_code, "listing groups")?;
+
         let groups = response.groups.iter().map(|group| {
             let id = GroupId::new(group.group_id.as_str());
             let kind = group.group_type.to_string();
@@ -203,6 +208,7 @@ impl BrokerAdmin<'_> {
             if group.protocol_type.as_str() != "consumer" {
                 group.members.iter_mut().for_each(|member| member.member_assignment.clear());
             }
+
             let id = GroupId::new(group.group_id.as_str());
             let result = check(group.error_code, format_args!("describing group '{id}'"));
             (id.clone(), result.map(|()| of_classic(&id, self.id(), group)))
@@ -237,6 +243,7 @@ impl BrokerAdmin<'_> {
             let absent = |id| Err(ClientError::refused(what(id), ErrorCode::GROUP_ID_NOT_FOUND));
             return Ok(ids.iter().map(|id| (id.clone(), absent(id))).collect());
         }
+
         let request = ShareGroupDescribeRequest::default().with_group_ids(ids.iter().map(wire_id).collect());
         let results = self.call(&request).await?.groups.into_iter().map(|group| {
             let members = group.members.iter().map(|member| GroupMember {
@@ -250,6 +257,7 @@ impl BrokerAdmin<'_> {
                     })
                     .collect(),
             });
+
             let id = GroupId::new(group.group_id.as_str());
             let described = GroupDescription {
                 id: id.clone(),
@@ -293,9 +301,11 @@ impl BrokerAdmin<'_> {
         if self.connection().await?.version_of(ApiKey::OffsetFetch) >= Some(BATCHED_VERSION) {
             return only(self.fetch_offsets(from_ref(id)).await?);
         }
+
         let response =
             self.call(&OffsetFetchRequest::default().with_group_id(wire_id(id)).with_topics(None)).await?;
         check(response.error_code, format_args!("fetching the offsets of group '{id}'"))?;
+
         let offsets = response.topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();
             partitions.filter_map(|one| {
@@ -322,6 +332,7 @@ impl BrokerAdmin<'_> {
             .with_group_id(wire_id(id))
             .with_generation_id_or_member_epoch(-1)
             .with_topics(topics);
+
         let response = self.call(&request).await?;
         let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
         results.try_for_each(|one| check(one.error_code, format_args!("setting the offsets of group '{id}'")))
@@ -341,6 +352,7 @@ impl BrokerAdmin<'_> {
             .with_group_instance_id(instance.map(wire_text))
             .with_reason(Some(wire_text(reason)));
         let request = LeaveGroupRequest::default().with_group_id(wire_id(id)).with_members(vec![identity]);
+
         let response = self.call(&request).await?;
         let mut codes = response.members.iter().map(|member| member.error_code).chain([response.error_code]);
         codes.try_for_each(|code| check(code, "removing the member"))
@@ -364,8 +376,10 @@ fn committed(
     metadata: &Option<StrBytes>,
 ) -> Option<(TopicPartition, OffsetAndMetadata)> {
     let metadata = metadata.as_deref().unwrap_or_default().to_owned();
-    (offset >= 0)
-        .then(|| (partition_of(topic, index), OffsetAndMetadata { offset: Offset::new(offset), metadata }))
+    if offset < 0 {
+        return None;
+    }
+    Some((partition_of(topic, index), OffsetAndMetadata { offset: Offset::new(offset), metadata }))
 }
 
 /// A group in `broker`'s response to ConsumerGroupDescribe.
@@ -383,6 +397,7 @@ pub fn of_consumer(group: &GroupId, broker: BrokerId, described: DescribedConsum
             host: member.client_host.to_string(),
         }
     });
+
     GroupDescription {
         id: group.clone(),
         kind: "consumer".to_owned(),
@@ -408,6 +423,7 @@ pub fn of_classic(group: &GroupId, broker: BrokerId, described: DescribedGroup) 
             host: member.client_host.to_string(),
         }
     });
+
     GroupDescription {
         id: group.clone(),
         kind: "classic".to_owned(),

@@ -15,11 +15,11 @@ use crate::error::ClientError;
 pub struct Node {
     /// The broker id.
     pub id: BrokerId,
-    /// Its advertised host.
+    /// The broker's advertised host.
     pub host: String,
-    /// The port.
+    /// The broker's advertised port.
     pub port: i32,
-    /// Its rack, if it has one.
+    /// The broker's rack, if it has one.
     pub rack: Option<String>,
 }
 
@@ -33,15 +33,15 @@ impl Node {
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionMetadata {
-    /// Its leader, if it has one.
+    /// The partition's leader, if it has one.
     pub leader: Option<BrokerId>,
     /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// Its replicas, the preferred leader first.
+    /// The partition's replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
-    /// The broker's error code for it.
+    /// The broker's error code for the partition.
     pub error: ErrorCode,
 }
 
@@ -52,9 +52,9 @@ pub struct TopicMetadata {
     pub id: TopicId,
     /// Whether it is an internal topic.
     pub internal: bool,
-    /// Its partitions.
+    /// The topic's partitions.
     pub partitions: BTreeMap<PartitionId, PartitionMetadata>,
-    /// The broker's error code for it.
+    /// The broker's error code for the topic.
     pub error: ErrorCode,
 }
 
@@ -93,6 +93,7 @@ impl Metadata {
             let updated = topic_of(topic, self.topics.get(&name));
             topics.insert(name, updated);
         }
+
         let node =
             |broker: &loggos_protocol::kafka::messages::metadata_response::MetadataResponseBroker| Node {
                 id: BrokerId::new(broker.node_id.0),
@@ -180,6 +181,7 @@ fn topic_of(topic: &MetadataResponseTopic, before: Option<&TopicMetadata>) -> To
         });
         (number, newer.cloned().unwrap_or(reported))
     });
+
     TopicMetadata {
         id,
         internal: topic.is_internal,

@@ -90,7 +90,8 @@ impl RangeReader {
     /// As [`SimpleConsumer::fetch_available`].
     #[boxed]
     pub async fn read(&mut self) -> Result<Option<Vec<Record>>, ClientError> {
-        self.fetch().await?.map(|batches| self.decode(batches)).transpose()
+        let Some(batches) = self.fetch().await? else { return Ok(None) };
+        Ok(Some(self.decode(batches)?))
     }
 
     /// As [`read`](Self::read), and tells which records are aborted or open.
@@ -104,16 +105,19 @@ impl RangeReader {
     async fn fetch(&mut self) -> Result<Option<FetchedBatches>, ClientError> {
         if self.has_met_end && !self.offsets.is_empty() {
             // An open range would otherwise follow a busy partition for ever.
-            self.offsets.end =
-                self.offsets.end.min(self.consumer.offset(&self.partition, OffsetSpec::Latest).await?);
+            let latest = self.consumer.offset(&self.partition, OffsetSpec::Latest).await?;
+            self.offsets.end = self.offsets.end.min(latest);
         }
+
         while !self.offsets.is_empty() {
             let start = self.offsets.start;
             match self.consumer.available_batches(&self.partition, start, self.max_bytes).await {
                 Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > start => {
                     self.offsets.start = log_start.min(self.offsets.end);
                 }
-                batches => return Ok(Some(batches?).filter(|batches| batches.next > start)),
+                Err(error) => return Err(error),
+                Ok(batches) if batches.next > start => return Ok(Some(batches)),
+                Ok(_) => return Ok(None),
             }
         }
         Ok(None)

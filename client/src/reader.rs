@@ -46,7 +46,9 @@ impl Reader {
         let fetcher = Fetcher::new(consumer.clone(), Policy { reset: None, follows_recreation: true });
         let queue = Queue::new(usize::MAX, Arc::clone(&fetcher.link.drained));
         let mut reader = Self { consumer, fetcher, cursors: BTreeMap::new(), queue, chunks: VecDeque::new() };
-        positions.into_iter().for_each(|(partition, offset)| reader.seek(partition, offset));
+        for (partition, offset) in positions {
+            reader.seek(partition, offset);
+        }
         reader
     }
 
@@ -134,25 +136,31 @@ impl Reader {
         loop {
             // The next records arrive while the caller works on these.
             self.fetcher.send();
-            self.chunks.extend(std::iter::from_fn(|| self.queue.pop()).map(|chunk| (chunk, None)));
+            while let Some(chunk) = self.queue.pop() {
+                self.chunks.push_back((chunk, None));
+            }
             if wants_marks {
                 self.look_up_marks().await;
             }
+
             let found = self.decode()?;
             if !found.is_empty() || is_late {
                 return Ok(found);
             }
-            is_late =
-                timeout_at(deadline, self.fetcher.receive()).await.is_err() || Instant::now() >= deadline;
+
+            let received = timeout_at(deadline, self.fetcher.receive()).await;
+            is_late = received.is_err() || Instant::now() >= deadline;
         }
     }
 
     /// No position moves here, so it may be cancelled.
     async fn look_up_marks(&mut self) {
         for (chunk, marks) in &mut self.chunks {
-            let (Ok(Some(batches)), None, true) = (&chunk.content, &marks, is_current(chunk)) else {
+            if !is_current(chunk) || marks.is_some() {
                 continue;
-            };
+            }
+            let Ok(Some(batches)) = &chunk.content else { continue };
+
             match Transactions::of(batches).resolve(&self.consumer, &chunk.cursor.partition).await {
                 Ok(found) => *marks = Some(found),
                 Err(error) if error.retriable_read() => chunk.cursor.update(Progress::discard_prefetched),
@@ -192,6 +200,7 @@ impl Reader {
             }
             self.queue.release(chunk.bytes);
         }
+
         failure.map_or(Ok(found), Err)
     }
 }
@@ -213,16 +222,22 @@ fn deliver(chunk: &mut Chunk, budget: &mut usize) -> Result<Option<Fetched>, Cli
         return Ok(None);
     }
     let Some(batches) = chunk.content.as_mut().map_err(|error| error.clone())? else { return Ok(None) };
+
     let mut records = Vec::new();
     let failure = match batches.decode_within(budget, &mut records) {
         Err(error) if records.is_empty() => return Err(error),
         decoded => decoded.err(),
     };
-    let next = match records.last().filter(|_| failure.is_some() || !batches.batches().is_empty()) {
-        Some(last) => Position { offset: last.offset.next(), epoch: batches.leader_epoch(), ..chunk.next },
-        None => chunk.next,
+
+    let is_partial = failure.is_some() || !batches.batches().is_empty();
+    let next = match records.last() {
+        Some(last) if is_partial => {
+            Position { offset: last.offset.next(), epoch: batches.leader_epoch(), ..chunk.next }
+        }
+        _ => chunk.next,
     };
     chunk.cursor.progress().pass_to(next);
+
     let fetched = Fetched {
         records,
         next: next.offset,

@@ -49,12 +49,12 @@ impl Cluster {
 }
 
 impl Retry {
-    /// Ends at `deadline` instead.
+    /// Ends the retries at `deadline` instead of the request timeout.
     pub fn until(self, deadline: Instant) -> Self {
         Self { deadline, ..self }
     }
 
-    /// Ends after `timeout` instead; never, with `Duration::MAX`.
+    /// Ends the retries after `timeout` instead of the request timeout; never, with `Duration::MAX`.
     pub fn within(self, timeout: Duration) -> Self {
         self.until(deadline_after(timeout))
     }
@@ -70,7 +70,7 @@ impl Retry {
         Self { is_read: true, is_retriable: ClientError::retriable_read, ..self }
     }
 
-    /// Retries these errors instead.
+    /// Retries only the errors that `is_retriable` accepts, instead of the default ones.
     pub fn when(self, is_retriable: fn(&ClientError) -> bool) -> Self {
         Self { is_retriable, ..self }
     }
@@ -110,6 +110,7 @@ impl Retry {
         if !(is_retriable || (may_be_new && self.last.as_ref() != Some(&error))) {
             return Err(error);
         }
+
         self.failures = self.failures.saturating_add(1);
         let is_stale = may_be_new || error.stale_metadata();
         let delay = self.cluster.backoff(self.failures);
@@ -117,6 +118,7 @@ impl Retry {
             self.cluster.warn(self.operation, &error);
         }
         self.poll_again(error, delay).await?;
+
         if is_stale && let Some(topics) = &self.topics {
             // If this fails too, the next attempt says why.
             let _ = timeout_at(self.deadline, self.cluster.refresh(topics)).await;
@@ -130,7 +132,12 @@ impl Retry {
         error: ClientError,
         delay: Duration,
     ) -> Result<(), ClientError> {
-        let error = self.last.take().filter(|last| !self.is_read && last.outcome_unknown()).unwrap_or(error);
+        let error = match self.last.take() {
+            // An earlier attempt may have taken effect, which a later error must not hide.
+            Some(last) if !self.is_read && last.outcome_unknown() => last,
+            _ => error,
+        };
+
         let next = deadline_after(delay);
         if next >= self.deadline {
             return Err(error);

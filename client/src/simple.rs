@@ -101,7 +101,7 @@ impl SimpleConsumer {
         &self.cluster
     }
 
-    /// The settings.
+    /// The consumer's settings.
     pub const fn config(&self) -> &ConsumerConfig {
         &self.config
     }
@@ -148,7 +148,10 @@ impl SimpleConsumer {
             .run(|| async {
                 let leader = self.cluster.leader(partition).await?;
                 let mut fetched = self.fetch_batches_from(leader, &partitions, max_wait).await?;
-                fetched.pop().map_or_else(|| Err(missing(partition)), |(_, outcome)| outcome)
+                match fetched.pop() {
+                    Some((_, outcome)) => outcome,
+                    None => Err(missing(partition)),
+                }
             })
             .await
     }
@@ -193,11 +196,13 @@ impl SimpleConsumer {
         let named = || partitions.iter().map(|from| &from.partition).collect();
         let response = self.send_fetch(broker, &connection, &request, version, &named).await?;
         check(response.error_code, "fetching")?;
+
         self.cluster.apply_hints(
             response.responses.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|data| leader_hint(topic.topic.as_str(), data))
             }),
         );
+
         let mut by_partition: BTreeMap<(String, i32), PartitionData> = BTreeMap::new();
         for topic in response.responses {
             let name = topic.topic.to_string();
@@ -205,6 +210,7 @@ impl SimpleConsumer {
                 topic.partitions.into_iter().map(|data| ((name.clone(), data.partition_index), data)),
             );
         }
+
         let mut outcomes = Vec::with_capacity(partitions.len());
         for FetchFrom { partition, offset, .. } in partitions {
             let at = (partition.topic.to_string(), partition.partition.raw());
@@ -229,6 +235,7 @@ impl SimpleConsumer {
         let max_wait = Duration::from_millis(request.max_wait_ms.unsigned_abs().into());
         let timeout = self.cluster.config().request_timeout.saturating_add(max_wait);
         let pending = connection.begin_at(request, version, timeout).await?;
+
         let topics = || {
             let topics: BTreeSet<&TopicName> = partitions().into_iter().map(|at| &at.topic).collect();
             topics.into_iter().cloned().collect()
@@ -253,6 +260,7 @@ impl SimpleConsumer {
                 .with_partition_max_bytes(clamp(*max_bytes));
             (partition, entry)
         });
+
         let topic = |name, partitions| FetchTopic::default().with_topic(name).with_partitions(partitions);
         self.empty_fetch(max_wait).with_topics(by_topic(entries, topic))
     }
@@ -315,6 +323,7 @@ impl SimpleConsumer {
             OffsetSpec::Latest => LATEST,
             OffsetSpec::At(timestamp) => timestamp,
         };
+
         let retry = || self.retry("listing offsets", partition).until(deadline);
         match retry().run(|| self.list_offset(partition, timestamp)).await? {
             // No record is that new.
@@ -356,6 +365,7 @@ impl SimpleConsumer {
         for at in partitions {
             by_leader.entry(metadata.leader(&at.topic, at.partition)).or_default().push(at);
         }
+
         let each: Vec<_> =
             by_leader.into_iter().map(|(leader, led)| self.offsets_at(leader, led, spec, deadline)).collect();
         join_all(each).await.into_iter().flatten().collect()
@@ -381,8 +391,11 @@ impl SimpleConsumer {
                 timestamp,
                 self.config.isolation,
             );
-            listed = timeout_at(deadline, all).await.ok().and_then(Result::ok).unwrap_or_default();
+            if let Ok(Ok(results)) = timeout_at(deadline, all).await {
+                listed = results;
+            }
         }
+
         let mut found = Vec::new();
         let mut retries = Vec::new();
         for partition in partitions {

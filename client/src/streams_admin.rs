@@ -21,6 +21,7 @@ impl BrokerAdmin<'_> {
         if self.connection().await?.version_of(STREAMS_GROUP_DESCRIBE).is_none() {
             return Ok(Results::new());
         }
+
         let ids = ids.iter().map(|id| wire_text(id.as_str()).into()).collect();
         let request = StreamsGroupDescribeRequest::default().with_group_ids(ids);
         let results = self.call(&request).await?.groups.into_iter().map(|group| {
@@ -45,6 +46,7 @@ fn description(id: GroupId, broker: BrokerId, group: &DescribedGroup) -> GroupDe
                 }
             }
         }
+
         GroupMember {
             id: member.member_id.to_string(),
             instance: member.instance_id.as_ref().map(ToString::to_string),
@@ -53,6 +55,7 @@ fn description(id: GroupId, broker: BrokerId, group: &DescribedGroup) -> GroupDe
             partitions,
         }
     };
+
     GroupDescription {
         id,
         kind: "streams".to_owned(),

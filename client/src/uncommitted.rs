@@ -27,9 +27,9 @@ const SEARCH_FETCH_BYTES: usize = 1 << 20;
 /// Why a record is not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncommitted {
-    /// Its transaction was aborted.
+    /// The record's transaction was aborted.
     Aborted,
-    /// Its transaction had not ended when it was fetched.
+    /// The record's transaction had not ended when the record was fetched.
     Open,
 }
 
@@ -71,6 +71,7 @@ impl Transactions {
     pub(crate) fn of(fetched: &FetchedBatches) -> Self {
         let mut all = Self { next: fetched.next, high_watermark: fetched.high_watermark, ..Self::default() };
         let Some(stable_end) = fetched.unfiltered_stable_end else { return all };
+
         for batch in fetched.batches() {
             let header = &batch.header;
             if header.next_offset() <= stable_end {
@@ -93,7 +94,8 @@ impl Transactions {
     }
 
     fn decide(&mut self, producer: ProducerId, mark: Option<Uncommitted>) {
-        if let Some((batches, mark)) = self.undecided.remove(&producer).zip(mark) {
+        let Some(batches) = self.undecided.remove(&producer) else { return };
+        if let Some(mark) = mark {
             self.marks.extend(batches.into_iter().map(|range| (range, mark)));
         }
     }
@@ -122,8 +124,10 @@ impl Transactions {
     ) -> Result<(), ClientError> {
         let mut ended = self.starts();
         ended.retain(|(_, start)| Some(*start) <= self.last_stable);
-        if let Some(offset) = self.last_stable.filter(|_| !ended.is_empty()) {
-            // They all span this offset, so its response lists those that were aborted.
+        if !ended.is_empty()
+            && let Some(offset) = self.last_stable
+        {
+            // The ended transactions all span this offset, so a fetch of it lists those that were aborted.
             let config = ConsumerConfig { isolation: Isolation::ReadCommitted, ..consumer.config().clone() };
             let committed = SimpleConsumer::with_cluster(consumer.cluster().clone(), config);
             let probe = committed.fetch_some(partition, offset, 1).await?;
@@ -131,6 +135,7 @@ impl Transactions {
                 self.decide(producer, probe.lists_aborted(producer, start).then_some(Uncommitted::Aborted));
             }
         }
+
         if !self.undecided.is_empty() && self.next < self.high_watermark {
             let open = open_transactions(consumer, partition).await.unwrap_or_default();
             for (producer, start) in self.starts() {
@@ -139,14 +144,20 @@ impl Transactions {
                 }
             }
         }
+
         let mut bytes = 0;
         while !self.undecided.is_empty() && self.next < self.high_watermark && bytes < SEARCH_BYTES {
             let later = consumer.fetch_some(partition, self.next, SEARCH_FETCH_BYTES).await?;
-            later.batches().iter().for_each(|batch| self.apply_marker(batch));
+            for batch in later.batches() {
+                self.apply_marker(batch);
+            }
             self.next = later.next;
             bytes += later.bytes;
         }
-        self.starts().into_iter().for_each(|(producer, _)| self.decide(producer, Some(Uncommitted::Open)));
+
+        for (producer, _) in self.starts() {
+            self.decide(producer, Some(Uncommitted::Open));
+        }
         Ok(())
     }
 }

@@ -37,16 +37,23 @@ impl Warnings {
         now: Instant,
     ) -> bool {
         self.0.retain(|cause| now - cause.last < MEMORY);
+
         let key = (operation, topic.cloned(), discriminant(error), error.code());
         if self.0.len() < CAUSES_MAX && self.0.iter().all(|cause| cause.key != key) {
             self.0.push(Cause { key: key.clone(), first: now, last: now, is_reported: false });
         }
         let Some(cause) = self.0.iter_mut().find(|cause| cause.key == key) else { return false };
         cause.last = now;
+
         let has_waited = matches!(error, ClientError::Timeout { after, .. } if *after >= GRACE);
         let may_pass = error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS);
         let is_due = !may_pass || has_waited || now - cause.first >= GRACE;
-        is_due && !std::mem::replace(&mut cause.is_reported, true)
+        if !is_due || cause.is_reported {
+            return false;
+        }
+
+        cause.is_reported = true;
+        true
     }
 }
 

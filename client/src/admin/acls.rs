@@ -33,6 +33,7 @@ impl Admin {
                 .with_permission_type(entry.permission.code())
         };
         let request = CreateAclsRequest::default().with_creations(acls.iter().map(creation).collect());
+
         let code = |response: &CreateAclsResponse| {
             let failed = response.results.iter().find(|result| result.error_code != 0);
             failed.map(|result| (result.error_code, result.error_message.clone())).unwrap_or_default()
@@ -52,6 +53,7 @@ impl Admin {
             .with_host_filter(filter.host_filter)
             .with_operation(filter.operation)
             .with_permission_type(filter.permission_type);
+
         let mut acls = Vec::new();
         for found in self.call("listing ACLs", &request, error_of!()).await?.resources {
             let pattern =
@@ -63,6 +65,7 @@ impl Admin {
                 acls.push(Acl { pattern: pattern.clone(), entry: entry.map_err(malformed)? });
             }
         }
+
         acls.sort();
         Ok(acls)
     }
@@ -82,6 +85,7 @@ impl Admin {
             codes.find(|(code, _)| *code != 0).unwrap_or_default()
         };
         let response = self.call("deleting ACLs", &request, code).await?;
+
         let deleted = response.filter_results.iter().flat_map(|result| &result.matching_acls).map(|acl| {
             let pattern = ResourcePattern::from_wire(acl.resource_type, &acl.resource_name, acl.pattern_type);
             let entry = AclEntry::from_wire(&acl.principal, &acl.host, acl.operation, acl.permission_type);

@@ -100,6 +100,7 @@ impl<'a> BrokerAdmin<'a> {
             .with_isolation_level(i8::from(isolation == Isolation::ReadCommitted))
             .with_topics(topics)
             .with_timeout_ms(millis(self.timeout));
+
         let mut results = Results::new();
         for topic in self.call(&request).await?.topics {
             for found in topic.partitions {

@@ -36,6 +36,7 @@ impl Admin {
         let request = &DescribeLogDirsRequest::default()
             .with_topics(Some(vec![entry]))
             .with_unknown_tagged_field(STATUS_TAG, Bytes::new());
+
         let deadline = Instant::now() + TIMEOUT;
         let describe = |broker| async move {
             let connection = timeout_at(deadline, self.broker(broker).connection()).await.ok()?.ok()?;
@@ -43,10 +44,10 @@ impl Admin {
         };
         let brokers: BTreeSet<BrokerId> =
             partitions.values().flat_map(|known| known.replicas.clone()).collect();
+
+        let responses = futures::future::join_all(brokers.into_iter().map(describe)).await;
         let mut statuses = BTreeMap::new();
-        for (broker, response) in
-            futures::future::join_all(brokers.into_iter().map(describe)).await.into_iter().flatten()
-        {
+        for (broker, response) in responses.into_iter().flatten() {
             for replica in
                 response.results.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions)
             {

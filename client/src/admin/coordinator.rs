@@ -51,7 +51,8 @@ impl Admin {
         let is_transient =
             |error: &ClientError| error.code().map_or(error.retriable(), |code| TRANSIENT.contains(&code));
         let mut retry = self.cluster.retry("a request to a coordinator").when(is_transient);
-        let mut unknown = None;
+        let mut unknown: Option<ClientError> = None;
+
         loop {
             let attempt = async {
                 let id = any.find_coordinator(&key).await?;
@@ -64,13 +65,16 @@ impl Admin {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            unknown = unknown.or_else(|| error.outcome_unknown().then(|| error.clone()));
+
+            if unknown.is_none() && error.outcome_unknown() {
+                unknown = Some(error.clone());
+            }
             retry.failed(error).await?;
+
             // As in the other admin calls, a cluster that is down ends the call at once.
-            retry
-                .attempt(self.cluster.refresh(&[]))
-                .await
-                .map_err(|error| unknown.take().unwrap_or(error))?;
+            if let Err(error) = retry.attempt(self.cluster.refresh(&[])).await {
+                return Err(unknown.unwrap_or(error));
+            }
         }
     }
 }

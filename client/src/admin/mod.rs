@@ -66,7 +66,7 @@ const SOURCE_TOPIC: i8 = 1;
 /// A topic to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
     /// The number of partitions; the cluster's default when absent.
     pub partitions: Option<i32>,
@@ -97,15 +97,15 @@ impl ConfigOwner {
 /// One configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigValue {
-    /// Its name.
+    /// The config's key.
     pub name: String,
-    /// Its value; `None` if it is unset or sensitive.
+    /// The config's value; `None` if it is unset or sensitive.
     pub value: Option<String>,
-    /// Whether it has its default value.
+    /// Whether the config has its default value.
     pub is_default: bool,
-    /// Whether it is set on the topic itself, not on the cluster.
+    /// Whether the config is set on the topic itself, not on the cluster.
     pub is_own: bool,
-    /// Whether it can't be changed.
+    /// Whether the config can't be changed.
     pub read_only: bool,
 }
 
@@ -168,7 +168,7 @@ impl Admin {
         }
     }
 
-    /// Sends one request that way. `code` finds the response's error.
+    /// Sends one request through `on_controller`. `code` finds the response's error.
     async fn call<T: KafkaRequest>(
         &self,
         what: &str,
@@ -200,6 +200,7 @@ impl Admin {
             .with_configs(topic.configs.iter().map(config).collect());
         let request =
             CreateTopicsRequest::default().with_topics(vec![entry]).with_timeout_ms(self.timeout_ms());
+
         let what = format!("creating topic '{}'", topic.name);
         self.call(&what, &request, error_of!(topics)).await.map(|_| ())
     }
@@ -233,6 +234,7 @@ impl Admin {
         } else {
             request.with_topic_names(vec![wire_name(topic)])
         };
+
         self.call(&format!("deleting topic '{topic}'"), &request, error_of!(responses)).await.map(|_| ())
     }
 
@@ -257,8 +259,12 @@ impl Admin {
         let broker = match owner {
             ConfigOwner::Topic(_) => None,
             // Only the broker itself knows its static configs.
-            ConfigOwner::Broker(id) => self.cluster.refresh_all().await.map(|_| Some(*id))?,
+            ConfigOwner::Broker(id) => {
+                self.cluster.refresh_all().await?;
+                Some(*id)
+            }
         };
+
         let broker = BrokerAdmin::new(&self.cluster, broker);
         let results = broker.describe_configs(std::slice::from_ref(owner), &[], false).await?;
         Ok(only(results)?.iter().map(ConfigValue::from).collect())
@@ -315,6 +321,7 @@ impl Admin {
         let request = IncrementalAlterConfigsRequest::default()
             .with_resources(vec![resource])
             .with_validate_only(validate_only);
+
         self.call(&what, &request, error_of!(responses)).await.map(|_| ())
     }
 
@@ -335,6 +342,7 @@ impl Admin {
             DeleteRecordsTopic::default().with_name(wire_name(&partition.topic)).with_partitions(vec![entry]);
         let request =
             DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(self.timeout_ms());
+
         let response = self.broker(self.cluster.leader(partition).await?).call(&request).await?;
         let what = format!("deleting records of {partition}");
         let Some(result) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
@@ -349,6 +357,7 @@ impl Admin {
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
         let response =
             self.call("describing the cluster", &DescribeClusterRequest::default(), error_of!()).await?;
+
         let node = |broker: &messages::describe_cluster_response::DescribeClusterBroker| Node {
             id: BrokerId::new(broker.broker_id.0),
             host: broker.host.to_string(),
@@ -378,6 +387,7 @@ impl BrokerAdmin<'_> {
         let request = DescribeConfigsRequest::default()
             .with_resources(owners.iter().map(ConfigOwner::resource).map(resource).collect())
             .with_include_documentation(with_documentation);
+
         let results = self.call(&request).await?.results.into_iter().map(|found| {
             let name = found.resource_name;
             let code = found.error_code;

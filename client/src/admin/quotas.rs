@@ -21,6 +21,7 @@ impl Admin {
     ) -> Result<BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>, ClientError> {
         let response =
             self.call("listing quotas", &DescribeClientQuotasRequest::default(), error_of!()).await?;
+
         let mut quotas = BTreeMap::new();
         for entry in response.entries.unwrap_or_default() {
             let components: Vec<_> = entry
@@ -50,6 +51,7 @@ impl Admin {
         let connection = self.broker(broker).connection().await?;
         let response = connection.call(&request, self.cluster.config().request_timeout).await?;
         check(response.error_code, "listing throttled clients")?;
+
         let list =
             response.unknown_tagged_fields.get(&Throttled::TAG).and_then(|bytes| Throttled::decode(bytes));
         list.ok_or_else(|| ClientError::Unsupported {
@@ -78,6 +80,7 @@ impl Admin {
         });
         let entry = EntryData::default().with_entity(components.collect()).with_ops(ops.collect());
         let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+
         self.call(&format!("changing the quotas of {entity}"), &request, error_of!(entries)).await.map(drop)
     }
 }

@@ -30,7 +30,7 @@ pub enum Election {
 /// A reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
-    /// All its replicas.
+    /// All replicas of the partition, with those being added and removed.
     pub replicas: Vec<BrokerId>,
     /// The replicas being added.
     pub adding: Vec<BrokerId>,
@@ -43,7 +43,7 @@ pub struct Reassignment {
 pub struct Outcome {
     /// The partition.
     pub partition: TopicPartition,
-    /// Its error code.
+    /// The broker's error code for the partition.
     pub code: ErrorCode,
     /// The broker's error message.
     pub message: Option<String>,
@@ -64,8 +64,10 @@ impl Admin {
             .with_election_type(i8::from(election == Election::Unclean))
             .with_topic_partitions(Some(topics))
             .with_timeout_ms(self.timeout_ms());
+
         let code = |response: &ElectLeadersResponse| (response.error_code, None);
         let response = self.call("electing leaders", &request, code).await?;
+
         let results = response.replica_election_results.iter().flat_map(|topic| {
             topic.partition_result.iter().map(|result| Outcome {
                 partition: partition_of(&topic.topic, result.partition_id),
@@ -93,6 +95,7 @@ impl Admin {
         let request = AlterPartitionReassignmentsRequest::default()
             .with_topics(topics)
             .with_timeout_ms(self.timeout_ms());
+
         let response = self.call("moving partitions", &request, error_of!()).await?;
         let results = response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|result| Outcome {
@@ -120,6 +123,7 @@ impl BrokerAdmin<'_> {
             .with_timeout_ms(millis(self.timeout));
         let response = self.call(&request).await?;
         check_with(response.error_code, response.error_message, "listing reassignments")?;
+
         let moving = response.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|moving| {
                 let reassignment = Reassignment {

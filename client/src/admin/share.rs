@@ -75,6 +75,7 @@ impl Admin {
         let request =
             AlterShareGroupOffsetsRequest::default().with_group_id(wire_text(group.as_str()).into());
         let request = &request.with_topics(topics);
+
         let what = &format!("setting the offsets of group '{group}'");
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
@@ -100,6 +101,7 @@ impl Admin {
             .with_topics(vec![
                 DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(wire_name(topic)),
             ]);
+
         let what = &format!("deleting the offsets of group '{group}' in '{topic}'");
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
@@ -120,6 +122,7 @@ impl Admin {
             .with_resource_name(wire_text(group.as_str()))
             .with_configuration_keys(None);
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+
         let what = format!("describing the configuration of group '{group}'");
         let response = self.call(&what, &request, error_of!(results)).await?;
         let configs = response.results.iter().flat_map(|result| &result.configs);
@@ -181,6 +184,7 @@ impl Admin {
                 AcknowledgeTopic::default().with_topic_id(topic_id).with_partitions(vec![entry]),
             ])
             .with_unknown_tagged_field(redrive::TAG, Bytes::new());
+
         let response = self.broker(self.cluster.leader(partition).await?).call(&request).await?;
         let what = format!("returning records of {partition} to group '{group}'");
         let is_known = response.unknown_tagged_fields.contains_key(&redrive::TAG);
@@ -188,6 +192,7 @@ impl Admin {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
         check_with(response.error_code, response.error_message, &what)?;
+
         let result = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
         let missing = (ErrorCode::UNKNOWN_SERVER_ERROR.raw(), None);
         let (code, message) = result.map_or(missing, |one| (one.error_code, one.error_message));
@@ -209,6 +214,7 @@ impl BrokerAdmin<'_> {
         };
         let request =
             DescribeShareGroupOffsetsRequest::default().with_groups(ids.iter().map(all_of).collect());
+
         let results = self.call(&request).await?.groups.into_iter().map(|group| {
             let id = GroupId::new(group.group_id.as_str());
             let what = format!("fetching the offsets of group '{id}'");

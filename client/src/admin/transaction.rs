@@ -32,11 +32,11 @@ pub const UNFINISHED_STATES: [&str; 3] = ["Ongoing", "PrepareCommit", "PrepareAb
 pub struct TransactionListing {
     /// The transactional id.
     pub id: TransactionalId,
-    /// The broker that coordinates it.
+    /// The broker that coordinates the id.
     pub coordinator: BrokerId,
-    /// Its current producer id.
+    /// The producer id that the transactional id has now.
     pub producer_id: ProducerId,
-    /// Kafka's name for the state of its latest transaction, such as `Ongoing`.
+    /// Kafka's name for the state of the id's latest transaction, such as `Ongoing`.
     pub state: String,
 }
 
@@ -44,15 +44,15 @@ pub struct TransactionListing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransactionDescription {
-    /// What a list shows of it.
+    /// The id with its coordinator, producer id and state.
     pub listing: TransactionListing,
-    /// Its current epoch.
+    /// The producer's current epoch.
     pub producer_epoch: ProducerEpoch,
     /// The producer's `transaction.timeout.ms`.
     pub timeout_ms: i32,
-    /// When its latest transaction began.
+    /// When the latest transaction began.
     pub started: Option<Timestamp>,
-    /// That transaction's partitions that have no marker yet.
+    /// The latest transaction's partitions that have no marker yet.
     pub partitions: Vec<TopicPartition>,
 }
 
@@ -64,15 +64,15 @@ pub struct ActiveProducer {
     pub partition: TopicPartition,
     /// The producer's id.
     pub producer_id: ProducerId,
-    /// Its latest epoch there.
+    /// The producer's latest epoch in the partition.
     pub producer_epoch: ProducerEpoch,
-    /// The sequence number of its last record.
+    /// The sequence number of the producer's last record.
     pub last_sequence: i32,
-    /// The time of its last write.
+    /// The time of the producer's last write.
     pub last_timestamp: Timestamp,
-    /// The coordinator epoch of its last marker, or -1.
+    /// The coordinator epoch of the producer's last marker, or -1.
     pub coordinator_epoch: i32,
-    /// The first offset of its open transaction, if it has one.
+    /// The first offset of the producer's open transaction, if it has one.
     pub transaction_start: Option<Offset>,
 }
 
@@ -110,6 +110,7 @@ impl Admin {
     pub async fn fence_producer(&self, id: &TransactionalId) -> Result<TransactionDescription, ClientError> {
         // InitProducerId alone would create a mistyped id.
         let before = self.describe_transaction(id).await?;
+
         let request = &InitProducerIdRequest::default()
             .with_transactional_id(Some(wire_text(id.as_str()).into()))
             .with_transaction_timeout_ms(before.timeout_ms.min(self.timeout_ms()));
@@ -134,6 +135,7 @@ impl Admin {
         for partition in partitions {
             by_leader.entry(self.cluster.leader(partition).await?).or_default().push(partition.clone());
         }
+
         let mut producers = Vec::new();
         for (leader, partitions) in by_leader {
             for result in self.broker(leader).describe_producers(&partitions).await?.into_values() {
@@ -158,6 +160,7 @@ impl Admin {
         if suspects.is_empty() {
             return Ok(suspects);
         }
+
         for listed in self.list_transactions(&UNFINISHED_STATES).await? {
             if suspects.iter().any(|open| open.producer_id == listed.producer_id) {
                 let covered = self.describe_transaction(&listed.id).await?.partitions;
@@ -166,6 +169,7 @@ impl Admin {
                 });
             }
         }
+
         // Transactions that ended meanwhile are not hanging.
         let partitions: BTreeSet<_> = suspects.iter().map(|open| open.partition.clone()).collect();
         let mut still_open = self.describe_producers(&Vec::from_iter(partitions)).await?;
@@ -192,9 +196,11 @@ impl Admin {
             .with_producer_epoch(open.producer_epoch.raw())
             .with_coordinator_epoch(open.coordinator_epoch.max(0))
             .with_topics(vec![topic]);
+
         let leader = self.cluster.leader(&open.partition).await?;
         let response =
             self.broker(leader).call(&WriteTxnMarkersRequest::default().with_markers(vec![marker])).await?;
+
         let result = response
             .markers
             .iter()
@@ -219,6 +225,7 @@ impl BrokerAdmin<'_> {
             .with_producer_id_filters(producers.iter().map(|id| id.raw().into()).collect());
         let response = self.call(&request).await?;
         check(response.error_code, "listing transactions")?;
+
         let listings = response.transaction_states.iter().map(|listed| TransactionListing {
             id: TransactionalId::new(listed.transactional_id.as_str()),
             coordinator: self.id(),
@@ -253,6 +260,7 @@ impl BrokerAdmin<'_> {
         let topics = indexes_by_topic(partitions, |name, indexes| {
             TopicRequest::default().with_name(name).with_partition_indexes(indexes)
         });
+
         let mut results = Results::new();
         for topic in self.call(&DescribeProducersRequest::default().with_topics(topics)).await?.topics {
             for described in &topic.partitions {

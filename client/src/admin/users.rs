@@ -46,11 +46,8 @@ impl Admin {
                 .with_iterations(iterations.cast_signed())
                 .with_salted_password(hash.salted_password(password, &salt, iterations).into())
                 .with_salt(salt.into());
-            self.alter_user(
-                user,
-                AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]),
-            )
-            .await?;
+            let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
+            self.alter_user(user, request).await?;
         }
         Ok(())
     }
@@ -62,10 +59,8 @@ impl Admin {
         for hash in Hash::ALL {
             let deletion =
                 ScramCredentialDeletion::default().with_name(wire_text(user)).with_mechanism(hash.code());
-            match self
-                .alter_user(user, AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]))
-                .await
-            {
+            let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+            match self.alter_user(user, request).await {
                 Ok(()) => existed = true,
                 Err(error) if error.code() == Some(ErrorCode::RESOURCE_NOT_FOUND) => {}
                 Err(error) => return Err(error),

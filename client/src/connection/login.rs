@@ -66,12 +66,14 @@ impl Connection {
         let deadline = deadline_after(timeout);
         let mut renew_at =
             timeout_at(deadline, session.renew_at.lock()).await.map_err(|_| self.shared.late(timeout))?;
+
         if renew_at.is_some_and(|at| at <= Instant::now()) {
             let sasl = session
                 .security
                 .settings()
                 .sasl
                 .ok_or_else(|| self.disconnect("the client config has changed"))?;
+
             let mut renewal = Renewal(Some(self));
             let renewed = self.authenticate(&sasl, deadline).await;
             *renew_at =
@@ -89,11 +91,13 @@ impl Connection {
             .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
             .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
         self.select_mechanism(sasl, deadline).await?;
+
         loop {
             let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
             let response = self.call_in_login(&request, deadline).await?;
             let reason = response.error_message.map(|reason| reason.to_string());
             ErrorCode::new(response.error_code).ok().map_err(|code| self.rejection(sasl, code, reason))?;
+
             match exchange.step(&response.auth_bytes) {
                 Ok(Some(next)) => message = next,
                 Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),

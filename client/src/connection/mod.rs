@@ -125,10 +125,12 @@ impl Connection {
             }),
             ended: Notify::new(),
         });
+
         let (outgoing, queue) = mpsc::channel(WRITE_QUEUE);
         let reader = tokio::spawn(read_responses(Arc::clone(&shared), read_half, idle_limit)).abort_handle();
         // The writer drains its queue and ends once the sender is dropped.
         tokio::spawn(write_requests(Arc::clone(&shared), write_half, queue));
+
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_LIMIT));
         Self {
             shared,
@@ -152,7 +154,7 @@ impl Connection {
         self.shared.broken()
     }
 
-    /// Whether it failed; a broken connection never works again.
+    /// Whether the connection has failed. A broken connection never works again.
     pub fn is_broken(&self) -> bool {
         let state = self.shared.state.lock();
         // Nobody else notices that the response to a cancelled call is overdue.
@@ -160,6 +162,7 @@ impl Connection {
         if !state.waiting.values().next().is_some_and(is_overdue) {
             return state.broken.is_some();
         }
+
         drop(state);
         self.disconnect("a response is overdue");
         true
@@ -201,7 +204,9 @@ impl Connection {
         version: i16,
         timeout: Duration,
     ) -> Result<T::Response, ClientError> {
-        decode::<T>(self.exchange(self.encode(request, version)?, timeout).await?, version)
+        let frame = self.encode(request, version)?;
+        let response = self.exchange(frame, timeout).await?;
+        decode::<T>(response, version)
     }
 
     /// Sends a request after all whose `begin` returned earlier; errors as [`call`](Self::call). `timeout`
@@ -265,6 +270,7 @@ impl Connection {
         let permit = permit.expect("the semaphore is never closed");
         let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
         let slot = slot.map_err(|_| self.shared.broken())?;
+
         let (sender, response) = oneshot::channel();
         let correlation = self.shared.register(Waiting { response: sender, deadline, _permit: permit })?;
         slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });
@@ -290,10 +296,12 @@ impl Connection {
         let _session = self.hold_session(timeout).await?;
         let frame = with_correlation_id(frame, self.shared.next_correlation()?);
         let (written, done) = oneshot::channel();
+
         let deadline = deadline_after(timeout);
         let queued =
             timeout_at(deadline, self.outgoing.send(Outgoing { frame, written: Some(written) })).await;
         queued.map_err(|_| self.shared.late(timeout))?.map_err(|_| self.shared.broken())?;
+
         let outcome = timeout_at(deadline, done).await.map_err(|_| self.shared.late(timeout))?;
         outcome.map_err(|_| self.shared.broken())
     }
@@ -365,6 +373,7 @@ impl Shared {
         if let Some(error) = &state.broken {
             return Err(error.clone());
         }
+
         let correlation = state.take_correlation();
         state.waiting.insert(correlation, waiting);
         Ok(correlation)
@@ -385,6 +394,7 @@ impl Shared {
             let error = state.broken.get_or_insert(error).clone();
             (error, std::mem::take(&mut state.waiting))
         };
+
         for (_, waiting) in waiting {
             // The caller may have stopped waiting.
             let _ = waiting.response.send(Err(error.clone()));
@@ -400,6 +410,7 @@ impl Shared {
         if state.used.elapsed() < limit {
             return Err(state.used + limit);
         }
+
         let idle = self.disconnected(&format!("it was idle for {} s", limit.as_secs()));
         state.broken.get_or_insert(idle);
         Ok(())

@@ -43,6 +43,7 @@ pub(super) async fn read_responses(
             }
         }
     };
+
     let reason = tokio::select! {
         biased;
         read = read_until_broken(&shared, &mut socket) => match read {
@@ -57,6 +58,7 @@ pub(super) async fn read_responses(
         },
         () = idle => "it was idle".to_owned(),
     };
+
     shared.fail(shared.disconnected(&reason));
     shared.ended.notify_one();
 }
@@ -98,11 +100,13 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
                 None => return Err(ReadError::NotInFlight(correlation)),
             }
         }
+
         let missing = decoder.missing(&buffer)?;
         make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
         if socket.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
+
         if buffer.starts_with(&TLS_ALERT) {
             return Err(ReadError::Tls);
         }
@@ -125,6 +129,7 @@ pub(super) async fn write_requests(
             outgoing = queue.recv() => outgoing,
         };
         let Some(outgoing) = outgoing else { return };
+
         let writing = async {
             socket.write_all(&outgoing.frame).await?;
             socket.flush().await
@@ -140,6 +145,7 @@ pub(super) async fn write_requests(
             Ok(Err(error)) => explain(&error),
             Err(_) => format!("it read no bytes for {} s", WRITE_TIMEOUT.as_secs()),
         };
+
         shared.fail(shared.disconnected(&reason));
         return;
     }
