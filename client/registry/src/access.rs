@@ -77,12 +77,14 @@ impl Registry {
             Some(_) if record.acls.is_empty() => Op::Delete { path, version },
             Some(_) => Op::Set { path, data: record.to_bytes(), version },
         };
+
         self.session.multi(&[op]).await.map_err(|error| match error.root() {
             RegistryError::Exists | RegistryError::Absent | RegistryError::Conflict => {
                 RegistryError::Conflict
             }
             _ => error,
         })?;
+
         let (parent, change) = access::acl_notification(pattern);
         let prefix = format!("{parent}/acl_changes_");
         self.create_parents(&prefix).await?;
@@ -135,7 +137,9 @@ impl Registry {
         let now = clock::now().raw();
         for name in self.session.children(CLIENT_REPORTS).await? {
             let found = self.record::<ClientReport>(&format!("{CLIENT_REPORTS}/{name}")).await?;
-            let (Ok(id), Some((mut report, _))) = (name.parse(), found) else { continue };
+            let Ok(id) = name.parse() else { continue };
+            let Some((mut report, _)) = found else { continue };
+
             report.refusals.retain(|one| one.last_seen_ms > now - ClientReport::REFUSALS_KEPT_MS);
             report.is_truncated &= !report.refusals.is_empty();
             reports.insert(BrokerId::new(id), report);

@@ -21,31 +21,31 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(4);
 /// A registered broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBroker {
-    /// The record that it registered.
+    /// The record that the broker registered.
     pub record: BrokerRecord,
-    /// Its broker epoch, which is greater than each earlier one.
+    /// The epoch of this registration, which is greater than each earlier one.
     pub epoch: BrokerEpoch,
-    /// The count of its incarnations, for [`Registry::check_life`].
+    /// The count of the broker's incarnations, for [`Registry::check_life`].
     pub lives: i32,
 }
 
 /// The state of a broker id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerNumber {
-    /// The broker that is registered under it.
+    /// The broker that is registered under the id.
     pub holder: Option<Holder>,
     /// The name of the last incarnation, alive or not; empty if it is unnamed or there was none.
     pub life: String,
-    /// The count of its incarnations.
+    /// The count of the id's incarnations.
     pub lives: i32,
 }
 
 /// The broker that is registered under an id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Its session id.
+    /// The id of the session that owns the registration.
     pub session: i64,
-    /// Its broker epoch.
+    /// The broker epoch of the registration.
     pub epoch: BrokerEpoch,
     /// The `host:port` for other brokers; `None` if its registration is unreadable.
     pub address: Option<String>,
@@ -69,6 +69,7 @@ impl Registry {
         if let Some((record, _)) = known {
             return Ok(record.id);
         }
+
         for root in path::ROOTS {
             self.session().create_if_absent(root, b"").await?;
         }
@@ -77,6 +78,7 @@ impl Registry {
         self.session().create_if_absent(path::BALANCED_BY_DEFAULT, b"").await?;
         let record = ClusterIdRecord::new(fresh.to_owned());
         self.session().create_if_absent(path::CLUSTER_ID, &record.to_bytes()).await?;
+
         // Another broker may have won the race, so read the id back.
         let stored: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
         stored.map(|(record, _)| record.id).ok_or(RegistryError::Absent)
@@ -121,6 +123,7 @@ impl Registry {
                 self.session().create_if_absent(&path::lives(id), b"").await?;
                 continue;
             };
+
             let lives = counted.version;
             let life = record_of::<LifeRecord>(Some(counted))?.map(|(record, _)| record.life);
             let holder = registered.map(|node| Holder {
@@ -154,6 +157,7 @@ impl Registry {
         let data =
             if number.life.is_empty() { Vec::new() } else { LifeRecord::new(number.life.clone()).to_bytes() };
         let count = Op::Set { path: path::lives(id), data, version: None };
+
         let done = self.session().multi(&[create, delete, counted, count]).await;
         Ok(unless_raced(done)?.map(|_| number.lives + 1))
     }
@@ -176,11 +180,10 @@ impl Registry {
             Op::Set { path, data: record.to_bytes(), version: Some(0) },
             Op::Set { path: path::lives(id), data, version: Some(lives) },
         ];
-        let done = unless_raced(self.session().multi(&ops).await)?;
-        Ok(done.map(|done| {
-            let created = done.get(1).copied().flatten().map(|(created, _)| created.raw());
-            BrokerEpoch::new(created.unwrap_or_default())
-        }))
+
+        let Some(done) = unless_raced(self.session().multi(&ops).await)? else { return Ok(None) };
+        let created = done.get(1).copied().flatten().map(|(created, _)| created.raw());
+        Ok(Some(BrokerEpoch::new(created.unwrap_or_default())))
     }
 
     /// Waits until no broker is registered under `id`.
@@ -239,6 +242,7 @@ impl Registry {
             if self.session().get(&node).await?.is_none_or(|found| found.owner != session) {
                 continue;
             }
+
             let check = Op::Check { path: count, version: counted.version };
             match self.session().multi(&[check, Op::Delete { path: node, version: None }]).await {
                 Ok(_) => {}
@@ -274,6 +278,7 @@ impl Registry {
         // The count is read first: a registration in between leaves it too low, which fails every check.
         let paths: Vec<String> = ids.iter().flat_map(|id| [path::lives(*id), path::broker(*id)]).collect();
         let mut nodes = self.session().get_many(&paths).await?.into_iter();
+
         let mut brokers = BTreeMap::new();
         for id in ids {
             let lives = nodes.next().flatten().map_or(0, |node| node.version);

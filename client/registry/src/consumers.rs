@@ -43,6 +43,7 @@ impl Registry {
         {
             self.session().create_if_absent(&parent, b"").await?;
         }
+
         let create = Op::Create { path: path.clone(), data: record.to_bytes(), ephemeral: true };
         match self.session().multi(&[create]).await {
             Ok(_) => Ok(()),

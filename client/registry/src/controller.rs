@@ -39,6 +39,9 @@ impl Registry {
             }
             counted => counted?,
         };
+
+        // One `multi` creates the controller node and raises the epoch at the version that was read. So at
+        // most one candidate wins an epoch, and its win fails the `Fence::check` of all earlier controllers.
         let record = ControllerRecord::new(me, now_ms).to_bytes();
         let ops = [
             Op::Create { path: path::CONTROLLER.to_owned(), data: record, ephemeral: true },
@@ -48,11 +51,12 @@ impl Registry {
                 version: Some(version),
             },
         ];
+
         match self.session().multi(&ops).await {
             Ok(_) => Ok(Some(Fence { epoch: epoch + 1, version: version + 1 })),
             Err(error) => match error.root() {
                 RegistryError::Exists | RegistryError::Conflict => {
-                    // It may be our own, from an attempt whose response was lost.
+                    // The controller node may be our own, from an attempt whose response was lost.
                     let holder = self.session().get(path::CONTROLLER).await?;
                     if holder.is_some_and(|node| node.owner == self.session().id()) {
                         let (epoch, version) = self.controller_epoch().await?;
@@ -112,6 +116,7 @@ impl Registry {
             let next = known.as_ref().and_then(|(block, _)| block.range()).map_or(0, |(_, end)| end + 1);
             let start = next.max(clock::now().raw() * PRODUCER_IDS_PER_MS);
             let block = ProducerIdBlock::new(me, start, start + count - 1).to_bytes();
+
             let taken = match known {
                 Some((_, node)) => {
                     self.session().set(path::PRODUCER_IDS, &block, Some(node.version)).await.map(|_| ())
@@ -121,6 +126,7 @@ impl Registry {
                     self.session().multi(&[op]).await.map(|_| ())
                 }
             };
+
             match taken {
                 Ok(()) => return Ok(start),
                 Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {}

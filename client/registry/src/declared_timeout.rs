@@ -51,7 +51,9 @@ impl DeclaredTimeout {
             self.peaks = [self.peaks[1], Duration::ZERO];
             self.period_ends = now.plus(PERIOD);
         }
-        let sustained = latency.min(std::mem::replace(&mut self.last_latency, latency));
+
+        let sustained = latency.min(self.last_latency);
+        self.last_latency = latency;
         self.peaks[1] = self.peaks[1].max(sustained);
     }
 
@@ -69,6 +71,7 @@ impl DeclaredTimeout {
             self.longer_until = self.longer_until.max(now.plus(self.relied));
             self.relied = needed;
         }
+
         let is_raise = self.declared.is_some_and(|declared| needed > declared);
         if self.declared == Some(needed) {
             self.relied = needed;

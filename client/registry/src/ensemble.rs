@@ -15,7 +15,7 @@ use super::{Registry, RegistryError, RegistrySecurity};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Ensemble {
-    /// Its members.
+    /// The ensemble's members.
     pub servers: Vec<EnsembleServer>,
     /// The round of the leader's ballot, or ZooKeeper's epoch; `None` if no leader responds.
     pub epoch: Option<i32>,
@@ -25,19 +25,19 @@ pub struct Ensemble {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EnsembleServer {
-    /// Its server id.
+    /// The server's id.
     pub id: i32,
-    /// Whether it is a voter.
+    /// Whether the server is a voter.
     pub votes: bool,
-    /// Its client address; a witness has none.
+    /// The server's address for clients; a witness has none.
     pub address: Option<(String, u16)>,
-    /// Whether it reports being the leader.
+    /// Whether the server reports being the leader.
     pub leads: bool,
-    /// Its last applied zxid; `None` if it doesn't respond or isn't serving.
+    /// The server's last applied zxid; `None` if it doesn't respond or isn't serving.
     pub zxid: Option<Zxid>,
-    /// For how long it has not responded to the leader; `None` if the leader doesn't report that.
+    /// For how long the server has not responded to the leader; `None` if the leader doesn't report that.
     pub silent_for: Option<Duration>,
-    /// For how long it has not been caught up with the leader; `None` if the leader doesn't report that.
+    /// For how long the server has been behind the leader; `None` if the leader doesn't report that.
     pub behind_for: Option<Duration>,
 }
 
@@ -56,6 +56,7 @@ impl Registry {
                 field(&standalone.query(security, "conf").await, "serverId=").and_then(|id| id.parse().ok());
             servers.push(EnsembleServer { id: id.unwrap_or_default(), ..standalone });
         }
+
         join_all(servers.iter_mut().map(|server| server.query_state(security))).await;
         let Some(leader) = servers.iter().find(|server| server.leads) else {
             return Ok(Ensemble { servers, epoch: None });
@@ -87,7 +88,7 @@ impl EnsembleServer {
         }
     }
 
-    /// Its response to a four-letter word; empty if there is none.
+    /// The server's response to a four-letter word; empty if there is none.
     async fn query(&self, security: &RegistrySecurity, word: &str) -> String {
         let Some((host, port)) = &self.address else { return String::new() };
         security.four_letter_word(host, *port, word).await
@@ -108,17 +109,20 @@ fn field<'a>(response: &'a str, name: &str) -> Option<&'a str> {
 /// Reads lines like `server.4=host:2888:3888:participant;host:2181`. A ZooKeeper that is configured by
 /// `clientPort` lists no client addresses at all: its servers are taken to have `default_port`.
 pub(crate) fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleServer> {
-    let default_port = default_port.filter(|_| !config.contains(';'));
+    let default_port = if config.contains(';') { None } else { default_port };
     let member = |line: &str| {
         let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
         let (peer, client) = rest.split_once(';').unwrap_or((rest, ""));
         let (peers, role) = peer.rsplit_once(':')?;
         let peer_host = peers.split('|').next()?.rsplitn(3, ':').last()?;
+
         let (host, port) = client.rsplit_once(':').unwrap_or(("", client));
-        let [host, peer_host] = [host, peer_host].map(without_brackets);
+        let host = without_brackets(host);
+        let peer_host = without_brackets(peer_host);
         let is_any = host.is_empty() || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
         let host = if is_any { peer_host } else { host };
         let address = port.parse().ok().or(default_port).map(|port| (host.to_owned(), port));
+
         Some(EnsembleServer {
             id: id.parse().ok()?,
             votes: role != "observer",

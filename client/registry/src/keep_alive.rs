@@ -54,9 +54,13 @@ impl KeepAlive {
         if session.id() != id {
             return Ok(None);
         }
-        if self.probed.replace(session.clone()).is_none_or(|last| last.id() != id) {
+
+        let is_new_session = self.probed.as_ref().is_none_or(|last| last.id() != id);
+        self.probed = Some(session.clone());
+        if is_new_session {
             self.declared = session.declared_timeout(clock::moment());
         }
+
         let mut generation = self.generation.clone();
         generation.mark_unchanged();
         tokio::select! {
@@ -73,17 +77,20 @@ impl KeepAlive {
             declared.written(timeout);
             tracing::info!(?timeout, "the session timeout follows the coordinator's latency");
         }
+
         let timeout =
             self.declared.as_ref().map_or_else(|| session.shortest_timeout(), DeclaredTimeout::relied);
         let sent = clock::moment();
         session.sync().await?;
         let now = clock::moment();
+
         // A slow response is a stall too, of this machine or of the ensemble's.
         self.stalls.measured(now, now.since(sent));
         if let Some(declared) = &mut self.declared {
             declared.measured(Duration::from_millis(now.since(sent).unsigned_abs()), now);
             session.set_needed_timeout(declared.needed());
         }
+
         // After a long silence the expiry may be decided but not applied yet. A `sync` still succeeds then,
         // but a write is ordered after the expiry and rejected.
         if now >= self.alive_until {
@@ -103,6 +110,7 @@ impl KeepAlive {
             let now = clock::moment();
             self.stalls.measured(now, now.since(due));
         }
+
         self.session.ask_for(self.stalls.session_timeout(clock::moment(), self.session.asked_timeout()));
     }
 }

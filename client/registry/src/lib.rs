@@ -100,7 +100,7 @@ pub enum RegistryError {
     Refused {
         /// The operation's index.
         part: usize,
-        /// Its error.
+        /// The operation's error.
         source: Box<RegistryError>,
     },
     /// Another broker has this id.
@@ -121,7 +121,7 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Whether the same may succeed later.
+    /// Whether the call may succeed if it is repeated later.
     pub const fn retriable(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::Lost | Self::Timeout | Self::Expired)
     }

@@ -33,6 +33,7 @@ impl Registry {
             Ok::<_, RegistryError>((partition, self.session().get(&path).await?))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(READS);
+
         let mut committed = BTreeMap::new();
         while let Some(read) = reads.next().await {
             let (partition, found) = read?;
@@ -67,6 +68,7 @@ impl Registry {
                 version: None,
             });
             let ops: Vec<Op> = std::iter::once(member.check()).chain(sets).collect();
+
             match self.session().multi(&ops).await {
                 Ok(_) => drop(remaining.drain(..count)),
                 Err(RegistryError::Refused { part: 1.., source })

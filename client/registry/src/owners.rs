@@ -33,15 +33,19 @@ impl Registry {
         for topic in topics {
             self.session().create_if_absent(&path::topic_owners(&member.group, topic), b"").await?;
         }
+
         let (mut mine, others) = self.owned(&member.group, claims.keys()).await?;
         let mut free: Vec<(&TopicPartition, &String)> = claims
             .iter()
             .filter(|(partition, _)| !mine.contains(*partition) && !others.contains(*partition))
             .collect();
+
         for _ in 0..ATTEMPTS {
-            let Some(chunk) = free.get(..free.len().min(OPS_MAX)).filter(|chunk| !chunk.is_empty()) else {
+            if free.is_empty() {
                 return Ok(mine);
-            };
+            }
+
+            let chunk = &free[..free.len().min(OPS_MAX)];
             let creates = chunk.iter().map(|(partition, thread)| Op::Create {
                 path: path::owner(&member.group, &partition.topic, partition.partition),
                 data: thread.as_bytes().to_vec(),
@@ -49,6 +53,7 @@ impl Registry {
             });
             let ops: Vec<Op> = std::iter::once(member.check()).chain(creates).collect();
             let count = chunk.len();
+
             match self.session().multi(&ops).await {
                 Ok(_) => mine.extend(free.drain(..count).map(|(partition, _)| partition.clone())),
                 Err(RegistryError::Refused { part: part @ 1.., source })
@@ -75,6 +80,9 @@ impl Registry {
     ) -> Result<(), RegistryError> {
         let (mine, _) = self.owned(&member.group, partitions.iter()).await?;
         let mine: Vec<TopicPartition> = mine.into_iter().collect();
+
+        // The owner nodes and the member's node end with the same session. So while the member's check
+        // passes, no expiry has let another member claim these partitions.
         for chunk in mine.chunks(OPS_MAX) {
             let deletes = chunk.iter().map(|partition| Op::Delete {
                 path: path::owner(&member.group, &partition.topic, partition.partition),
@@ -100,14 +108,17 @@ impl Registry {
             Ok::<_, RegistryError>((self.session().get(&path).await?, partition))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(READS);
+
         let mut mine = BTreeSet::new();
         let mut others = BTreeSet::new();
         while let Some(read) = reads.next().await {
-            match read? {
-                (Some(node), partition) if node.owner == me => mine.insert(partition),
-                (Some(_), partition) => others.insert(partition),
-                (None, _) => false,
-            };
+            let (node, partition) = read?;
+            let Some(node) = node else { continue };
+            if node.owner == me {
+                mine.insert(partition);
+            } else {
+                others.insert(partition);
+            }
         }
         Ok((mine, others))
     }

@@ -33,7 +33,7 @@ impl Registry {
         self.set_policy_for(before, policy, &[]).await
     }
 
-    /// The same for a policy that replaces the secret, which only `recipients` learn.
+    /// Stores a policy that follows `before` and replaces the secret, which only `recipients` learn.
     ///
     /// # Errors
     /// `Conflict` if another has followed `before` already.
@@ -49,6 +49,7 @@ impl Registry {
         if Policy::open(&node.data, &before.secret).is_some_and(|stored| stored.epoch > before.epoch) {
             return Err(RegistryError::Conflict);
         }
+
         self.session.set(POLICY, &policy.seal_for(recipients), Some(node.version)).await.map(drop)
     }
 
@@ -86,6 +87,7 @@ impl Registry {
         if self.session.get(&path).await?.is_some() {
             return Ok(false);
         }
+
         self.session.create_path(CERTIFICATES).await?;
         self.session.create_if_absent(&path, certificate).await.map(|()| true)
     }

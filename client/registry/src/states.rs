@@ -31,13 +31,13 @@ pub struct NewState {
 /// The outcome of one state in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It is written.
+    /// The state was written.
     Written,
-    /// A concurrent write has changed it.
+    /// A concurrent write has changed the state's node.
     Overtaken,
-    /// One of its checks failed.
+    /// One of the state's checks failed.
     Unfit,
-    /// It was skipped, because too many others were rejected.
+    /// The state was skipped, because too many others were rejected.
     Left,
 }
 
@@ -55,6 +55,7 @@ impl Registry {
         let topic_checks = topics.iter().map(|at| check_identity(&states[*at].topic, states[*at].topic_id));
         let ops: Vec<Op> =
             states.iter().map(NewState::op).chain(checks.iter().cloned()).chain(topic_checks).collect();
+
         match self.session().multi(&ops).await {
             Err(RegistryError::Refused { part, source }) => {
                 let of_topic = part.checked_sub(states.len() + checks.len()).and_then(|at| topics.get(at));
@@ -83,10 +84,12 @@ impl Registry {
             if open.is_empty() {
                 break;
             }
+
             let remaining: Vec<NewState> = open.iter().map(|at| states[*at].clone()).collect();
             let own_checks = open.iter().filter_map(|at| checks.get(*at)).flatten();
             let checked: Vec<Op> = fence.iter().chain(own_checks).cloned().collect();
-            batch.take(&open, self.set_states(&remaining, &checked).await)?;
+            let result = self.set_states(&remaining, &checked).await;
+            batch.take(&open, result)?;
         }
         Ok(batch.fates)
     }
@@ -123,25 +126,31 @@ impl Batch {
     fn take(&mut self, open: &[usize], result: Result<(), RegistryError>) -> Result<(), RegistryError> {
         let (part, source) = match result {
             Ok(()) => {
-                open.iter().for_each(|at| self.fates[*at] = Fate::Written);
+                for at in open {
+                    self.fates[*at] = Fate::Written;
+                }
                 return Ok(());
             }
             Err(RegistryError::Refused { part, source }) => (part, source),
             Err(error) => return Err(error),
         };
+
         if let Some(at) = open.get(part) {
             self.fates[*at] = Fate::Overtaken;
             return Ok(());
         }
-        let mut before = open.len() + self.fence;
-        let owner = open.iter().find(|at| {
-            let begins = before;
-            before += self.own[**at];
-            (begins..before).contains(&part)
-        });
-        let Some(at) = owner else { return Err(RegistryError::Refused { part, source }) };
-        self.fates[*at] = Fate::Unfit;
-        Ok(())
+
+        // The states are followed by the fence, and then by each open state's own checks.
+        let mut first_check = open.len() + self.fence;
+        for at in open {
+            let end = first_check + self.own[*at];
+            if (first_check..end).contains(&part) {
+                self.fates[*at] = Fate::Unfit;
+                return Ok(());
+            }
+            first_check = end;
+        }
+        Err(RegistryError::Refused { part, source })
     }
 }
 

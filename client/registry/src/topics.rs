@@ -27,39 +27,39 @@ const STATES_READ: usize = 500;
 /// A topic to create.
 #[derive(Clone, Debug)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its topic id.
+    /// The topic's id.
     pub id: TopicId,
     /// The replicas of each partition, the leader first.
     pub replicas: BTreeMap<PartitionId, Vec<BrokerId>>,
-    /// Its configs.
+    /// The configs that are set on the topic.
     pub configs: BTreeMap<String, String>,
 }
 
 /// A stored topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredTopic {
-    /// Its topic id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its partitions.
+    /// The topic's partitions.
     pub partitions: BTreeMap<PartitionId, StoredPartition>,
-    /// Its configs.
+    /// The configs that are set on the topic.
     pub configs: BTreeMap<String, String>,
-    /// The version of its node.
+    /// The version of the topic's node.
     pub version: i32,
 }
 
 /// A stored partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredPartition {
-    /// Its replicas.
+    /// The partition's replicas.
     pub replicas: Vec<BrokerId>,
     /// The replicas that a reassignment is adding.
     pub adding: Vec<BrokerId>,
-    /// The replicas that it is removing.
+    /// The replicas that a reassignment is removing.
     pub removing: Vec<BrokerId>,
-    /// Its state; `None` until a controller has written one.
+    /// The partition's state; `None` until a controller has written one.
     pub state: Option<StoredState>,
 }
 
@@ -111,6 +111,7 @@ impl Registry {
         let ids: Vec<(TopicName, PartitionId)> =
             record.partitions.keys().map(|partition| (name.clone(), *partition)).collect();
         let states = self.states(&ids).await?;
+
         let mut partitions = BTreeMap::new();
         for ((partition, replicas), state) in record.partitions.clone().into_iter().zip(states) {
             let of = |lists: &BTreeMap<PartitionId, Vec<BrokerId>>| {
@@ -120,6 +121,7 @@ impl Registry {
             let removing = of(&record.removing_replicas);
             partitions.insert(partition, StoredPartition { replicas, adding, removing, state });
         }
+
         let topic = StoredTopic {
             id: record.id().unwrap_or_default(),
             partitions,
@@ -150,7 +152,8 @@ impl Registry {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[], fence).await
     }
 
-    /// The same with the first leaders in `epoch`, and with `checks` that each write requires.
+    /// Creates a topic as [`Registry::create_topic`] does, with the first leaders in `epoch`, and with
+    /// `checks` that each write requires.
     ///
     /// # Errors
     /// `Exists`; `Refused` for a check.
@@ -181,6 +184,7 @@ impl Registry {
         let mut record = TopicRecord::new(topic.id, topic.replicas.clone());
         record.placement = notes.clone();
         let record = record.to_bytes();
+
         let config = ConfigRecord::new(topic.configs.clone()).to_bytes();
         let config_path = path::topic_config(&topic.name);
         // An earlier topic of this name, or a write in advance, may have left this node.
@@ -190,6 +194,7 @@ impl Registry {
         } else {
             Op::create(config_path, config)
         };
+
         let mut ops = vec![
             config,
             Op::create(path::topic(&topic.name), Vec::new()),
@@ -200,6 +205,7 @@ impl Registry {
             ops.extend(partition_ops(&topic.name, *partition, replicas, (epoch, fence)));
         }
         ops.push(Op::Set { path: path::topic(&topic.name), data: record, version: Some(0) });
+
         self.in_steps(&[&[fence.check()], checks].concat(), &ops).await.map_err(flatten_exists)
     }
 
@@ -295,11 +301,13 @@ impl Registry {
         let paths: Vec<String> =
             partitions.flat_map(|id| [path::state(name, id), path::partition(name, id)]).collect();
         let mut steps: Vec<Vec<String>> = paths.chunks(OPS_MAX).map(<[String]>::to_vec).collect();
+
         let mut last = steps.pop().unwrap_or_default();
         let topic = path::topic(name);
         let parts = self.session().children(&topic).await?;
         last.extend(parts.iter().map(|part| format!("{topic}/{part}")));
         last.extend([topic, path::topic_config(name)]);
+
         let mark = path::deletion(name);
         let marked = steps.into_iter().map(|step| (Op::Check { path: mark.clone(), version: -1 }, step));
         let unmarked = (Op::Delete { path: mark.clone(), version: None }, last);
@@ -308,6 +316,7 @@ impl Registry {
             let existing = step.into_iter().zip(found).filter(|(_, node)| node.is_some());
             let deletions = existing.map(|(path, _)| Op::Delete { path, version: None });
             let ops: Vec<Op> = [needs_mark, fence.check()].into_iter().chain(deletions).collect();
+
             match self.session().multi(&ops).await {
                 Ok(_) => {}
                 // Another broker has completed the deletion.
@@ -371,6 +380,7 @@ impl Registry {
         if node.version != version {
             return Err(RegistryError::Conflict);
         }
+
         for (partition, assignment) in changed {
             record.partitions.insert(*partition, assignment.replicas.clone());
             let keep = |lists: &mut BTreeMap<PartitionId, Vec<BrokerId>>, list: &Vec<BrokerId>| {
@@ -441,6 +451,7 @@ impl Registry {
             Some(_) => Op::Set { path: path.clone(), data, version },
             None => Op::create(path.clone(), data),
         };
+
         match self.session().multi(&[op]).await {
             Ok(_) => {}
             Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => {
@@ -448,6 +459,7 @@ impl Registry {
             }
             Err(error) => return Err(error),
         }
+
         let entity = path.trim_start_matches("/config/").to_owned();
         let change = ConfigChangeRecord::new(entity).to_bytes();
         // Kafka's tools read this notification; our brokers watch the node itself.
@@ -467,6 +479,7 @@ impl Registry {
         let names = session.children(parent).await?;
         let Some((newest, others)) = names.split_last() else { return Ok(()) };
         let path = |name: &String| format!("{parent}/{name}");
+
         // Use the ensemble's clock, as ours may differ.
         let Some(now) = session.created_at(&path(newest)).await? else { return Ok(()) };
         for name in others.iter().take(CHANGES_PURGED_MAX) {

@@ -28,9 +28,9 @@ pub type TransactionRead = Result<Option<StoredTransaction>, RecordError>;
 /// A compare-and-set of one id's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionWrite {
-    /// The id.
+    /// The transactional id.
     pub id: TransactionalId,
-    /// Its new record.
+    /// The id's new record.
     pub record: TransactionRecord,
     /// The version that its node must have; `None` if it must not exist.
     pub expected: Option<i32>,
@@ -54,12 +54,14 @@ impl Registry {
     pub async fn transactions(&self, ids: &[TransactionalId]) -> Result<Vec<TransactionRead>, RegistryError> {
         let connection = self.session().connection();
         self.session().sync().await?;
+
         let mut found = Vec::with_capacity(ids.len());
         for chunk in ids.chunks(READ_NODES) {
             let paths: Vec<String> = chunk.iter().map(path::transaction).collect();
             let nodes = self.session().get_many(&paths).await?;
             found.extend(nodes.iter().map(|node| node.as_ref().map(stored).transpose()));
         }
+
         // The sync says nothing about the server of a later connection.
         let is_complete = self.session().connection() == connection && found.len() == ids.len();
         if is_complete { Ok(found) } else { Err(RegistryError::Lost) }
@@ -90,6 +92,7 @@ impl Registry {
             Err(error) if matches!(error.root(), RegistryError::Absent) => {}
             done => return done.map(drop),
         }
+
         // A bucket is created with its first id.
         let buckets = writes.iter().filter(|write| write.expected.is_none()).map(|write| async {
             let bucket = path::transactions_in(&path::transaction_bucket(&write.id));

@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 512 << 10;
 /// A change of a group. If it isn't written completely, the group must be claimed again.
 #[derive(Clone, Debug, Default)]
 pub struct GroupChange {
-    /// The new value of its node.
+    /// The new value of the group's node.
     pub head: Vec<u8>,
     /// The members' new values; `None` for one that has left.
     pub members: BTreeMap<MemberId, Option<Vec<u8>>>,
@@ -44,6 +44,7 @@ impl GroupStore {
         let topology = nodes.topology.take_op(&group);
         let bytes: usize = change.head.len() + rest.iter().chain(&topology).map(Op::bytes).sum::<usize>();
         let fits = rest.len() + 5 <= OPS_MAX && bytes <= BYTES_MAX;
+
         let mut ops = match nodes.fence.version() {
             Some(version) => {
                 vec![Op::Set { path: path.clone(), data: change.head.clone(), version: Some(version) }]
@@ -55,27 +56,29 @@ impl GroupStore {
         };
         ops.extend(topology);
         let version = nodes.fence.version().map_or(0, |version| version + 1);
+
         if fits {
             ops.extend(rest);
             self.session().multi(&ops).await?;
+            nodes.fence.set(version);
         } else {
             if nodes.fence.version().is_none() {
                 self.session().multi(&ops).await?;
                 nodes.fence.set(version);
                 ops = vec![Op::Set { path: path.clone(), data: change.head.clone(), version: Some(version) }];
             }
+
             let version = nodes.fence.version().unwrap_or_default();
             for chunk in chunks(&rest) {
                 let check = Op::Check { path: path.clone(), version };
                 let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
                 self.session().multi(&fenced).await?;
             }
+
             self.session().multi(&ops).await?;
             nodes.fence.set(version + 1);
-            apply_to_cache(nodes, change);
-            return Ok(());
         }
-        nodes.fence.set(version);
+
         apply_to_cache(nodes, change);
         Ok(())
     }
@@ -88,6 +91,9 @@ impl GroupStore {
     pub async fn delete_group(&self, nodes: &mut GroupNodes) -> Result<(), RegistryError> {
         let group = nodes.group.clone();
         let Some(version) = nodes.fence.version() else { return Ok(()) };
+
+        // Every write below requires this version of the group's node, which any later claim raises. So a
+        // coordinator that was replaced deletes nothing from then on.
         let mut deletions: Vec<Op> =
             nodes.members.keys().map(|id| delete_op(path::member(&group, id))).collect();
         for child in self.child_paths(&group).await? {
@@ -100,6 +106,7 @@ impl GroupStore {
             }
         }
         self.write_fenced(nodes, &deletions).await?;
+
         nodes.stage_topology(None);
         let mut last = Vec::from_iter(nodes.topology.take_op(&group));
         last.push(Op::Delete { path: path::group(&group), version: Some(version) });
@@ -143,6 +150,7 @@ impl GroupStore {
                 listed += parents.len();
                 paths.extend(children);
             }
+
             let deletions: Vec<Op> = paths.into_iter().rev().map(delete_op).collect();
             match self.write_fenced(nodes, &deletions).await {
                 Err(RegistryError::Refused { part: 1.., .. }) => self.session().sync().await?,
@@ -172,12 +180,15 @@ pub(super) const fn delete_op(path: String) -> Op {
 fn child_ops(nodes: &mut GroupNodes, change: &GroupChange) -> Result<Vec<Op>, RegistryError> {
     let mut ops = Vec::new();
     let needs_parents = !change.members.is_empty() || !change.owners.is_empty();
-    if needs_parents && !std::mem::replace(&mut nodes.has_member_parents, true) {
+    if needs_parents && !nodes.has_member_parents {
+        nodes.has_member_parents = true;
         ops.extend([path::members, path::owners].map(|parent| Op::create(parent(&nodes.group), Vec::new())));
     }
+
     for (id, value) in &change.members {
         nodes.member_ops(id, value.as_ref(), &mut ops)?;
     }
+
     let group = &nodes.group;
     let mut topics = nodes.owner_topics.clone();
     for (key, owner) in &change.owners {
@@ -206,6 +217,7 @@ fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
             None => nodes.members.remove(id),
         };
     }
+
     for (key, owner) in &change.owners {
         let before = match owner {
             Some(_) => {
@@ -214,6 +226,7 @@ fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
             }
             None => nodes.owners.remove(key),
         };
+
         let Some(held) = &mut nodes.held else { continue };
         if let Some(before) = before.flatten()
             && let Some(keys) = held.get_mut(&before)
@@ -227,6 +240,7 @@ fn apply_to_cache(nodes: &mut GroupNodes, change: &GroupChange) {
             held.entry(owner.clone()).or_default().insert(key.clone());
         }
     }
+
     if nodes.held.is_none() && nodes.owners.values().all(Option::is_some) {
         let mut held: BTreeMap<MemberId, BTreeSet<Place>> = BTreeMap::new();
         for (key, owner) in &nodes.owners {
@@ -250,6 +264,7 @@ pub(super) fn chunks(ops: &[Op]) -> Vec<&[Op]> {
         }
         bytes += weight;
     }
+
     if start < ops.len() {
         pieces.push(&ops[start..]);
     }

@@ -27,6 +27,7 @@ impl GroupStore {
         let existing: BTreeSet<Place> =
             stored.iter().flat_map(|(topic, names)| partitions_in(topic, names)).collect();
         let mut topics: BTreeSet<_> = stored.into_iter().map(|(topic, _)| topic).collect();
+
         let mut ops = Vec::new();
         for (key, value) in changes {
             let path = path::offset(group, &key.0, key.1);
@@ -42,6 +43,7 @@ impl GroupStore {
                 (None, false) => {}
             }
         }
+
         self.write_unless_members(group, &ops).await
     }
 
@@ -56,9 +58,12 @@ impl GroupStore {
             .map(delete_op);
         let mut children = self.delete_partitions(path::owners(group)).await?;
         children.extend(self.delete_partitions(path::offsets(group)).await?);
+
         // A member that joins in between needs the parents, so they go together with the group.
         children.retain(|op| !parents.contains(op));
         self.write_unless_members(group, &children).await?;
+
+        // This fails as a whole if a member has joined, because a node with children can't be deleted.
         self.session().multi(&parents).await.map(drop)
     }
 

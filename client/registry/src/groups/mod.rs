@@ -66,7 +66,7 @@ pub struct GroupNodes {
     /// Partition owners; `None` where the node existed at the claim and was not read.
     owners: BTreeMap<Place, Option<MemberId>>,
     owner_topics: BTreeSet<TopicName>,
-    /// The same by owner, once all are known.
+    /// The partitions of each owner, once all owners are known.
     held: Option<BTreeMap<MemberId, BTreeSet<Place>>>,
     topology: topology::TopologyNode,
     pieces: pieces::Pieces,
@@ -75,7 +75,7 @@ pub struct GroupNodes {
 }
 
 impl GroupNodes {
-    /// Its fence.
+    /// The fence of the group's writes.
     pub fn fence(&self) -> GroupFence {
         self.fence.clone()
     }
@@ -85,7 +85,7 @@ impl GroupNodes {
         self.fence.version().is_some()
     }
 
-    /// Its members' values.
+    /// The stored value of each member.
     pub const fn members(&self) -> &BTreeMap<MemberId, Vec<u8>> {
         &self.members
     }
@@ -111,9 +111,9 @@ impl GroupNodes {
 pub enum Claim {
     /// The group doesn't exist yet; the first write creates it.
     New(GroupNodes),
-    /// This broker now coordinates it.
+    /// This broker now coordinates the group.
     Ours {
-        /// Its nodes.
+        /// The cache of the group's nodes.
         nodes: GroupNodes,
         /// The value of the group's own node, which may be empty.
         head: Vec<u8>,
@@ -129,7 +129,7 @@ pub enum Claim {
 /// A read-only view of a group of either kind.
 #[derive(Clone, Debug, Default)]
 pub struct SeenGroup {
-    /// Its members' values.
+    /// The stored value of each member.
     pub members: BTreeMap<MemberId, Vec<u8>>,
     /// Each partition's owner, as stored.
     pub owners: BTreeMap<Place, Vec<u8>>,
@@ -189,6 +189,9 @@ impl GroupStore {
             } else if GroupMark::from_bytes(&node.data)?.run_by == RunBy::Members {
                 return Ok(Claim::Theirs);
             }
+
+            // Writing the same data raises the version, which fences the previous coordinator before the
+            // members and offsets are read.
             match self.session().set(&path, &node.data, Some(node.version)).await {
                 Ok(version) => return self.read_claimed(nodes(group, version), node.data).await,
                 Err(RegistryError::Conflict | RegistryError::Absent) => self.session().sync().await?,
@@ -228,6 +231,7 @@ impl GroupStore {
             Some((format!("{}/{name}", path::members(group)), id))
         });
         let members = self.read_many(members.collect()).await?;
+
         let mut owners = Vec::new();
         let mut offsets = Vec::new();
         for (topic, names) in self.topics_below(&path::owners(group)).await? {
@@ -238,6 +242,7 @@ impl GroupStore {
             let each = partitions_in(&topic, &names);
             offsets.extend(each.map(|key| (path::offset(group, &topic, key.1), key)));
         }
+
         let owners = self.read_many(owners).await?;
         let offsets = self.read_many(offsets).await?;
         Ok(SeenGroup { members, owners, offsets })
@@ -246,10 +251,13 @@ impl GroupStore {
     async fn read_claimed(&self, mut nodes: GroupNodes, head: Vec<u8>) -> Result<Claim, RegistryError> {
         let group = nodes.group.clone();
         let children = self.child_paths(&group).await?;
-        let parents =
-            [path::members, path::owners, path::offsets].map(|path| children.contains(&path(&group)));
-        if parents != [false, false, true] {
-            if parents.contains(&false) {
+        let has_members = children.contains(&path::members(&group));
+        let has_owners = children.contains(&path::owners(&group));
+        let has_offsets = children.contains(&path::offsets(&group));
+
+        let has_only_offsets = has_offsets && !has_members && !has_owners;
+        if !has_only_offsets {
+            if !(has_members && has_owners && has_offsets) {
                 self.create_parents(&group).await?;
             }
             self.read_members(&mut nodes).await?;
@@ -257,6 +265,7 @@ impl GroupStore {
         if children.contains(&path::member_pieces(&group)) {
             self.join_pieces(&mut nodes).await?;
         }
+
         let mut topics = BTreeSet::new();
         let mut paths = Vec::new();
         for (topic, names) in self.topics_below(&path::offsets(&group)).await? {
@@ -274,6 +283,7 @@ impl GroupStore {
         let members = names.iter().filter_map(|name| path::member_of(name));
         let paths = members.map(|id| (path::member(&group, &id), id)).collect();
         nodes.members = self.read_many(paths).await?;
+
         for (topic, names) in self.topics_below(&path::owners(&group)).await? {
             nodes.owners.extend(partitions_in(&topic, &names).map(|key| (key, None)));
             nodes.owner_topics.insert(topic);
@@ -312,10 +322,13 @@ impl GroupStore {
             Ok::<_, RegistryError>((key, node.map(|node| node.data)))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(READS);
+
         let mut found = BTreeMap::new();
         while let Some(read) = reads.next().await {
             let (key, data) = read?;
-            found.extend(data.map(|data| (key, data)));
+            if let Some(data) = data {
+                found.insert(key, data);
+            }
         }
         Ok(found)
     }

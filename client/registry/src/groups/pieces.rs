@@ -49,6 +49,7 @@ impl GroupNodes {
         if self.members.get(member) == value {
             return Ok(());
         }
+
         let path = path::member(&self.group, member);
         let obsolete = self.pieces.names.remove(member);
         let data = match value {
@@ -57,6 +58,7 @@ impl GroupNodes {
             }
             whole => whole.cloned(),
         };
+
         ops.push(match data {
             Some(data) if self.members.contains_key(member) => Op::Set { path, data, version: None },
             Some(data) => Op::create(path, data),
@@ -77,9 +79,12 @@ impl GroupNodes {
             let reason = format!("a member of {} bytes {TOO_LARGE} {MEMBER_BYTES_MAX}", value.len());
             return Err(RegistryError::Other { reason });
         }
-        if !std::mem::replace(&mut self.pieces.has_parent, true) {
+
+        if !self.pieces.has_parent {
+            self.pieces.has_parent = true;
             ops.push(Op::create(path::member_pieces(&self.group), Vec::new()));
         }
+
         // Each write has another version of the group's node, so no name is in use.
         let version = self.fence.version().map_or(0, |version| version + 1);
         let mut names = Vec::new();
@@ -88,6 +93,7 @@ impl GroupNodes {
             ops.push(Op::create(self.piece_path(&name), piece.to_vec()));
             names.push(name);
         }
+
         let list = format!("{PREFIX}{}", names.join(" "));
         self.pieces.names.insert(member.clone(), names);
         Ok(list.into_bytes())
@@ -110,10 +116,18 @@ impl GroupStore {
             let names = String::from_utf8_lossy(list).split(' ').map(str::to_owned).collect();
             nodes.pieces.names.insert(member.clone(), names);
         }
+
         for (member, names) in &nodes.pieces.names {
-            let paths = names.iter().filter(|name| unused.remove(*name)).map(|name| nodes.piece_path(name));
-            let paths: Vec<(String, usize)> = paths.zip(0..).collect();
+            let mut paths: Vec<(String, usize)> = Vec::new();
+            for name in names {
+                let exists = unused.remove(name);
+                if exists {
+                    let index = paths.len();
+                    paths.push((nodes.piece_path(name), index));
+                }
+            }
             let pieces = Vec::from_iter(self.read_many(paths).await?.into_values());
+
             // Unless a later coordinator has replaced the pieces, the caller finds the member corrupt.
             if pieces.len() == names.len() {
                 nodes.members.insert(member.clone(), pieces.concat());
@@ -121,6 +135,9 @@ impl GroupStore {
                 return Err(RegistryError::Conflict);
             }
         }
+
+        // No member lists the remaining pieces. Should a later coordinator have written any of them, its
+        // claim makes this fenced write fail.
         let deletions = Vec::from_iter(unused.iter().map(|name| delete_op(nodes.piece_path(name))));
         self.write_fenced(nodes, &deletions).await
     }

@@ -18,11 +18,11 @@ pub struct CommitPart {
     pub version: i32,
     /// The topic partition.
     pub place: Place,
-    /// Its value; `None` to delete it.
+    /// The offset's stored value; `None` to delete it.
     pub data: Option<Vec<u8>>,
-    /// Whether it has a node already.
+    /// Whether the offset has a node already.
     pub exists: bool,
-    /// Whether its topic's node must be created first.
+    /// Whether the node of the offset's topic must be created first.
     pub first_of_topic: bool,
 }
 
@@ -49,6 +49,7 @@ impl GroupStore {
             .iter()
             .map(|(group, version)| Op::Check { path: path::group(group), version: *version })
             .collect();
+
         // The index of the part that each operation belongs to.
         let mut part_of = vec![0; ops.len()];
         for (at, part) in parts.iter().enumerate() {
@@ -65,6 +66,7 @@ impl GroupStore {
             });
             part_of.push(at);
         }
+
         match self.session().multi(&ops).await {
             Ok(_) => Ok(()),
             Err(RegistryError::Refused { part, .. }) if part < fences.len() => {

@@ -47,7 +47,7 @@ impl GroupStore {
         Self(Arc::new(session))
     }
 
-    /// Its session.
+    /// The session through which the groups are read and written.
     pub fn session(&self) -> &dyn GroupSession {
         &*self.0
     }

@@ -20,13 +20,20 @@ pub(super) struct TopologyNode {
 impl TopologyNode {
     /// The operation for the next write, which is taken to succeed: after a failure the group is reread.
     pub(super) fn take_op(&mut self, group: &GroupId) -> Option<Op> {
-        if std::mem::take(&mut self.is_obsolete) {
-            return std::mem::take(&mut self.exists).then(|| delete_op(path::topology(group)));
+        if self.is_obsolete {
+            self.is_obsolete = false;
+            if !self.exists {
+                return None;
+            }
+            self.exists = false;
+            return Some(delete_op(path::topology(group)));
         }
+
         let data = self.staged.take()?;
         let path = path::topology(group);
-        let exists = std::mem::replace(&mut self.exists, true);
-        Some(if exists { Op::Set { path, data, version: None } } else { Op::create(path, data) })
+        let existed = self.exists;
+        self.exists = true;
+        Some(if existed { Op::Set { path, data, version: None } } else { Op::create(path, data) })
     }
 }
 

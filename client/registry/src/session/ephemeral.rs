@@ -40,6 +40,7 @@ impl Session {
         for (at, _) in path.match_indices('/').skip(1) {
             self.create_if_absent(&path[..at], b"").await?;
         }
+
         let options = zk::CreateMode::Container.with_acls(self.acls(path));
         let create = || async {
             match client.create(path, b"", &options).await {
@@ -74,6 +75,7 @@ impl Session {
                 watcher.changed().await;
             }
         };
+
         let left = deadline.saturating_duration_since(Instant::now());
         tokio::time::timeout(left, wait).await.map_err(|_| RegistryError::Timeout)?
     }

@@ -68,7 +68,8 @@ impl Established {
     /// The timeout that a successor needs, if the latency has outgrown this session's connection timeout.
     /// That is fixed at two fifths of the first declared timeout.
     pub(super) fn outgrown_by(&self) -> Option<Duration> {
-        Some(*self.needed.lock()).filter(|needed| !self.is_near && *needed > self.shortest_timeout() * 2)
+        let needed = *self.needed.lock();
+        if !self.is_near && needed > self.shortest_timeout() * 2 { Some(needed) } else { None }
     }
 
     pub fn set_needed_timeout(&self, timeout: Duration) {
@@ -80,9 +81,11 @@ impl Established {
         let client = unrooted(&self.client)?;
         let path = declared_path(SessionId::new(self.id()));
         let text = timeout.as_millis().to_string();
+
         if self.touching(call(|| client.check_stat(&path))).await?.is_some() {
             return self.touching(call(|| client.set_data(&path, text.as_bytes(), None))).await.map(drop);
         }
+
         let ephemeral = zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all());
         call(|| client.create(&path, text.as_bytes(), &ephemeral)).await.map(drop)
     }

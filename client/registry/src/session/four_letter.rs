@@ -22,6 +22,7 @@ impl RegistrySecurity {
                 Some(own) => Stream::connect(tcp, own.client_config(), any_server()).await.ok()?,
                 None => tcp.into(),
             };
+
             stream.send(word.as_bytes()).await.ok()?;
             let mut response = String::new();
             stream.take(RESPONSE_MAX).read_to_string(&mut response).await.ok()?;

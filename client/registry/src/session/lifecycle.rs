@@ -16,7 +16,7 @@ use crate::RegistryError;
 
 /// How long the preferred server may take before the others are tried.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
-/// The same at a start, when that server may still be catching up.
+/// How long the preferred server may take at a start, when it may still be catching up.
 const FIRST_NEAR_DEADLINE: Duration = Duration::from_secs(4);
 /// How long the first connection may take.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(20);
@@ -47,6 +47,7 @@ impl Session {
     pub async fn end(self, timeout: Duration) {
         let mut states = self.client().state_watcher();
         drop(self);
+
         let closed = async {
             while !states.state().is_terminated() {
                 states.changed().await;
@@ -112,6 +113,7 @@ impl Dialer {
         let requested =
             configured.saturating_mul(2_u32.saturating_pow(failed)).min(RAISED_TIMEOUT_MAX).max(configured);
         let session = self.connect(requested, near_deadline).await?;
+
         if requested > configured && session.shortest_timeout() <= deliberate(requested) {
             // The ensemble responds now and allows a shorter timeout. The longer session closes when it is
             // dropped.
@@ -139,6 +141,7 @@ impl Dialer {
                 Err(error) => tracing::debug!(near, %error, "trying another server of the coordinator"),
             }
         }
+
         let session = match self.establish(&self.servers.rooted().await, timeout, false).await {
             Ok(session) => session,
             Err(error) => {
@@ -146,6 +149,7 @@ impl Dialer {
                 self.establish(&others.rooted().await, timeout, false).await?
             }
         };
+
         if let Some(chroot) = self.servers.chroot() {
             create_chroot(&session.client, chroot).await?;
         }
@@ -167,6 +171,7 @@ impl Dialer {
             }
             let deadline = if is_near { CONNECT_DEADLINE } else { timeout * 7 / 5 };
             let client = self.open(connector, cluster, deadline).await?;
+
             match declarable_min(&client).await {
                 Ok(Some(min)) if min > timeout => {
                     return Box::pin(self.establish(cluster, min, is_near)).await;
@@ -176,6 +181,7 @@ impl Dialer {
                 Ok(None) | Err(_) => {}
             }
         }
+
         let connector = zk::Client::connector().with_session_timeout(deliberate(timeout));
         self.open(connector, cluster, CONNECT_DEADLINE).await.map(Established::fixed)
     }
@@ -198,7 +204,8 @@ impl Dialer {
 /// is useless.
 async fn missing_tls(servers: &Servers) -> RegistryError {
     tokio::time::sleep(DIAGNOSE_AFTER).await;
-    if let Some((host, port)) = servers.first().filter(|_| !servers.security.has_tls())
+    if !servers.security.has_tls()
+        && let Some((host, port)) = servers.first()
         && servers.security.four_letter_word(host, port, "srvr").await == WORD_REFUSED
     {
         let cluster = servers.text().to_owned();
@@ -214,6 +221,7 @@ async fn create_chroot(client: &zk::Client, chroot: &str) -> Result<(), Registry
     if call(|| unrooted.check_stat(chroot)).await?.is_some() {
         return Ok(());
     }
+
     for (end, _) in chroot.match_indices('/').skip(1) {
         ensure_node(&unrooted, &chroot[..end], b"", zk::Acls::anyone_all()).await?;
     }
@@ -236,6 +244,7 @@ async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     // The timeout is negotiated again, and must not become shorter than the lease assumes.
     let timeout = shared.established.read().client.session_timeout();
     let connector = zk::Client::connector().with_session_timeout(deliberate(timeout)).with_session(session);
+
     let servers = shared.dialer.servers.rooted().await;
     let security = &shared.dialer.servers.security;
     let client = tokio::time::timeout(CONNECT_DEADLINE, security.connect(connector, &servers));
@@ -258,8 +267,13 @@ enum Failure {
 pub(super) async fn replace_expired(shared: Weak<Shared>) {
     while let Some((failure, mut states)) = next_failure(&shared).await {
         let next = match failure {
-            Failure::Ended if resume_within_grace(&shared).await => continue,
-            Failure::Ended => next_session(&shared, Duration::ZERO).await,
+            Failure::Ended => {
+                let is_resumed = resume_within_grace(&shared).await;
+                if is_resumed {
+                    continue;
+                }
+                next_session(&shared, Duration::ZERO).await
+            }
             Failure::Outgrown(needed) => next_session(&shared, needed.min(RAISED_TIMEOUT_MAX)).await,
             Failure::Disconnected => {
                 let mut ends = states.clone();
@@ -277,7 +291,9 @@ pub(super) async fn replace_expired(shared: Weak<Shared>) {
                 }
             }
         };
-        let (Some(next), Some(shared)) = (next, shared.upgrade()) else { return };
+
+        let Some(next) = next else { return };
+        let Some(shared) = shared.upgrade() else { return };
         tracing::warn!("the session with the coordinator has expired; continuing with a new session");
         shared.replace(next);
         shared.generation.send_modify(|generation| *generation += 1);
@@ -295,6 +311,7 @@ async fn next_failure(shared: &Weak<Shared>) -> Option<(Failure, zk::StateWatche
     let current = || shared.upgrade().map(|shared| shared.established.read().clone());
     let (mut states, declares, shortest) = current()
         .map(|session| (session.client.state_watcher(), session.declares(), session.shortest_timeout()))?;
+
     let failure = loop {
         let state = states.state();
         if state.is_terminated() {
@@ -305,6 +322,7 @@ async fn next_failure(shared: &Weak<Shared>) -> Option<(Failure, zk::StateWatche
             shared.upgrade()?;
             continue;
         }
+
         if let Some(needed) = current()?.outgrown_by() {
             break Failure::Outgrown(needed);
         }
@@ -328,6 +346,7 @@ async fn resume_within_grace(shared: &Weak<Shared>) -> bool {
             Err(RegistryError::Expired) => break,
             Err(error) => tracing::debug!(%error, "the session is not resumed yet"),
         }
+
         drop(held);
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -346,6 +365,7 @@ async fn next_session(shared: &Weak<Shared>, at_least: Duration) -> Option<Estab
                 tracing::warn!(%error, "failed to open a new session with the coordinator; retrying")
             }
         }
+
         drop(held);
         failed += 1;
         tokio::time::sleep(RETRY_PAUSE).await;

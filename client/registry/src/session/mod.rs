@@ -177,10 +177,12 @@ impl Session {
             reason: error.to_string(),
         })?;
         servers.security = security.clone();
+
         let dialer = lifecycle::Dialer { servers, near, is_broker, members: RwLock::default() };
         let established = dialer.first(timeout).await?;
         let capabilities = Capabilities::default();
         capabilities.learn(&established.client).await;
+
         let (has_returned, renewal_returned) = watch::channel(false);
         let shared = Arc::new(Shared {
             dialer,
@@ -194,6 +196,7 @@ impl Session {
             renewal_returned,
             capabilities,
         });
+
         let renewal = lifecycle::replace_expired(Arc::downgrade(&shared));
         let rotation = security.follow_secret(shared.generation.subscribe());
         tokio::spawn(futures::future::join(renewal, rotation).map(move |_| has_returned.send_replace(true)));
@@ -333,6 +336,7 @@ impl Session {
             paths.iter().try_for_each(|path| reader.add_get_data(path))?;
             reader.commit().await
         };
+
         let sizes = || paths.iter().map(|path| op_bytes(path, None));
         // A caller that needs one point in time counts the paths, but can't know the chroot.
         let read = if self.shared.dialer.is_broker
@@ -343,11 +347,13 @@ impl Session {
             self.check_size(sizes())?;
             self.shared.capabilities.if_supported(Capability::ReadMany, &client, read).await?
         };
+
         let Some(read) = read else {
             // Without multiRead the reads are concurrent, and may see different times.
             let reads = paths.iter().cloned().map(|path| async move { self.get(&path).await });
             return futures::stream::iter(reads).buffered(READS).try_collect().await;
         };
+
         let found = read.into_iter().map(|one| match one {
             zk::MultiReadResult::Data { data, stat } => Ok(Some(znode(data, &stat))),
             zk::MultiReadResult::Error { err: zk::Error::NoNode } => Ok(None),
@@ -439,6 +445,7 @@ impl Session {
             Op::Create { path, data, .. } => self.create_bytes(path, data),
             other => other.bytes(),
         }))?;
+
         let write = || async {
             let mut writer = client.new_multi_writer();
             for op in ops {
@@ -458,6 +465,7 @@ impl Session {
                 done => Ok(done),
             }
         };
+
         let done = call(write).await?;
         match done {
             Ok(results) => Ok(results

@@ -5,13 +5,13 @@ use loggos_protocol::ids::Zxid;
 /// A node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Znode {
-    /// Its data.
+    /// The node's data.
     pub data: Vec<u8>,
-    /// The version of its data, for a compare-and-set.
+    /// The version of the node's data, for a compare-and-set.
     pub version: i32,
-    /// The transaction that created it.
+    /// The transaction that created the node.
     pub created: Zxid,
-    /// The transaction that last changed its data.
+    /// The transaction that last changed the node's data.
     pub modified: Zxid,
     /// The session that owns an ephemeral node; otherwise 0.
     pub owner: i64,
@@ -31,9 +31,9 @@ pub enum Op {
     Create {
         /// The node's path.
         path: String,
-        /// Its data.
+        /// The node's data.
         data: Vec<u8>,
-        /// Whether it is deleted when the session ends.
+        /// Whether the node is deleted when the session ends.
         ephemeral: bool,
     },
     /// Replace a node's data.
@@ -42,14 +42,14 @@ pub enum Op {
         path: String,
         /// The new data.
         data: Vec<u8>,
-        /// The version that it must have.
+        /// The version that the node must have; `None` for any.
         version: Option<i32>,
     },
     /// Delete a node.
     Delete {
         /// The node's path.
         path: String,
-        /// The version that it must have.
+        /// The version that the node must have; `None` for any.
         version: Option<i32>,
     },
 }

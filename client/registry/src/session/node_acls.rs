@@ -67,9 +67,8 @@ impl Session {
         let mut paths: Vec<String> = roots.iter().map(|root| (*root).to_owned()).collect();
         while !paths.is_empty() {
             let step = paths.split_off(paths.len().saturating_sub(STEP));
-            paths.extend(
-                try_join_all(step.iter().map(|path| self.update_acl(path))).await?.into_iter().flatten(),
-            );
+            let children = try_join_all(step.iter().map(|path| self.update_acl(path))).await?;
+            paths.extend(children.into_iter().flatten());
         }
         Ok(())
     }
@@ -82,11 +81,8 @@ impl Session {
             Ok(_) | Err(RegistryError::Absent) => {}
             Err(error) => return Err(error),
         }
-        Ok(self
-            .children(path)
-            .await?
-            .iter()
-            .map(|name| format!("{}/{name}", path.trim_end_matches('/')))
-            .collect())
+
+        let names = self.children(path).await?;
+        Ok(names.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/'))).collect())
     }
 }

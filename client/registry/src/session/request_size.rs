@@ -19,7 +19,7 @@ pub(super) fn op_bytes(path: &str, data: Option<&[u8]>) -> usize {
 }
 
 impl Op {
-    /// Its encoded size, without chroot and ACL.
+    /// The operation's encoded size, without chroot and ACL.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Create { path, data, .. } | Self::Set { path, data, .. } => op_bytes(path, Some(data)),

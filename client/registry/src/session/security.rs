@@ -60,6 +60,7 @@ impl RegistrySecurity {
             Some("false") => None,
             _ => return Err(FileError::SecureUnset),
         };
+
         let digest = match (properties.get("digest.username"), properties.get("digest.password")) {
             (Some(user), Some(password)) => Some(format!("{user}:{password}").into()),
             (None, None) => None,
@@ -78,6 +79,7 @@ impl RegistrySecurity {
             let security = Self::from_file(path).map_err(|why| format!("--coordinator-config: {why}"))?;
             return Ok(Self { external: Some(trust.clone()), ..security });
         }
+
         let (certificates, is_tls_optional) = match trust.credentials() {
             Some(own) => (server_certificates(&own), false),
             // The library's list of servers is fixed, and needs certificates from the start. No server
@@ -89,6 +91,7 @@ impl RegistrySecurity {
             }
             None => return Ok(Self::default()),
         };
+
         let certificates = Some(zk::TlsDynamicCerts::new(certificates));
         Ok(Self { certificates, is_tls_optional, server: Some(trust.clone()), ..Self::default() })
     }
@@ -107,12 +110,14 @@ impl RegistrySecurity {
             connector = connector.with_auth("digest", digest.expose().as_bytes());
         }
         let Some(certificates) = self.certificates.clone() else { return connector.connect(cluster).await };
+
         self.refresh();
         let mut servers = String::new();
         if self.is_tls_optional && self.server.as_ref().is_some_and(|trust| trust.credentials().is_none()) {
             let hosts = cluster.split('/').next().unwrap_or_default();
             servers.extend(hosts.split(',').map(|host| format!("tcp://{host},")));
         }
+
         connector
             .with_tls(zk::TlsOptions::new().with_certs(certificates))
             .secure_connect(&(servers + cluster))
@@ -133,8 +138,8 @@ impl RegistrySecurity {
     }
 
     fn refresh(&self) {
-        if let (Some(certificates), Some(own)) =
-            (&self.certificates, self.server.as_ref().and_then(Trust::credentials))
+        if let Some(certificates) = &self.certificates
+            && let Some(own) = self.server.as_ref().and_then(Trust::credentials)
         {
             certificates.update(server_certificates(&own));
         }
@@ -158,6 +163,7 @@ fn stores(properties: &Properties) -> Result<zk::TlsCerts, FileError> {
         .map_or_else(|| Ok(system_certificates()), |store| store.certificates())?;
     let roots: String = roots.iter().map(|root| certificate_to_pem(root)).collect();
     let mut builder = zk::TlsCerts::builder().with_ca(zk::TlsCa::from_pem(&roots)?);
+
     if let Some(store) = KeyStore::from_config(&get)? {
         let pair = store.load(SystemTime::now())?;
         let chain: String =

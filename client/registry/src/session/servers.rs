@@ -45,6 +45,7 @@ impl Servers {
         if chroot.contains(',') {
             return Err(ServersError::Chroot(chroot.to_owned()));
         }
+
         let hosts: Vec<String> =
             hosts.split(',').map(str::trim).filter(|host| !host.is_empty()).map(str::to_owned).collect();
         if let Some(bad) = hosts.iter().find(|host| host.contains(char::is_whitespace)) {
@@ -56,6 +57,7 @@ impl Servers {
         if hosts.is_empty() {
             return Err(ServersError::Empty);
         }
+
         Ok(Self {
             text: text.to_owned(),
             hosts,
@@ -64,7 +66,7 @@ impl Servers {
         })
     }
 
-    /// The same ensemble at those of `members` that are not in this list; `None` if there are none.
+    /// This ensemble, addressed by those of `members` that are not in this list; `None` if there are none.
     pub fn others_among(&self, members: &[String]) -> Option<Self> {
         let hosts: Vec<String> =
             members.iter().filter(|member| !self.hosts.contains(member)).cloned().collect();
@@ -98,7 +100,7 @@ impl Servers {
         all.join(",")
     }
 
-    /// The same, with the chroot.
+    /// The server list for the client library, followed by the chroot.
     pub async fn rooted(&self) -> String {
         self.hosts().await + &self.chroot
     }
