@@ -27,6 +27,7 @@ pub fn agent(roots: &[CertificateDer<'static>], timeout: Duration) -> ureq::Agen
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
+
     let connector =
         ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default()).chain(Tls(Arc::new(tls)));
     let config = ureq::Agent::config_builder()
@@ -58,6 +59,7 @@ impl<In: Transport> Connector<In> for Tls {
             Some(tcp) if details.needs_tls() => tcp,
             other => return Ok(other.map(Either::A)),
         };
+
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(|_| ureq::Error::Tls("the host is no valid name"))?;
         let mut connection = ClientConnection::new(Arc::clone(&self.0), name)?;
@@ -65,6 +67,7 @@ impl<In: Transport> Connector<In> for Tls {
             TransportAdapter::new(Box::new(tcp) as Box<dyn Transport>, details.current_time.clone());
         socket.set_timeout(details.timeout);
         connection.complete_io(&mut socket)?;
+
         let buffers =
             LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
         Ok(Some(Either::B(TlsTransport { buffers, stream: StreamOwned::new(connection, socket) })))

@@ -51,7 +51,7 @@ impl Issuer {
         Self { validator, source, keys: Mutex::default(), fetching: tokio::sync::Mutex::default() }
     }
 
-    /// What its tokens must say.
+    /// What the issuer's tokens must say.
     pub const fn validator(&self) -> &Validator {
         &self.validator
     }
@@ -67,12 +67,14 @@ impl Issuer {
         if !outcome.as_ref().is_err_and(TokenError::depends_on_keys) {
             return outcome;
         }
+
         let mut last = self.fetching.lock().await;
         if Arc::ptr_eq(&keys, &self.keys()) && last.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
             *last = Some(Instant::now());
             self.refresh().await;
         }
         drop(last);
+
         self.validator.validate(token, &self.keys(), now)
     }
 
@@ -81,7 +83,8 @@ impl Issuer {
     pub async fn keep_fresh(&self) {
         loop {
             let fetching = self.fetching.lock().await;
-            let pause = if self.refresh().await { Duration::MAX } else { RETRY_INTERVAL };
+            let is_refreshed = self.refresh().await;
+            let pause = if is_refreshed { Duration::MAX } else { RETRY_INTERVAL };
             drop(fetching);
             tokio::time::sleep(pause.min(self.source.refresh_interval)).await;
         }
@@ -155,7 +158,10 @@ impl From<ureq::Error> for Problem {
 
 impl KeySource {
     fn fetch(&self, issuer: &str) -> Result<KeySet, FetchError> {
-        let url = self.jwks_url.clone().map_or_else(|| self.discover(issuer), Ok)?;
+        let url = match &self.jwks_url {
+            Some(url) => url.clone(),
+            None => self.discover(issuer)?,
+        };
         self.get(url, |document| KeySet::from_json(document).ok_or(Problem::NoUsableKey))
     }
 
@@ -173,6 +179,7 @@ impl KeySource {
         if let Some(path) = url.strip_prefix("file:") {
             return Ok(read_file(path.strip_prefix("//").unwrap_or(path).as_ref())?.to_vec());
         }
+
         let mut response = https::agent(&(self.roots)()?, REQUEST_TIMEOUT).get(url).call()?;
         if !response.status().is_success() {
             return Err(Problem::Status(response.status()));
@@ -187,6 +194,7 @@ fn keys_url(document: &Value, issuer: &str) -> Result<String, Problem> {
     if !found.is_null() && found != issuer {
         return Err(Problem::OtherIssuer { found: found.clone(), expected: issuer.to_owned() });
     }
+
     // The document may point neither to a local file nor away from TLS.
     let scheme = if issuer.starts_with("http://") { "http" } else { "https://" };
     let url = document["jwks_uri"].as_str().filter(|url| url.starts_with(scheme));

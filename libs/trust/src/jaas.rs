@@ -51,6 +51,7 @@ pub fn parse(text: &str) -> Result<LoginModule, JaasError> {
     if !CONTROL_FLAGS.contains(&scanner.name()?.to_lowercase().as_str()) {
         return Err(JaasError::NoModule);
     }
+
     let mut options = BTreeMap::new();
     while !scanner.accept(';')? && !scanner.0.is_empty() {
         let name = scanner.name()?;
@@ -59,6 +60,7 @@ pub fn parse(text: &str) -> Result<LoginModule, JaasError> {
         }
         options.insert(name, scanner.value()?.into());
     }
+
     scanner.skip_comments()?;
     if scanner.0.is_empty() { Ok(LoginModule { class, options }) } else { Err(JaasError::TrailingText) }
 }
@@ -90,7 +92,9 @@ impl Scanner<'_> {
 
     fn accept(&mut self, expected: char) -> Result<bool, JaasError> {
         self.skip_comments()?;
-        Ok(self.0.strip_prefix(expected).inspect(|rest| self.0 = rest).is_some())
+        let Some(rest) = self.0.strip_prefix(expected) else { return Ok(false) };
+        self.0 = rest;
+        Ok(true)
     }
 
     fn name(&mut self) -> Result<String, JaasError> {
@@ -107,6 +111,7 @@ impl Scanner<'_> {
         if self.0.starts_with("/*") || self.comment_in_word() == Some(0) && self.word_length(&[]) == 2 {
             self.skip_comments()?;
         }
+
         let length = self.word_length(&[';']);
         match self.comment_in_word().filter(|start| *start < length && !self.0.starts_with(['"', '\''])) {
             None => self.token(length),
@@ -154,6 +159,7 @@ impl Scanner<'_> {
                 other => other,
             });
         }
+
         self.0 = rest.as_str();
         Some(text)
     }

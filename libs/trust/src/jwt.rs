@@ -94,9 +94,8 @@ impl Scheme {
                         .unwrap_or(false)
             }
             Self::Es512 => {
-                let (Ok(point), Ok(signature)) = (key.try_get_as_bytes(), BASE64.decode(signature)) else {
-                    return false;
-                };
+                let Ok(point) = key.try_get_as_bytes() else { return false };
+                let Ok(signature) = BASE64.decode(signature) else { return false };
                 let point = UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point);
                 key.family() == AlgorithmFamily::Ec && point.verify(signed.as_bytes(), &signature).is_ok()
             }
@@ -129,6 +128,7 @@ impl KeySet {
         let header =
             decode_json(header).filter(|header| header["crit"].is_null()).ok_or(TokenError::Malformed)?;
         let scheme = Scheme::from_name(&header["alg"]).ok_or(TokenError::UnsupportedAlgorithm)?;
+
         let id = &header["kid"];
         let candidates = || self.0.iter().filter(|key| id.is_null() || key.id == *id);
         let has_signed = |key: &Key| {
@@ -149,6 +149,7 @@ impl Key {
         let jwk: Jwk = serde_json::from_value(without_padding(json)?).ok()?;
         let key = DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
         let scheme = if json["alg"].is_null() { None } else { Some(Scheme::from_name(&json["alg"])?) };
+
         let operations = jwk.common.key_operations.unwrap_or_default();
         let may_verify = jwk.common.public_key_use.is_none_or(|usage| usage == PublicKeyUse::Signature)
             && (operations.is_empty() || operations.contains(&KeyOperations::Verify));
@@ -166,6 +167,7 @@ fn without_padding(json: &Value) -> Option<Value> {
         Some("P-521") => 66,
         _ => 0,
     };
+
     for name in ["n", "e", "x", "y"] {
         let Some(Value::String(text)) = json.get_mut(name) else { continue };
         let bytes = BASE64.decode(text.trim_end_matches('=')).ok()?;
@@ -211,6 +213,7 @@ impl Validator {
             });
         }
         self.check_audience(&claims["aud"])?;
+
         let time = |name: &'static str| {
             claims[name].as_f64().map(|seconds| seconds as i64).ok_or(TokenError::MissingTime(name))
         };
@@ -223,6 +226,7 @@ impl Validator {
         if starts.saturating_sub(now) > self.clock_skew {
             return Err(TokenError::NotYetValid(starts.saturating_sub(now)));
         }
+
         let subject = claims[&self.subject_claim].as_str().filter(|subject| !subject.trim().is_empty());
         let subject = subject.ok_or_else(|| TokenError::MissingSubject(self.subject_claim.clone()))?;
         Ok(Claims { subject: subject.to_owned(), expires })

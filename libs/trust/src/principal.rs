@@ -98,9 +98,12 @@ fn distinguished_name(name: &X509Name<'_>) -> Option<String> {
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let oid = attribute.attr_type().to_id_string();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
-    if let (Some(keyword), Some(value)) = (keyword, string(attribute.attr_value())) {
+    if let Some(keyword) = keyword
+        && let Some(value) = string(attribute.attr_value())
+    {
         return Some(format!("{keyword}={}", escape(&value)));
     }
+
     let hex: Vec<_> =
         attribute.attr_value().to_der_vec().ok()?.iter().map(|byte| format!("{byte:02x}")).collect();
     Some(format!("{}=#{}", keyword.unwrap_or(&oid), hex.concat()))
@@ -177,6 +180,7 @@ impl FromStr for MappingRules {
                 rest = after.trim_start();
                 continue;
             }
+
             let (rule, after) = parse_rule(rest)?;
             rules.push(rule);
             rest = after.trim_start();
@@ -192,6 +196,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), RuleError> {
         let (word, rest) = text.split_once(',').unwrap_or((text, ""));
         return if word.trim() == "DEFAULT" { Ok((Rule::Default, rest)) } else { Err(malformed()) };
     };
+
     let (pattern, rest) = split_at_slash(rest).ok_or_else(malformed)?;
     let (replacement, rest) = split_at_slash(rest).ok_or_else(malformed)?;
     let (flag, rest) = rest.split_once(',').unwrap_or((rest, ""));
@@ -201,6 +206,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), RuleError> {
         "U" => str::to_uppercase,
         _ => return Err(malformed()),
     };
+
     let pattern = Regex::new(&format!("^(?:{pattern})$"))?;
     Ok((Rule::Replace { pattern, replacement: replacement.to_owned(), case }, rest))
 }

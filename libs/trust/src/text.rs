@@ -25,6 +25,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
         _ if str::from_utf8(bytes).is_ok() => UTF_8,
         _ => WINDOWS_1252,
     };
+
     // A byte-order mark overrides the guess. Concatenated files have further marks.
     let text = encoding.decode(bytes).0;
     let text = text.trim_end_matches(['\0', '\x1a']);

@@ -78,18 +78,15 @@ impl Sasl {
             (Proof::Password { user, password }, None) => {
                 (SaslStep::Done, plain::message(user, password.expose()))
             }
-            (Proof::Token { source, extensions }, _) => (
-                SaslStep::Bearer(source.clone()),
-                bearer::message(
-                    source.token().await.map_err(|error| error.to_string())?.expose(),
-                    extensions,
-                ),
-            ),
+            (Proof::Token { source, extensions }, _) => {
+                let token = source.token().await.map_err(|error| error.to_string())?;
+                (SaslStep::Bearer(source.clone()), bearer::message(token.expose(), extensions))
+            }
         };
         Ok((Exchange(state), first))
     }
 
-    /// The same credentials as an HTTP `Authorization` header; errors as [`begin`](Self::begin).
+    /// The credentials as an HTTP `Authorization` header; errors as [`begin`](Self::begin).
     #[boxed]
     pub async fn http_authorization(&self) -> Result<Password, String> {
         Ok(Password::from(match &self.proof {

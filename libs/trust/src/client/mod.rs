@@ -63,7 +63,9 @@ impl Security {
     /// As [`from_file`](Self::from_file), from keys and values.
     pub fn from_properties(pairs: &[(&str, &str)]) -> Result<Self, ConfigError> {
         let mut properties = Properties::default();
-        pairs.iter().for_each(|(key, value)| properties.set(key, value));
+        for (key, value) in pairs {
+            properties.set(key, value);
+        }
         Reloader::load(Origin::Given(properties)).map(Self::reloading).map_err(ConfigError::of)
     }
 
@@ -77,7 +79,7 @@ impl Security {
         Self(Arc::new(move || Settings { tls: config(), sasl: None }))
     }
 
-    /// The same TLS with this login.
+    /// Sets the login, and keeps the TLS settings.
     #[must_use]
     pub fn with_sasl(self, sasl: Sasl) -> Self {
         Self(Arc::new(move || Settings { sasl: Some(sasl.clone()), ..self.settings() }))

@@ -48,6 +48,7 @@ impl Properties {
         if text.trim_start().starts_with(['{', '<']) || text.trim_start().starts_with("-----BEGIN") {
             return Err(PropertiesError::OtherFormat);
         }
+
         let is_librdkafka =
             text.lines().any(|line| LIBRDKAFKA_KEYS.contains(&normalize(split(line).0).as_str()));
         let mut properties = Self::default();
@@ -56,16 +57,19 @@ impl Properties {
             if line.is_empty() || line.starts_with(['#', '!', ';', '[']) {
                 continue;
             }
+
             let (written_key, first) = split(line);
             let key = normalize(written_key);
             let is_variable = written_key.contains('_');
             let has_escapes =
                 !is_variable && (!is_librdkafka || key == "sasl.jaas.config" || key.ends_with(".pem"));
+
             let mut value = Zeroizing::new(first.to_owned());
             join_continuation(&mut value, has_escapes, &mut lines);
             if has_escapes {
                 value = Zeroizing::new(unescape(&value).ok_or(PropertiesError::Escape(number))?);
             }
+
             // Java and librdkafka take quotes as part of a password.
             let keeps_quotes = !is_variable && (key.ends_with("password") || key.ends_with("secret"));
             properties.set(&key, if keeps_quotes { &value } else { unquote(&value) });
@@ -100,9 +104,9 @@ impl Properties {
 pub struct Entry {
     /// Where the key is, counted from 1.
     pub line: usize,
-    /// In its own spelling.
+    /// The key, as the file spells it.
     pub key: String,
-    /// Without the white space around it.
+    /// The value, without the white space around it.
     pub value: Password,
 }
 
@@ -119,12 +123,14 @@ pub fn java_entries(bytes: &[u8]) -> Result<Vec<Entry>, PropertiesError> {
         if last.is_empty() || last.starts_with(['#', '!']) {
             continue;
         }
+
         let mut whole = Zeroizing::new(last.to_owned());
         while is_continued(last) {
             whole.pop();
             last = lines.next().map_or("", |(_, next)| next);
             whole.push_str(last);
         }
+
         let (key, value) = split(&whole);
         let (key, value) = unescape(key).zip(unescape(value)).ok_or(PropertiesError::Escape(line))?;
         entries.push(Entry { line, key, value: Zeroizing::new(value).trim().into() });
@@ -172,12 +178,16 @@ fn join_continuation<'a>(
         let last = &value[start..];
         let begin = last.rfind("-----BEGIN ");
         let end = last.rfind("-----END ");
-        in_pem = if begin == end { in_pem } else { begin > end };
+        if begin != end {
+            in_pem = begin > end;
+        }
+
         if has_escapes && is_continued(last) {
             value.pop();
         } else if !in_pem && !lines.clone().next().is_some_and(|(_, next)| next.starts_with("-----BEGIN ")) {
             return;
         }
+
         let Some((_, line)) = lines.next() else { return };
         start = value.len();
         value.push_str(line);

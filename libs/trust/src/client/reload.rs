@@ -39,8 +39,9 @@ impl Reloader {
 
     /// The newest settings that could be loaded.
     pub fn current(&mut self) -> Settings {
-        let changed = self.file.changed() | self.stores.changed();
-        if changed || self.retry_at.is_some_and(|at| at <= Instant::now()) {
+        let has_file_changed = self.file.changed();
+        let have_stores_changed = self.stores.changed();
+        if has_file_changed || have_stores_changed || self.retry_at.is_some_and(|at| at <= Instant::now()) {
             match self.reload() {
                 Ok(reloaded) => *self = reloaded,
                 Err(error) => {
@@ -49,6 +50,7 @@ impl Reloader {
                 }
             }
         }
+
         self.settings.clone()
     }
 

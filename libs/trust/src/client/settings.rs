@@ -35,6 +35,7 @@ impl Settings {
         if let Some(key) = UNSUPPORTED.into_iter().find(|key| properties.any(&[key]).is_some()) {
             return Err(SettingsError::Unsupported(key));
         }
+
         let has = |prefix| properties.keys().any(|key| key.starts_with(prefix));
         let (with_tls, with_sasl) = match properties.any(&["security.protocol"]) {
             None if has("sasl.") => {
@@ -57,8 +58,10 @@ impl Settings {
                 }
             },
         };
-        let sasl = with_sasl.then(|| sasl(properties)).transpose()?;
-        Ok(Self { tls: with_tls.then(|| tls::config(properties)).transpose()?, sasl })
+
+        let sasl = if with_sasl { Some(sasl(properties)?) } else { None };
+        let tls = if with_tls { Some(tls::config(properties)?) } else { None };
+        Ok(Self { tls, sasl })
     }
 
     /// Starts TLS, if configured, on a connection to `address` (`host:port`).
@@ -88,12 +91,14 @@ fn sasl(properties: &Properties) -> Result<Sasl, SettingsError> {
         .ok_or(SettingsError::Missing { key: "sasl.mechanism", expected: MECHANISMS })?;
     let module = properties.any(&["sasl.jaas.config"]).map(jaas::parse).transpose()?.unwrap_or_default();
     let options = LoginOptions { properties, module };
+
     if options.get(&[], "tokenauth") == Some("true") {
         return Err(SettingsError::Unsupported("a delegation token (tokenauth in sasl.jaas.config)"));
     }
     if mechanism == Mechanism::OAuthBearer {
         return Ok(Sasl::with_token(options.token_source()?, options.extensions()?));
     }
+
     let user = options.require(&["sasl.username"], "username")?;
     let password = options.require(&["sasl.password"], "password")?;
     if unquote(password) != password {
@@ -129,6 +134,7 @@ impl LoginOptions<'_> {
                 expected: "an https: or file: URL",
             });
         }
+
         let id = ["sasl.oauthbearer.client.id", "sasl.oauthbearer.client.credentials.client.id"];
         let secret = ["sasl.oauthbearer.client.secret", "sasl.oauthbearer.client.credentials.client.secret"];
         // Java has the issuer's truststore among the module's options, librdkafka under `https.ca.*`.
@@ -157,6 +163,7 @@ impl LoginOptions<'_> {
                 expected: "NAME=VALUE,...",
             })?);
         }
+
         Ok(pairs.into_iter().map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect())
     }
 }

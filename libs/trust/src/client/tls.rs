@@ -23,6 +23,7 @@ pub fn config(properties: &Properties) -> Result<Arc<ClientConfig>, SettingsErro
     {
         return Err(SettingsError::NoVerification);
     }
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let trusted = truststore(properties)?.unwrap_or_else(system_certificates);
     let verifier =
@@ -35,12 +36,12 @@ pub fn config(properties: &Properties) -> Result<Arc<ClientConfig>, SettingsErro
         })?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let keystore = KeyStore::from_config(&|key| properties.get(key).map(str::to_owned));
-    let pair = keystore.and_then(|store| store.map(|store| store.load(SystemTime::now())).transpose());
-    Ok(Arc::new(match pair? {
-        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified))),
-        None => builder.with_no_client_auth(),
-    }))
+
+    let Some(keystore) = KeyStore::from_config(&|key| properties.get(key).map(str::to_owned))? else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let pair = keystore.load(SystemTime::now())?;
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified)))))
 }
 
 /// The certificates of the configured truststore; `None` if the system's are to be used.

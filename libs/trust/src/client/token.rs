@@ -152,7 +152,9 @@ impl TokenEndpoint {
             .grant
             .request()
             .map_err(|error| TokenError::Endpoint { url: self.grant.url.clone(), cause: error.into() });
-        let (mut cache, now) = (self.cache.lock(), Instant::now());
+
+        let mut cache = self.cache.lock();
+        let now = Instant::now();
         cache.refresh_at = now + RETRY_BACKOFF;
         match outcome {
             Ok((token, lifetime)) => {
@@ -180,13 +182,16 @@ impl Grant {
             .header("Authorization", format!("Basic {basic}"))
             .header("Accept", "application/json")
             .send_form([("grant_type", "client_credentials")].into_iter().chain(scope))?;
+
         let body = response.body_mut().with_config().limit(RESPONSE_LIMIT).read_to_vec();
         let body: Value = serde_json::from_slice(&body?).unwrap_or_default();
-        let Some(token) = body["access_token"].as_str().filter(|_| response.status().is_success()) else {
+        let token = if response.status().is_success() { body["access_token"].as_str() } else { None };
+        let Some(token) = token else {
             let reason =
                 body["error_description"].as_str().or(body["error"].as_str()).unwrap_or("no access_token");
             return Err(RequestError::Rejected { status: response.status(), reason: reason.to_owned() });
         };
+
         // Some issuers send the number as a string.
         let seconds =
             body["expires_in"].to_string().trim_matches('"').parse().unwrap_or(DEFAULT_LIFETIME_SECONDS);

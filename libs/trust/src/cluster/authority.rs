@@ -82,7 +82,7 @@ pub struct Authority {
     pub(super) root_store: Arc<RootCertStore>,
     /// Accepts clients with a certificate of this authority, or without any.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    /// The same without the superseded authorities.
+    /// A verifier that, unlike `verifier`, accepts no superseded authority.
     trusted: Arc<dyn ClientCertVerifier>,
     pinned: BTreeSet<Fingerprint>,
     seen: watch::Sender<BTreeMap<Fingerprint, Vec<u8>>>,
@@ -98,14 +98,17 @@ impl Authority {
     pub(super) fn new(secret: &ClusterSecret) -> Result<Self, TrustError> {
         let (seeds, trusted_count) = secret.authority_seeds();
         let keys = seeds.iter().map(key_from_seed).collect::<Result<Vec<_>, _>>()?;
+
         let pinned = secret.pinned().clone();
         let accepted_count = if pinned.is_empty() { trusted_count } else { keys.len() };
         let certificates = keys[..accepted_count].iter().map(|key| root_params(key).self_signed(key));
         let certificates = certificates.collect::<Result<Vec<_>, _>>()?;
+
         let cross_signed = keys.iter().zip(&keys[1..]).map(|(key, earlier)| {
             root_params(key).signed_by(key, &Issuer::new(root_params(earlier), earlier))
         });
         let cross_signed = cross_signed.collect::<Result<_, _>>()?;
+
         let roots: Vec<_> = certificates.iter().map(|root| root.der().clone()).collect();
         let root_store = store_of(&roots[..trusted_count])?;
         let key = keys.into_iter().next().expect("a secret has a current key");
@@ -179,17 +182,23 @@ impl Authority {
         let (leaf, intermediates) = chain.split_first()?;
         let now = UnixTime::now();
         let fingerprint = Fingerprint::of(leaf);
+
+        // A former holder of a replaced secret can still sign with its authority. So a chain that only such
+        // an authority vouches for names a subject only if its leaf is pinned in the current secret.
         if self.trusted.verify_client_cert(leaf, intermediates, now).is_err() {
             self.verifier.verify_client_cert(leaf, intermediates, now).ok()?;
             if !self.pinned.contains(&fingerprint) {
                 return Some(Subject::Superseded);
             }
         }
+
         let subject = subject_of(leaf)?;
         if subject != Subject::Server {
             self.seen.send_if_modified(|seen| {
                 let is_new = seen.len() < SEEN_MAX && !seen.contains_key(&fingerprint);
-                seen.extend(is_new.then(|| (fingerprint, leaf.to_vec())));
+                if is_new {
+                    seen.insert(fingerprint, leaf.to_vec());
+                }
                 is_new
             });
         }
@@ -218,6 +227,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let key = KeyPair::generate()?;
         let leaf = params.signed_by(&key, &self.issuer)?;
+
         let chain = || std::iter::once(&leaf).chain(&self.cross_signed);
         let certified = CertifiedKey::from_der(
             chain().map(|certificate| certificate.der().clone()).collect(),
@@ -236,6 +246,7 @@ fn subject_of(leaf: &[u8]) -> Option<Subject> {
     if has(GeneralName::DNSName(SERVER_NAME)) {
         return Some(Subject::Server);
     }
+
     let name = leaf.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
     let issued_at = leaf.validity().not_before.timestamp().saturating_add_unsigned(BACKDATING.as_secs());
     Some(if has(GeneralName::URI(KAFKA_USER)) {

@@ -24,6 +24,7 @@ impl Backoff {
         if self.since.is_none_or(|since| now.saturating_duration_since(since) >= WINDOW) {
             *self = Self { since: Some(now), delays: BTreeMap::new() };
         }
+
         let longest = DELAY_MAX.max(first);
         if self.delays.len() >= ADDRESSES_MAX {
             return longest;

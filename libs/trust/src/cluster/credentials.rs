@@ -44,11 +44,13 @@ impl Credentials {
         let authority = Authority::new(&secret)?;
         let identity = authority.issue_identity()?;
         let client_config = client_config(&authority, &identity)?;
+
         let verifier = Arc::clone(&authority.verifier);
         let names =
             names.iter().filter(|name| ServerName::try_from(name.as_str()).is_ok()).cloned().collect();
         let certificates =
             Arc::new(ServerCertificates { authority, identity, names, cache: Mutex::default() });
+
         let mut server_config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -62,7 +64,7 @@ impl Credentials {
         Self::new(ClusterSecret::read(secret_file)?, &[])
     }
 
-    /// The secret that they are derived from.
+    /// The secret that the credentials are derived from.
     pub const fn secret(&self) -> &ClusterSecret {
         &self.secret
     }
@@ -132,6 +134,7 @@ impl ResolvesServerCert for ServerCertificates {
         if hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == SERVER_ALPN)) {
             return Some(Arc::clone(&self.identity.certified));
         }
+
         let requested = hello.server_name().map(|name| name.trim_end_matches('.').to_owned());
         let extra_name = requested.filter(|name| !self.names.contains(name));
         let mut cache = self.cache.lock();
@@ -139,6 +142,7 @@ impl ResolvesServerCert for ServerCertificates {
         if let Some(cached) = cache.iter().find(|cached| cached.extra_name == extra_name) {
             return Some(Arc::clone(&cached.certified));
         }
+
         let certified =
             self.authority.issue_server(&[&self.names, extra_name.as_slice()].concat()).ok()?.certified;
         if cache.len() == CACHED_MAX {

@@ -111,28 +111,34 @@ impl Trust {
     /// Reads the data directory, and stores a supplied secret there.
     pub fn open(options: TrustOptions) -> Result<Self, TrustError> {
         let supplied = options.secret_file.as_deref().map(ClusterSecret::read).transpose()?;
-        let (mut stored, own) =
-            options.data_dir.as_deref().map(read_directory).transpose()?.unwrap_or_default();
+        let (mut stored, own) = match options.data_dir.as_deref() {
+            Some(dir) => read_directory(dir)?,
+            None => (Stored::default(), None),
+        };
         if stored.mode == Mode::Local
             && (options.is_exposed || options.secure || own.is_some() || supplied.is_some())
         {
             stored.mode = Mode::Open;
         }
+
         let is_replaceable =
             options.is_unused && stored.epoch == 0 && stored.origin == SecretOrigin::Supplied;
-        let own =
-            own.filter(|own| !is_replaceable || supplied.as_ref().is_none_or(|supplied| supplied == own));
-        if let (Some(own), Some(supplied)) = (&own, &supplied)
+        let is_corrected = is_replaceable && supplied.is_some() && supplied != own;
+        let own = if is_corrected { None } else { own };
+        if let Some(own) = &own
+            && let Some(supplied) = &supplied
             && own.ids()[0] != supplied.ids()[0]
         {
             tracing::warn!(
                 "--secret differs from the secret in the data directory, which is used; after a rotation, update that file"
             );
         }
+
         let trust = Self(Arc::new(Shared { options, ..Shared::default() }));
         let state = trust.state_of(stored, own)?;
         trust.write_authority(&state);
         trust.publish(state);
+
         if let Some(supplied) = supplied {
             trust.change(&|stored, secret| {
                 stored.origin = SecretOrigin::Supplied;
@@ -252,9 +258,10 @@ impl Trust {
             if policy.epoch >= stored.epoch {
                 stored.epoch = policy.epoch;
                 stored.mode = policy.mode;
-                if secret.replace(policy.secret.clone()).is_none() {
+                if secret.is_none() {
                     stored.origin = SecretOrigin::Received;
                 }
+                *secret = Some(policy.secret.clone());
             }
         })
     }
@@ -268,6 +275,7 @@ impl Trust {
         let _changing = self.0.changing.lock();
         let before = self.0.state.read().clone();
         let old_secret = before.credentials.as_deref().map(Credentials::secret);
+
         let mut stored = before.stored;
         let mut secret = old_secret.cloned();
         edit(&mut stored, &mut secret);
@@ -277,15 +285,21 @@ impl Trust {
         if stored.mode == Mode::Required {
             stored.peer_tls = PeerTls::Required;
         }
+
         let new_secret = secret.filter(|secret| Some(secret) != old_secret);
         if stored == before.stored && new_secret.is_none() {
             return Ok(());
         }
-        let notice = old_secret.map(|old| Notice::PolicyChanged {
-            modes: [before.stored.mode, stored.mode],
-            secrets: [old, new_secret.as_ref().unwrap_or(old)].map(ClusterSecret::describe),
-        });
-        let notice = notice.filter(|_| before.stored.mode != stored.mode || new_secret.is_some());
+
+        let is_policy_change = before.stored.mode != stored.mode || new_secret.is_some();
+        let notice = match old_secret {
+            Some(old) if is_policy_change => Some(Notice::PolicyChanged {
+                modes: [before.stored.mode, stored.mode],
+                secrets: [old, new_secret.as_ref().unwrap_or(old)].map(ClusterSecret::describe),
+            }),
+            _ => None,
+        };
+
         // The mode goes first: a crash between the two files must not leave the secret on an open server.
         self.write(STATE_FILE, &serde_json::to_vec(&stored).expect("the state is valid JSON"))?;
         let mut state = Current { stored, ..before };
@@ -294,8 +308,10 @@ impl Trust {
             state = self.state_of(stored, Some(secret))?;
             self.write_authority(&state);
         }
+
         let authority = state.credentials.as_ref().map(|own| own.authority().fingerprint());
         tracing::info!(mode = %stored.mode, peer_tls = ?stored.peer_tls, authority, "the security settings have changed");
+
         let mut notices = self.0.notices.lock();
         self.publish(state);
         if notices.len() < 2 * NOTICES_MAX {
@@ -327,11 +343,14 @@ impl Trust {
     /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept,
     /// for tools that watch it.
     fn write_authority(&self, state: &Current) {
-        if let (Some(dir), Some(credentials)) = (&self.0.options.data_dir, &state.credentials)
-            && !std::fs::read(dir.join(AUTHORITY_FILE)).is_ok_and(|pem| credentials.authority().is_in(&pem))
-            && let Err(error) =
-                write_public(&dir.join(AUTHORITY_FILE), credentials.authority().pem().as_bytes())
-        {
+        let Some(dir) = &self.0.options.data_dir else { return };
+        let Some(credentials) = &state.credentials else { return };
+        let path = dir.join(AUTHORITY_FILE);
+        if std::fs::read(&path).is_ok_and(|pem| credentials.authority().is_in(&pem)) {
+            return;
+        }
+
+        if let Err(error) = write_public(&path, credentials.authority().pem().as_bytes()) {
             tracing::warn!(%error, "can't write {AUTHORITY_FILE} in the data directory; the next start tries again");
         }
     }
@@ -347,6 +366,7 @@ fn read_directory(dir: &Path) -> Result<(Stored, Option<ClusterSecret>), TrustEr
         Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),
         Err(error) => return Err(TrustError::file(&state, error)),
     };
+
     match secret.metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok((stored, None)),
         Ok(metadata) if metadata.permissions().mode() & 0o004 != 0 => {

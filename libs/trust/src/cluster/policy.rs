@@ -58,9 +58,9 @@ pub struct Policy {
 /// A running process that is to receive a replaced secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recipient {
-    /// Its public [`ExchangeKey`].
+    /// The public part of the recipient's [`ExchangeKey`].
     pub key: Vec<u8>,
-    /// Whether it gets only a witness's part.
+    /// Whether the recipient gets only a witness's part of the secret.
     pub is_witness: bool,
 }
 
@@ -97,8 +97,8 @@ impl Policy {
         self.seal_for(&[])
     }
 
-    /// The same. During a replacement, these recipients are the only holders of the previous secret that can
-    /// open it.
+    /// The record for the registry. During a replacement, `recipients` are the only holders of the previous
+    /// secret that can open it.
     pub fn seal_for(&self, recipients: &[Recipient]) -> Vec<u8> {
         let keys = self.secret.derived(PURPOSE);
         let mut addressed = Vec::new();
@@ -115,6 +115,7 @@ impl Policy {
         } else {
             keys.iter().map(|key| self.seal_under(key)).collect()
         };
+
         serde_json::to_vec(&Record { version: 1, mode: self.mode, sealed, addressed })
             .expect("a record is valid JSON")
     }
@@ -128,7 +129,8 @@ impl Policy {
         Self::open_with(&serde_json::from_slice(record).ok()?, &secret.derived(PURPOSE)[0])
     }
 
-    /// The same, or a replacement of `secret` that is addressed to `own`.
+    /// Reads a record that is sealed under the current key of `secret`, or that replaces `secret` and is
+    /// addressed to `own`.
     pub fn open_as(record: &[u8], secret: &ClusterSecret, own: &ExchangeKey) -> Option<Self> {
         let record: Record = serde_json::from_slice(record).ok()?;
         let key = &secret.derived(PURPOSE)[0];

@@ -9,11 +9,11 @@ use crate::sasl::digest_md5::{REALM, password_hash};
 /// The credentials of a ZooKeeper client, and the subtrees that it may use.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct RegistryUser {
-    /// The subtrees that it may read.
+    /// The subtrees that the user may read.
     pub read: Vec<String>,
-    /// The subtrees that it may read and change.
+    /// The subtrees that the user may read and change.
     pub write: Vec<String>,
-    /// The DIGEST-MD5 hash of its password, if it has one.
+    /// The DIGEST-MD5 hash of the user's password, if it has one.
     pub password_hash: Option<[u8; 16]>,
     /// Certificates that were issued earlier are rejected. In seconds since 1970.
     pub not_before: i64,

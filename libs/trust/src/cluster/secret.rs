@@ -98,12 +98,15 @@ impl ClusterSecret {
                 }
                 Some((RETIRED, text)) => rest.retired.push(key(text)?),
                 Some((SUPERSEDED, text)) => rest.superseded.push(key(text)?),
-                Some((PINNED, text)) => drop(rest.pinned.insert(Fingerprint(*key(text)?))),
+                Some((PINNED, text)) => {
+                    rest.pinned.insert(Fingerprint(*key(text)?));
+                }
                 _ if line == REPLACING => rest.is_replacing = true,
                 _ if line.is_empty() || line.starts_with('#') => {}
                 _ => return Err(SecretError::UnknownLine(number)),
             }
         }
+
         let (kind, current, previous) = match active.as_slice() {
             [(kind, current)] => (kind, current, None),
             [(kind, current), (same, previous)] if kind == same => (kind, current, Some(previous.clone())),
@@ -130,6 +133,7 @@ impl ClusterSecret {
         if self.is_witness {
             return self.clone();
         }
+
         let reduce = |key: &Key| derive(&**key, "peers");
         let previous = self.previous.as_ref().map(reduce);
         Self {
@@ -150,7 +154,7 @@ impl ClusterSecret {
         self.previous.is_some()
     }
 
-    /// Whether that rotation is a replacement.
+    /// Whether the rotation in progress is a replacement.
     pub const fn is_replacing(&self) -> bool {
         self.is_replacing
     }
@@ -185,7 +189,9 @@ impl ClusterSecret {
 
     fn retire_previous(&self) -> Self {
         let mut next = Self { is_replacing: false, ..self.clone() };
-        next.retired.extend(next.previous.take().map(|key| derive(&*key, WRAPPING)));
+        if let Some(previous) = next.previous.take() {
+            next.retired.push(derive(&*previous, WRAPPING));
+        }
         next
     }
 

@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 32;
 pub struct Store {
     /// The list of safes as the file has it, which is what the MAC covers.
     pub signed: Vec<u8>,
-    /// The same in DER.
+    /// The list of safes, re-encoded in DER.
     pub safes: Vec<u8>,
     /// The MAC with its parameters, in DER; empty if there is none.
     pub mac: Vec<u8>,
@@ -26,6 +26,7 @@ pub fn parse(bytes: &[u8]) -> Option<Store> {
     let ((_, [3]), rest) = split(store)? else { return None };
     let ((SEQUENCE, content), mac) = split(rest)? else { return None };
     let [(OID, DATA), (EXPLICIT_0, content)] = values(content)?[..] else { return None };
+
     let signed = octets(content, DEPTH_MAX)?;
     Some(Store { safes: to_der(&signed, DEPTH_MAX)?, signed, mac: to_der(mac, DEPTH_MAX)? })
 }

@@ -25,9 +25,16 @@ pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
     {
         return Err(unlock.wrong_store_password());
     }
-    let decrypt = |key| decrypt(key, unlock.key_password()?).ok_or_else(|| unlock.wrong_key_password());
-    let keys = entries.encrypted_keys.into_iter().filter(|_| unlock.with_keys).map(decrypt);
-    Ok(Contents { keys: keys.collect::<Result<_, _>>()?, certificates: entries.certificates })
+
+    let mut keys = Vec::new();
+    if unlock.with_keys {
+        for encrypted in entries.encrypted_keys {
+            let key =
+                decrypt(encrypted, unlock.key_password()?).ok_or_else(|| unlock.wrong_key_password())?;
+            keys.push(key);
+        }
+    }
+    Ok(Contents { keys, certificates: entries.certificates })
 }
 
 #[derive(Default)]
@@ -41,7 +48,11 @@ struct Reader<'a>(&'a [u8]);
 impl<'a> Reader<'a> {
     fn entries(mut self) -> Option<Entries<'a>> {
         let _magic = self.number()?;
-        self.number().filter(|version| *version == VERSION)?;
+        let version = self.number()?;
+        if version != VERSION {
+            return None;
+        }
+
         let mut entries = Entries::default();
         for _ in 0..self.number()? {
             let kind = self.number()?;
@@ -83,6 +94,7 @@ fn decrypt(encrypted_key_info: &[u8], password: &str) -> Option<PrivateKeyDer<'s
     let [_algorithm, data] = Vec::<AnyRef<'_>>::from_der(encrypted_key_info).ok()?[..] else { return None };
     let (salt, rest) = data.value().split_first_chunk::<SHA1_OUTPUT_LEN>()?;
     let (encrypted, check) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>()?;
+
     let password = utf16(password);
     let mut pad = *salt;
     let mut key = encrypted.to_vec();
@@ -90,6 +102,7 @@ fn decrypt(encrypted_key_info: &[u8], password: &str) -> Option<PrivateKeyDer<'s
         pad = sha1(&[&password, &pad]).as_ref().try_into().ok()?;
         block.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
     }
+
     (sha1(&[&password, &key]).as_ref() == check).then(|| PrivateKeyDer::Pkcs8(key.into()))
 }
 

@@ -17,7 +17,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// A private key with its certificate chain.
 #[derive(Debug)]
 pub struct KeyPair {
-    /// Both, as rustls takes them. The chain begins with the key's own certificate.
+    /// The key and the chain, as rustls takes them. The chain begins with the key's own certificate.
     pub certified: Arc<CertifiedKey>,
     /// The key.
     pub key: PrivateKeyDer<'static>,
@@ -49,6 +49,7 @@ impl KeyPair {
         if certificates.is_empty() {
             return Err(Problem::NoCertificate);
         }
+
         // A store may hold a certificate beside its renewal.
         certificates.sort_by_key(|certificate| certificate.check_time(now).is_err());
         let pairs = contents.keys.iter().map(|key| Self::of_key(key, &certificates, now));
@@ -60,6 +61,7 @@ impl KeyPair {
         let fits = |one: &&Certificate<'_>| signer.public_key().as_deref() == Some(one.x509.public_key().raw);
         let leaf = all.iter().find(fits).ok_or_else(|| Problem::KeyMismatch { subject: all[0].subject() })?;
         leaf.check_time(now)?;
+
         // The peer builds the path, so it gets every certificate that could be a link of one.
         let mut chain = vec![leaf];
         for link in all.iter().filter(|one| one.x509.is_ca() && !one.is_root()) {
@@ -67,6 +69,7 @@ impl KeyPair {
                 chain.push(link);
             }
         }
+
         let links = || chain[1..].iter();
         let issuers = links().filter(|link| link.x509.subject() == leaf.x509.issuer());
         let issuer_expiry = issuers.map(|issuer| issuer.not_after()).max().filter(|expiry| *expiry >= now);
@@ -94,6 +97,7 @@ impl Certificate<'_> {
                 _ => {}
             }
         }
+
         // An authority that changes its key signs the new one with the old, under one name.
         self.x509.subject() == self.x509.issuer() && (issuers_key.is_none() || issuers_key == own_key)
     }

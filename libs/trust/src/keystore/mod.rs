@@ -67,9 +67,12 @@ impl KeyStore {
             get,
             &["ssl.keystore.certificate.chain", "ssl.certificate.location", "ssl.certificate.pem"],
         )?;
-        if let (None, Some(chain)) = (&key, &chain) {
+        if key.is_none()
+            && let Some(chain) = &chain
+        {
             return Err(chain.error(Problem::MissingKeySetting));
         }
+
         let store_password = password(get, "ssl.keystore.password");
         let key_password = password(get, "ssl.key.password");
         Ok(key.map(|key| Self { key, chain, store_password, key_password }))
@@ -89,6 +92,7 @@ impl KeyStore {
         if let Some(chain) = &self.chain {
             contents.certificates.extend(chain.read(unlock)?.certificates);
         }
+
         let certificates = self.chain.as_ref().unwrap_or(&self.key);
         let pair = KeyPair::select(&contents, now).map_err(|problem| match problem {
             Problem::UnsupportedKey | Problem::NoKey => self.key.error(problem),
@@ -97,6 +101,7 @@ impl KeyStore {
             }
             _ => certificates.error(problem),
         })?;
+
         for problem in &pair.warnings {
             tracing::warn!(
                 "{certificates}: {problem}; only peers that need this link of the chain will fail"
@@ -144,6 +149,7 @@ impl TrustStore {
                     .certificates
             }
         };
+
         match root_store(&certificates).is_empty() {
             true => Err(self.source.error(Problem::NoAuthority)),
             false => Ok(certificates),
@@ -161,7 +167,7 @@ impl TrustStore {
     }
 }
 
-/// Its setting, and the file if that names one.
+/// Shows the truststore's setting, and the file if that names one.
 impl fmt::Display for TrustStore {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.source.fmt(formatter)
@@ -182,7 +188,8 @@ pub(crate) fn root_store(certificates: &[CertificateDer<'_>]) -> RootCertStore {
 /// Reads a small file that may hold secrets.
 pub(crate) fn read_file(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
-    if File::open(path)?.take(FILE_LIMIT + 1).read_to_end(&mut bytes)? as u64 > FILE_LIMIT {
+    let length = File::open(path)?.take(FILE_LIMIT + 1).read_to_end(&mut bytes)?;
+    if length as u64 > FILE_LIMIT {
         return Err(io::Error::other(format!("it is larger than {} MiB", FILE_LIMIT >> 20)));
     }
     Ok(bytes)

@@ -28,6 +28,7 @@ pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
         }
         other => other,
     };
+
     opened.map_err(|error| match error {
         Error::MacError(_) => unlock.wrong_store_password(),
         other => Problem::CorruptPkcs12(other.to_string()),
@@ -58,6 +59,7 @@ pub fn decrypt_key(encrypted: &[u8], unlock: Unlock<'_>) -> Result<Vec<PrivateKe
         let key = info.decrypt(password).map_err(|_| unlock.wrong_key_password())?;
         return Ok(vec![PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into())]);
     }
+
     // Only the store's reader knows PBE-SHA1-3DES, which keys made for Java use, and bounds scrypt's memory.
     let bags = der(OCTET_STRING, &der(SEQUENCE, &typed(SHROUDED_KEY_BAG, encrypted)));
     match open(&store(DATA, &der(SEQUENCE, &typed(DATA, &bags)), &[]), password) {

@@ -29,8 +29,11 @@ impl FileWatch {
     pub fn changed(&mut self) -> bool {
         let mut changed = false;
         for (path, seen) in &mut self.files {
-            let now = stamp(path);
-            changed |= std::mem::replace(seen, now) != now;
+            let current = stamp(path);
+            if *seen != current {
+                *seen = current;
+                changed = true;
+            }
         }
         changed
     }

@@ -53,6 +53,7 @@ impl Response {
                 _ => field.push(character),
             }
         }
+
         (!is_quoted).then_some(Self(fields))
     }
 
@@ -70,11 +71,13 @@ impl Response {
             user if user == self.user() => format!(":{nonce}:{client_nonce}:{user}"),
             _ => return None,
         };
+
         let key = hex_md5(&[password_hash, session.as_bytes()].concat());
         let proof = |method: &str| {
             let target = hex_md5(format!("{method}:{uri}").as_bytes());
             hex_md5(format!("{key}:{nonce}:00000001:{client_nonce}:auth:{target}").as_bytes())
         };
+
         verify_slices_are_equal(proof("AUTHENTICATE").as_bytes(), self.field("response").as_bytes()).ok()?;
         Some(format!("rspauth={}", proof("")))
     }

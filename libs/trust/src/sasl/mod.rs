@@ -24,7 +24,7 @@ impl Mechanism {
     /// Every mechanism.
     pub const ALL: [Self; 4] = [Self::ScramSha512, Self::ScramSha256, Self::Plain, Self::OAuthBearer];
 
-    /// Its name on the wire.
+    /// The mechanism's name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",

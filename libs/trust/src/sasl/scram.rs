@@ -28,10 +28,10 @@ pub enum Hash {
 }
 
 impl Hash {
-    /// Both of them.
+    /// Every hash function.
     pub const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
 
-    /// Its number in Kafka's user APIs.
+    /// The mechanism's number in Kafka's user APIs.
     pub const fn code(self) -> i8 {
         self as i8
     }
@@ -41,7 +41,7 @@ impl Hash {
         Self::ALL.into_iter().find(|hash| hash.code() == code)
     }
 
-    /// Its mechanism.
+    /// The SCRAM mechanism that uses this hash function.
     pub const fn mechanism(self) -> Mechanism {
         match self {
             Self::Sha256 => Mechanism::ScramSha256,
@@ -122,7 +122,7 @@ impl Credential {
         Self { salt: salt.into_bytes(), stored_key: zeros.clone(), server_key: zeros, iterations }
     }
 
-    /// Its iteration count.
+    /// The iteration count with which the password was salted.
     pub const fn iterations(&self) -> u32 {
         self.iterations
     }
@@ -188,6 +188,7 @@ impl ClientFirst {
         if bare.split(',').any(|pair| pair.eq_ignore_ascii_case("tokenauth=true")) {
             return Err(SaslError::Unsupported("a delegation token"));
         }
+
         let header = message[..message.len() - bare.len()].to_owned();
         Ok(Self { user, nonce: attribute(bare, "r=")?.to_owned(), header, bare: bare.to_owned() })
     }
@@ -234,6 +235,7 @@ impl Server {
         check_order(signed, &["c=", "r="])?;
         let proof = binary(proof, "p=")?;
         let nonce = attribute(signed, "r=")?;
+
         // Before 2.6.1, librdkafka repeats its own nonce in front. The server's part still makes the proof
         // fresh.
         if nonce != self.nonce && nonce.strip_prefix(&self.client.nonce) != Some(&self.nonce) {
@@ -242,12 +244,14 @@ impl Server {
         if binary(signed, "c=")? != self.client.header.as_bytes() {
             return Err(SaslError::Malformed("c="));
         }
+
         let transcript = format!("{},{},{signed}", self.client.bare, self.first);
         let Credential { stored_key, server_key, .. } = &self.credential;
         let client_key = xor(&proof, &self.hash.hmac(stored_key, transcript.as_bytes()));
         if proof.len() != self.hash.output_len() || !equal(&self.hash.digest(&client_key), stored_key) {
             return Err(SaslError::WrongProof);
         }
+
         Ok(format!("v={}", BASE64.encode(self.hash.hmac(server_key, transcript.as_bytes()))).into_bytes())
     }
 }
@@ -293,6 +297,7 @@ impl Client {
         if nonce.strip_prefix(&self.nonce).is_none_or(str::is_empty) {
             return Err(SaslError::Malformed("nonce"));
         }
+
         let salted = Zeroizing::new(hash.salted_password(&self.password, &salt, count));
         let credential = Credential::from_salted(hash, &salted, &salt, count);
         let signed = format!("c=biws,r={nonce}");
@@ -321,9 +326,13 @@ fn check_order(message: &str, keys: &[&'static str]) -> Result<(), SaslError> {
     if message.split(',').any(|pair| pair.starts_with("m=")) {
         return Err(SaslError::Unsupported("a mandatory SCRAM extension"));
     }
+
     let mut pairs = message.split(',');
     for key in keys {
-        pairs.next().filter(|pair| pair.starts_with(key)).ok_or(SaslError::Malformed(key))?;
+        let pair = pairs.next().ok_or(SaslError::Malformed(key))?;
+        if !pair.starts_with(key) {
+            return Err(SaslError::Malformed(key));
+        }
     }
     match pairs.any(|pair| ATTRIBUTES.iter().any(|key| pair.starts_with(key))) {
         true => Err(SaslError::Malformed("order of attributes")),

@@ -21,6 +21,7 @@ pub fn handshake_advice(error: &io::Error) -> (String, &'static str) {
     if let Some(rejection) = tls_error(error).and_then(CertificateRejection::of) {
         return (rejection.to_string(), rejection.remedy());
     }
+
     let (what, remedy) = match tls_error(error) {
         Some(Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError)) => {
             ("it doesn't trust this server's certificate", TRUST)

@@ -33,7 +33,7 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// Waits for a client's first byte, without consuming it, and returns whether it starts a TLS handshake.
 ///
 /// # Errors
-/// The socket's.
+/// The socket's error.
 pub async fn starts_with_tls(tcp: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     tcp.peek(&mut first).await?;
@@ -57,7 +57,7 @@ impl Stream {
     /// Performs the server's side of a TLS handshake.
     ///
     /// # Errors
-    /// The socket's, `TimedOut`, or one that [`tls_error`] explains.
+    /// The socket's error, `TimedOut`, or one that [`tls_error`] explains.
     #[boxed]
     pub async fn accept(tcp: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
         Self::accept_with(tcp, &|_| Arc::clone(&config)).await
@@ -124,7 +124,7 @@ impl Stream {
     /// Waits until a read may succeed.
     ///
     /// # Errors
-    /// The socket's.
+    /// The socket's error.
     pub async fn readable(&self) -> io::Result<()> {
         if self.tls.as_ref().is_some_and(|tls| tls.lock().is_readable()) {
             return Ok(());
@@ -135,7 +135,7 @@ impl Stream {
     /// Reads without waiting; 0 at the end of the stream.
     ///
     /// # Errors
-    /// `WouldBlock`, the socket's, or TLS's.
+    /// `WouldBlock`, or an error of the socket or of TLS.
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match &self.tls {
             None => self.tcp.try_read(buffer),
@@ -157,7 +157,7 @@ impl Stream {
     /// Waits until a write may succeed.
     ///
     /// # Errors
-    /// The socket's.
+    /// The socket's error.
     pub async fn writable(&self) -> io::Result<()> {
         self.tcp.writable().await
     }
@@ -166,7 +166,7 @@ impl Stream {
     /// [`has_unsent`](Self::has_unsent).
     ///
     /// # Errors
-    /// `WouldBlock`, or the socket's.
+    /// `WouldBlock`, or the socket's error.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.tls {
             None => self.tcp.try_write(bytes),
@@ -182,7 +182,7 @@ impl Stream {
     /// Writes all bytes and flushes.
     ///
     /// # Errors
-    /// The socket's.
+    /// The socket's error.
     pub async fn send(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let written = poll_fn(|cx| self.poll_writing(cx, || self.try_write(bytes))).await?;
@@ -202,6 +202,7 @@ impl Stream {
             if !self.tls.as_ref().is_some_and(|tls| tls.lock().is_readable()) {
                 ready!(self.tcp.poll_read_ready(cx))?;
             }
+
             let read = match &self.tls {
                 None => read_socket(&self.tcp, buffer),
                 Some(tls) => tls.lock().read(&self.tcp, buffer),

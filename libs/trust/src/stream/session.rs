@@ -41,6 +41,7 @@ impl Session {
         // `write` bounds the buffer instead.
         connection.set_buffer_limit(None);
         let mut session = Self { connection, plaintext: BytesMut::new(), ended: false };
+
         loop {
             while unless_blocked(session.flush(tcp))?.is_none() {
                 tcp.writable().await?;
@@ -51,6 +52,7 @@ impl Session {
             if session.ended {
                 return Err(closed_in_handshake());
             }
+
             tcp.readable().await?;
             unless_blocked(session.fill(tcp))?;
         }
@@ -65,6 +67,7 @@ impl Session {
         while !self.is_readable() {
             self.fill(tcp)?;
         }
+
         let count = self.plaintext.len().min(buffer.remaining());
         buffer.put_slice(&self.plaintext[..count]);
         self.plaintext.advance(count);
@@ -99,6 +102,7 @@ impl Session {
             let mut ciphertext = &scratch[..count];
             self.ended = count == 0;
             plaintext.reserve(count);
+
             while !ciphertext.is_empty() && !self.ended {
                 self.connection.read_tls(&mut ciphertext)?;
                 let state = self.connection.process_new_packets().map_err(|error| {
@@ -107,6 +111,7 @@ impl Session {
                     invalid(error)
                 })?;
                 self.ended = state.peer_has_closed();
+
                 let mut reader = self.connection.reader();
                 while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
                     plaintext.extend_from_slice(chunk);
@@ -158,6 +163,7 @@ pub(super) async fn read_hello(
             break accepted;
         }
     };
+
     let connection = accepted.and_then(|accepted| {
         let config = choose(&accepted.client_hello());
         accepted.into_connection(config)

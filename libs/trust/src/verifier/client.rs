@@ -25,7 +25,7 @@ const NAME_CHARACTERS_MAX: usize = 200;
 pub struct ClientVerifier {
     /// The truststore's authorities, and then the cluster's.
     anchors: Vec<TrustAnchor<'static>>,
-    /// How many of them are the truststore's.
+    /// How many of the `anchors` are the truststore's.
     foreign: usize,
     trusted: Vec<CertificateDer<'static>>,
     /// The truststore's setting and file.
@@ -53,6 +53,7 @@ impl ClientVerifier {
         let foreign = anchors.len();
         let hints = [own.subjects(), root_store(trusted).subjects()].concat();
         anchors.extend(own.roots);
+
         Self {
             anchors,
             foreign,
@@ -86,11 +87,13 @@ impl ClientVerifier {
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         self.verify_path(leaf, intermediates, anchors, now)?;
+
         let Some(lists) = &self.revocations else { return Ok(()) };
         // The cluster's authority publishes no lists.
         if self.verify_path(leaf, intermediates, &self.anchors[..self.foreign], now).is_err() {
             return Ok(());
         }
+
         let mut chain = std::iter::once(&leaf[..]).chain(intermediates.iter().map(|one| &one[..]));
         chain.try_for_each(|certificate| match lists.check(certificate, now) {
             Err(webpki::Error::UnknownRevocationStatus)
@@ -123,10 +126,12 @@ impl ClientVerifier {
                     )
                     .map(drop)
             };
+
         let Err(error) = validate(leaf, anchors, self.algorithms.all) else { return Ok(()) };
         if self.trusted.iter().any(|trusted| trusted == leaf) && may_log_in(leaf, now) {
             return Ok(());
         }
+
         // The cluster's authority issues no such certificates to clients.
         StandIn::of(leaf).ok_or(error)?.validate(self.algorithms.all, |leaf, algorithms| {
             validate(leaf, &self.anchors[..self.foreign], algorithms)

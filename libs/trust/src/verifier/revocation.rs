@@ -40,6 +40,7 @@ impl RevocationLists {
         for block in CertificateRevocationListDer::pem_slice_iter(bytes) {
             decoded.extend_from_slice(&block.ok()?);
         }
+
         let mut lists = Self::default();
         let mut rest = if decoded.is_empty() { bytes } else { &decoded[..] };
         while !rest.is_empty() {

@@ -47,9 +47,9 @@ impl ServerCertVerifier for ServerVerifier {
         let (_, x509) =
             x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let validity = x509.validity().not_before.timestamp()..=x509.validity().not_after.timestamp();
-        if !(self.trusted.iter().any(|trusted| trusted == leaf)
-            && validity.contains(&now.as_secs().cast_signed()))
-        {
+        let is_trusted_itself = self.trusted.iter().any(|trusted| trusted == leaf)
+            && validity.contains(&now.as_secs().cast_signed());
+        if !is_trusted_itself {
             let validate = |leaf: &CertificateDer<'_>, algorithms: Algorithms<'_>| {
                 let parsed = ParsedCertificate::try_from(leaf)?;
                 verify_server_cert_signed_by_trust_anchor(
@@ -65,6 +65,7 @@ impl ServerCertVerifier for ServerVerifier {
                 None => validate(leaf, self.algorithms.all)?,
             }
         }
+
         let named_by_subject = has_only_common_name(&x509, name) && !self.constrains_names(intermediates);
         if self.checks_name && !named_by_subject {
             verify_server_name(&ParsedCertificate::try_from(&readable(leaf))?, name)?;

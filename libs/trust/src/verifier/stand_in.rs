@@ -34,12 +34,14 @@ impl<'a> StandIn<'a> {
         if x509.version() == X509Version::V3 && !x509.is_ca() {
             return None;
         }
+
         let ((_, parts), _) = asn1::split(original)?;
         let ((_, fields), signature) = asn1::split(parts)?;
         let unversioned = match asn1::split(fields)? {
             ((EXPLICIT_0, _), rest) => rest,
             _ => fields,
         };
+
         let mut fields = unversioned.to_vec();
         if x509.is_ca() {
             if x509.key_usage().ok()?.is_some_and(|usage| !usage.value.digital_signature()) {
@@ -50,6 +52,7 @@ impl<'a> StandIn<'a> {
             let [SEQUENCE, _, 0x01, 0x01, is_authority, ..] = fields.get_mut(offset..)? else { return None };
             *is_authority = 0;
         }
+
         let rewritten = asn1::der(SEQUENCE, &[VERSION_3, &fields].concat());
         Some(Self {
             certificate: asn1::der(SEQUENCE, &[&rewritten, signature].concat()).into(),
