@@ -113,10 +113,10 @@ impl Acceptor {
     /// [`Violation::TwoValues`] if this ballot carried another value for this slot before: the process must
     /// stop.
     pub fn accept(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Result<Acceptance, Violation> {
-        let below = ballot < self.promised && !self.mutations.has(Mutation::AcceptBelowPromise);
-        if below {
+        if ballot < self.promised && !self.mutations.has(Mutation::AcceptBelowPromise) {
             return Ok(Acceptance::Rejected);
         }
+
         if let Some((earlier, known)) = self.accepted.get(&slot)
             && *earlier == ballot
         {
@@ -126,6 +126,7 @@ impl Acceptor {
                 Err(Violation::TwoValues { ballot, slot })
             };
         }
+
         let new_promise = ballot > self.promised;
         self.promised = self.promised.max(ballot);
         self.insert(slot, ballot, value.clone());
@@ -182,6 +183,9 @@ impl Acceptor {
     }
 
     /// Drops the votes of the chosen prefix, which has reached `chosen_upto` with the memberships `configs`.
+    ///
+    /// No candidate misses those votes: a promise reports their slots as chosen, from the learner's log, and
+    /// a prepare that begins below that log is rejected.
     pub fn chosen(&mut self, chosen_upto: Slot, configs: &ConfigHistory) {
         while let Some(entry) = self.accepted.first_entry()
             && *entry.key() <= chosen_upto
@@ -190,6 +194,8 @@ impl Acceptor {
             self.weight -= value.weight();
         }
         assert_eq!(self.weight == 0, self.accepted.is_empty(), "the weight follows the votes");
+
+        // If other voters follow `end`, the acceptor stays uncertain until a leader reports a later end.
         if let Some(uncertain) = &mut self.uncertain
             && let Some(end) = uncertain.ends_at.take_if(|end| *end <= chosen_upto)
             && configs.is_stable(end)

@@ -50,6 +50,7 @@ impl<V: Clone> Acceptor<V> {
         if ballot < self.promised {
             return None;
         }
+
         self.promised = ballot;
         Some(self.accepted.clone())
     }
@@ -59,6 +60,7 @@ impl<V: Clone> Acceptor<V> {
         if proposal.ballot < self.promised {
             return false;
         }
+
         self.promised = proposal.ballot;
         self.accepted = Some(proposal.clone());
         true
@@ -96,6 +98,7 @@ impl<V: Clone> Proposer<V> {
         if responses.len() < majority(acceptors.len()) {
             return None;
         }
+
         let highest = responses.into_iter().flatten().max_by_key(|proposal| proposal.ballot);
         let value = highest.map_or(&self.preferred, |proposal| &proposal.value);
         Some(Proposal { ballot: self.ballot, value: value.clone() })

@@ -45,6 +45,7 @@ impl Clocks {
         let seen = Offset { least: since(now), most: since(sent) };
         let fresh = Observation { began: (sent, now), base: seen, fault: false, fault_before: false };
         let observation = self.observations.entry(server).or_insert(fresh);
+
         // The longest time between the two readings, whichever was first.
         let span = now.since(observation.began.0).max(observation.began.1.since(sent));
         // The least change of the clock offset that any message delays can explain.
@@ -53,6 +54,7 @@ impl Clocks {
         // Half of the drift that leases allow for.
         let allowed = span.as_micros() as i64 * i64::from(options.clock_drift_ppm) / 2_000_000;
         observation.fault |= ahead.max(behind) > allowed;
+
         if span >= WINDOW {
             *observation =
                 Observation { began: (sent, now), base: seen, fault: false, fault_before: observation.fault };

@@ -59,6 +59,7 @@ impl Digests {
         if digest.slot == Slot::ZERO {
             return;
         }
+
         self.reported.entry(digest.slot).or_default().insert(server, digest.value);
         while self.reported.len() > SLOTS_KEPT {
             self.reported.pop_first();
@@ -78,9 +79,11 @@ impl Digests {
     pub fn dispute(&mut self, full: &BTreeSet<ServerId>) -> Option<Slot> {
         let is_disputed = |reported: &BTreeMap<ServerId, u64>| {
             let heard: usize = counted(reported, full).map(|(_, votes)| votes).sum();
-            let most = counted(reported, full).map(|(_, votes)| votes).max().unwrap_or(0);
-            most + full.len().saturating_sub(heard) < majority(full.len())
+            let largest_group = counted(reported, full).map(|(_, votes)| votes).max().unwrap_or(0);
+            let unheard = full.len().saturating_sub(heard);
+            largest_group + unheard < majority(full.len())
         };
+
         let after = self.disputed;
         let slot = self
             .reported

@@ -66,7 +66,7 @@ pub enum Event {
     SnapshotStored {
         /// The last slot that it covers.
         slot: Slot,
-        /// Its length in bytes, offered to servers that lag behind the log.
+        /// The snapshot's length in bytes, offered to servers that lag behind the log.
         bytes: u64,
     },
     /// Received chunks up to `offset` are in the temporary file.
@@ -80,9 +80,9 @@ pub enum Event {
     SnapshotReceived {
         /// The last slot that it covers.
         slot: Slot,
-        /// Its length in bytes.
+        /// The snapshot's length in bytes.
         bytes: u64,
-        /// The engine's part of it, from `TakeSnapshot`.
+        /// The engine's part of the snapshot, from `TakeSnapshot`.
         head: Bytes,
     },
     /// A received snapshot is corrupt, or could not be stored. It is fetched again from its start.
@@ -259,9 +259,9 @@ pub struct Recovered {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
-    /// The last slot that it covers.
+    /// The last slot that the snapshot covers.
     pub slot: Slot,
-    /// Its length in bytes.
+    /// The snapshot's length in bytes.
     pub bytes: u64,
 }
 
@@ -280,7 +280,7 @@ pub struct Options {
     pub lease: Duration,
     /// The lower bound of the random election timeout.
     pub election_min: Duration,
-    /// Its upper bound.
+    /// The upper bound of the random election timeout.
     pub election_max: Duration,
     /// How much clock rates may differ, in parts per million of each clock.
     pub clock_drift_ppm: u32,
@@ -308,7 +308,7 @@ pub struct Options {
     pub snapshot_bytes: u64,
     /// Slots kept below the snapshot for servers that lag a little.
     pub keep_slots: u64,
-    /// The most bytes of those slots.
+    /// The most bytes of the slots kept below the snapshot.
     pub keep_bytes: usize,
     /// The longest measured round trip by which timeouts are stretched; zero keeps them as they are.
     pub round_trip_max: Duration,

@@ -97,6 +97,7 @@ impl Learner {
         if slot <= self.floor {
             return Ok(());
         }
+
         match self.value(slot) {
             Some(known) if *known == value => Ok(()),
             Some(_) => Err(Violation::ChosenChanged { ballot, slot }),
@@ -111,10 +112,16 @@ impl Learner {
     /// Extends the prefix by one slot if its value is known, and returns it to be applied.
     pub fn advance(&mut self) -> Option<(Slot, Value)> {
         let slot = self.chosen_upto.next();
-        let value = self.beyond.remove(&slot).filter(|_| slot > self.chosen_upto)?;
+        let value = self.beyond.remove(&slot)?;
+        if slot <= self.chosen_upto {
+            // Slot numbers saturate, so the highest has no successor.
+            return None;
+        }
+
         self.log.push_back(value.clone());
         self.chosen_upto = slot;
         assert_eq!(self.log.len() as u64, slot.since(self.floor), "I8: the log has no gaps");
+
         self.entries_since += value.entry_count();
         self.bytes_since += value.weight() as u64;
         Some((slot, value))
@@ -127,7 +134,11 @@ impl Learner {
         let scale = self.snapshot.map_or(1, |last| last.bytes.div_ceil(options.snapshot_bytes.max(1)).max(1));
         let due = self.entries_since / scale >= part(options.snapshot_entries)
             || self.bytes_since / scale >= part(options.snapshot_bytes);
-        due && self.begin_snapshot()
+        if !due {
+            return false;
+        }
+
+        self.begin_snapshot()
     }
 
     /// Begins a snapshot; false if one is in progress.
@@ -135,6 +146,7 @@ impl Learner {
         if self.snapshot_in_progress {
             return false;
         }
+
         self.snapshot_in_progress = true;
         self.entries_since = 0;
         self.bytes_since = 0;
@@ -155,16 +167,23 @@ impl Learner {
             return None;
         }
         self.snapshot = Some(meta);
-        let mut bytes = 0;
+
+        let mut tail_slots = 0;
+        let mut tail_bytes = 0;
         let covered = self.log.iter().take(meta.slot.since(self.floor) as usize).rev();
-        let tail = covered.take(options.keep_slots as usize).take_while(|value| {
-            bytes += value.weight();
-            bytes <= options.keep_bytes
-        });
-        let floor = meta.slot.minus(tail.count() as u64);
+        for value in covered.take(options.keep_slots as usize) {
+            tail_bytes += value.weight();
+            if tail_bytes > options.keep_bytes {
+                break;
+            }
+            tail_slots += 1;
+        }
+
+        let floor = meta.slot.minus(tail_slots);
         if floor <= self.floor {
             return None;
         }
+
         assert!(floor <= self.chosen_upto, "I17: only applied slots are released");
         self.log.drain(..floor.since(self.floor) as usize);
         self.floor = floor;

@@ -148,6 +148,7 @@ impl LeaderLease {
         self.least(configs, |server| self.heard(server)).unwrap_or(self.since).max(self.since)
     }
 
+    /// The highest value that a majority of each of `configs` has `reached`.
     fn least<'a, T: Ord + Copy>(
         &self,
         configs: impl Iterator<Item = &'a std::sync::Arc<Config>>,
@@ -171,7 +172,8 @@ impl LeaderLease {
         if self.given_up && !self.mutations.has(Mutation::LeaseKeptDuringTransfer) {
             return Moment::ZERO;
         }
-        let granted = |server| self.heard(server).filter(|_| self.clocks.trusts(server));
+
+        let granted = |server| if self.clocks.trusts(server) { self.heard(server) } else { None };
         let Some(sent) = self.least(configs, granted) else { return Moment::ZERO };
         debug_assert!(usable(options) <= options.lease, "I14: a lease ends first on the leader");
         sent.after(usable(options))

@@ -56,8 +56,8 @@ pub enum Standing {
 pub struct Member {
     pub id: ServerId,
     pub role: Role,
-    /// Its name: the peer address, `host:port`. A replacement joins under its predecessor's spelling of it,
-    /// so names can be compared as text.
+    /// The server's name: its peer address, `host:port`. A replacement joins under its predecessor's spelling
+    /// of it, so names can be compared as text.
     pub peer: String,
     /// The port of its bulk channel, on the same host.
     pub bulk_port: u16,
@@ -295,6 +295,7 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             if next.next_id.raw() == u16::MAX {
                 return Err(ChangeError::Invalid("the ensemble has used up its server ids"));
             }
+
             let role = if member.role.holds_state() { Role::Learner } else { Role::Aspirant };
             next.members.push(Member { id: next.next_id, role, ..member.clone() });
             next.next_id = next.next_id.next();
@@ -347,8 +348,9 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     }
 
     // ZooKeeper's tools change one server at a time, and so pass through even numbers.
-    let even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
-    check_shape(&next, even)?;
+    let allows_even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
+    check_shape(&next, allows_even)?;
+
     debug_assert!(next.next_id >= config.next_id, "I12: ids are never reused");
     debug_assert!(
         next.voters().iter().all(|id| config.member(*id).is_some()),
@@ -358,22 +360,26 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
 }
 
 /// Requires a full voter, more full voters than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number
-/// unless `even` is set. Witnesses delete a value that every full voter holds, so it must exist on more than
-/// one.
-fn check_shape(config: &Config, even: bool) -> Result<(), ChangeError> {
+/// unless `allows_even` is set. Witnesses delete a value that every full voter holds, so it must exist on
+/// more than one.
+fn check_shape(config: &Config, allows_even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
     let full = config.members.iter().filter(|m| m.role == Role::Voter).count();
-    match () {
-        () if full == 0 => Err(ChangeError::Invalid("an ensemble needs a voter")),
-        () if voters.is_multiple_of(2) && !even => {
-            Err(ChangeError::Invalid("an even number of voters survives no more failures"))
-        }
-        () if voters > VOTERS_LIMIT => Err(ChangeError::Invalid("too many voters")),
-        () if full <= voters - full => {
-            Err(ChangeError::Invalid("more witnesses than a witness can stand in for"))
-        }
-        () => Ok(()),
+    let witnesses = voters - full;
+
+    if full == 0 {
+        return Err(ChangeError::Invalid("an ensemble needs a voter"));
     }
+    if voters.is_multiple_of(2) && !allows_even {
+        return Err(ChangeError::Invalid("an even number of voters survives no more failures"));
+    }
+    if voters > VOTERS_LIMIT {
+        return Err(ChangeError::Invalid("too many voters"));
+    }
+    if full <= witnesses {
+        return Err(ChangeError::Invalid("more witnesses than a witness can stand in for"));
+    }
+    Ok(())
 }
 
 /// Whether a majority of the voters of `config` is among `live`.

@@ -49,7 +49,7 @@ impl Report {
 pub struct Promise {
     /// The ballot promised.
     pub ballot: Ballot,
-    /// As in the prepare.
+    /// The first slot that the prepare asked about.
     pub from_slot: Slot,
     /// The sender's chosen prefix.
     pub chosen_upto: Slot,
@@ -67,8 +67,9 @@ pub struct Promise {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     pub ballot: Ballot,
-    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness instead gets the
-    /// prefix that every full voter knows durably, in accepts too, and may delete its votes up to there.
+    /// The leader's chosen prefix, which confirms a follower's votes of this ballot only. A witness instead
+    /// gets the prefix that every full voter knows durably, in accepts too, and may delete its votes up to
+    /// there.
     pub chosen_upto: Slot,
     /// Counts the rounds of this leadership.
     pub round: u64,
@@ -87,9 +88,9 @@ pub struct Heartbeat {
 /// A follower's response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeartbeatAck {
-    /// As in the heartbeat.
+    /// The ballot of the acknowledged heartbeat.
     pub ballot: Ballot,
-    /// As in the heartbeat.
+    /// The round of the acknowledged heartbeat.
     pub round: u64,
     /// The sender's chosen and applied prefix, as far as its values are durable there.
     pub applied_upto: Slot,
@@ -99,9 +100,9 @@ pub struct HeartbeatAck {
     pub touches: u64,
     /// The encoded sessions.
     pub payload: Bytes,
-    /// Its monotonic clock.
+    /// The sender's monotonic clock.
     pub clock: Moment,
-    /// Its latest digest.
+    /// The sender's latest digest.
     pub digest: Digest,
 }
 
@@ -116,13 +117,13 @@ pub enum Message {
     },
     /// The pre-vote is granted.
     CanvassOk {
-        /// As in the request.
+        /// The ballot of the `Canvass`.
         ballot: Ballot,
     },
     /// The pre-vote is rejected: the sender hears a leader, has promised a higher ballot, or is too far
     /// ahead.
     CanvassNo {
-        /// As in the request.
+        /// The ballot of the `Canvass`.
         ballot: Ballot,
         /// The sender's promise.
         promised: Ballot,
@@ -182,10 +183,10 @@ pub enum Message {
     SnapOffer {
         /// The last slot that it covers.
         slot: Slot,
-        /// Its length in bytes.
+        /// The snapshot's length in bytes.
         bytes: u64,
     },
-    /// Requests a chunk of that snapshot.
+    /// Requests a chunk of an offered snapshot.
     SnapFetch {
         slot: Slot,
         /// The chunk's offset.
@@ -212,13 +213,13 @@ pub enum Message {
     },
     /// The response to `ReadIndex`.
     ReadIndexOk {
-        /// As in the request.
+        /// The id of the `ReadIndex`.
         id: u64,
         slot: Slot,
     },
     /// The sender does not lead, or can't confirm that it does.
     ReadIndexNo {
-        /// As in the request.
+        /// The id of the `ReadIndex`.
         id: u64,
     },
     /// A leadership transfer: the recipient starts phase 1 at once, without a pre-vote.

@@ -70,6 +70,7 @@ impl Outbox {
         if !self.is_dirty() {
             return None;
         }
+
         assert!(chosen_upto >= self.known_upto, "I8: the stored prefix never shrinks");
         self.issued = Ticket(self.issued.0 + 1);
         self.in_flight.push_back((self.issued, now, chosen_upto));
@@ -95,7 +96,10 @@ impl Outbox {
     /// The next output whose write is durable.
     pub fn ready(&mut self) -> Option<Held> {
         let (ticket, _) = self.held.front()?;
-        if *ticket > self.persisted { None } else { self.held.pop_front().map(|(_, held)| held) }
+        if !self.is_durable(*ticket) {
+            return None;
+        }
+        self.held.pop_front().map(|(_, held)| held)
     }
 
     /// Whether nothing is being written.

@@ -59,6 +59,7 @@ impl Queue {
             bytes += entry.len();
             batch.extend(self.entries.pop_front());
         }
+
         self.bytes -= bytes;
         assert!(self.bytes == 0 || !self.entries.is_empty(), "an empty queue counts no bytes");
         batch
@@ -154,7 +155,7 @@ impl Proposer {
         self.assigned + self.queue.entries.len() as u64
     }
 
-    /// How many of them have a slot.
+    /// The number of entries that have got a slot at this ballot.
     pub fn assigned(&self) -> u64 {
         self.assigned
     }
@@ -180,6 +181,7 @@ impl Proposer {
         while view.learner.value(self.next).is_some() {
             self.next = self.next.next();
         }
+
         let slot = self.next;
         if slot.since(view.learner.chosen_upto()) > view.options.window.min(view.options.alpha) {
             return None;
@@ -187,6 +189,7 @@ impl Proposer {
         if self.bytes_in_flight() >= view.options.window_bytes {
             return None;
         }
+
         assert!(slot >= self.promises.from(), "I4: phase 1 covers every proposed slot");
         let voters = view.configs.at(slot).voters();
         let value = match self.promises.find(slot, &voters) {
@@ -195,6 +198,7 @@ impl Proposer {
             Finding::Free if slot <= self.promises.highest_reported() => Value::Noop,
             Finding::Free => self.own_value(slot, now, view)?,
         };
+
         self.next = slot.next();
         let proposal =
             InFlight { value: value.clone(), bytes: value.weight(), votes: Tally::new(), sent: now.at };
@@ -218,14 +222,17 @@ impl Proposer {
         if self.queue.entries.is_empty() && slot <= view.push_upto {
             return Some(Value::Noop);
         }
+
         // A proposal costs every server the same, whatever its size. So a further one waits until as many
         // entries are queued as are in flight: under load few proposals carry them all, and a slow link still
         // fills within a round trip.
-        let joins = view.disk_free && self.queue.entries.len() as u64 >= self.entries_in_flight();
-        let closes = joins || self.in_flight.is_empty() || self.queue.fills_batch(view.options);
-        if view.paused || !closes || self.queue.entries.is_empty() {
+        let is_worth_a_slot = view.disk_free && self.queue.entries.len() as u64 >= self.entries_in_flight();
+        let is_batch_due =
+            is_worth_a_slot || self.in_flight.is_empty() || self.queue.fills_batch(view.options);
+        if view.paused || !is_batch_due || self.queue.entries.is_empty() {
             return None;
         }
+
         let batch = self.queue.take_batch(view.options);
         assert!(!batch.is_empty(), "no slot is spent on an empty batch");
         assert!(batch.len() <= view.options.batch_entries.max(1), "a batch is bounded");
@@ -269,6 +276,7 @@ impl Proposer {
                 }
             }
         }
+
         for (slot, _) in &chosen {
             self.in_flight.remove(slot);
         }
@@ -278,17 +286,13 @@ impl Proposer {
     /// A slot was learned from another server. False if its value is not the one proposed here: a higher
     /// ballot has then taken over, and nothing more may be announced at this one.
     pub fn learned(&mut self, slot: Slot, value: &Value) -> bool {
-        match self.in_flight.get(&slot) {
-            Some(proposal)
-                if proposal.value != *value && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) =>
-            {
-                false
-            }
-            _ => {
-                self.in_flight.remove(&slot);
-                true
-            }
+        let proposed_another = self.in_flight.get(&slot).is_some_and(|proposal| proposal.value != *value);
+        if proposed_another && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) {
+            return false;
         }
+
+        self.in_flight.remove(&slot);
+        true
     }
 
     /// The prefix has grown: reports below are no longer needed.
@@ -309,6 +313,7 @@ impl Proposer {
             if proposal.sent.after(options.resend) > now {
                 continue;
             }
+
             proposal.sent = now;
             for voter in configs.at(*slot).voters() {
                 if !proposal.votes.has(voter) {

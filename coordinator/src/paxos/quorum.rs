@@ -45,6 +45,7 @@ pub fn reached_by_majority<T: Ord + Copy>(
     if voters.is_empty() || values.len() < needed {
         return None;
     }
+
     debug_assert!(2 * needed > voters.len(), "any two majorities intersect");
     values.sort_unstable_by(|a, b| b.cmp(a));
     Some(values[needed - 1])

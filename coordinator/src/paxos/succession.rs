@@ -102,12 +102,17 @@ impl<'a> Planner<'a> {
             others.min_by_key(|new| (rank(new).0 + usize::from(new.zone == first.zone), new.id))?
         } else {
             // A witness is added to an ensemble of one voter only: such an ensemble is meant to stay small.
-            self.ready(false).next().filter(|_| voters.len() == 1)?
+            if voters.len() != 1 {
+                return None;
+            }
+            self.ready(false).next()?
         };
-        (voters.len() + 2 <= self.health.grows_to).then(|| {
-            voters.extend([first.id, second.id]);
-            voters
-        })
+
+        if voters.len() + 2 > self.health.grows_to {
+            return None;
+        }
+        voters.extend([first.id, second.id]);
+        Some(voters)
     }
 }
 

@@ -87,6 +87,7 @@ impl Promises {
         if !fits || !sane || known >= Some(promise.certain_below) {
             return false;
         }
+
         let fresh = Parts {
             response_id: promise.response_id,
             from: promise.from_slot,
@@ -104,6 +105,7 @@ impl Promises {
         if (parts.received.len() as u32) < parts.expected {
             return false;
         }
+
         let parts = self.partial.remove(&server).expect("it was just inserted");
         debug_assert!(
             parts.received.keys().copied().eq(0..parts.expected),
@@ -148,7 +150,9 @@ impl Promises {
             let Some(complete) = self.complete.get(voter).filter(|complete| complete.from <= slot) else {
                 continue;
             };
-            certain += usize::from(slot < complete.certain_below);
+            if slot < complete.certain_below {
+                certain += 1;
+            }
             match complete.reports.get(&slot) {
                 Some(Report::Chosen { value }) => return Finding::Bound(value.clone()),
                 Some(Report::Accepted { ballot, value }) if self.is_better(*ballot, best) => {
@@ -157,6 +161,8 @@ impl Promises {
                 _ => {}
             }
         }
+
+        // A voter that may have lost its vote in the slot can't show that nothing was chosen there.
         if certain < majority(voters.len()) && !self.mutations.has(Mutation::NoPhaseOneAtNewVoters) {
             return Finding::Unknown;
         }

@@ -19,6 +19,7 @@ const OVERHEAD: usize = 1 + 16 + 2 * (2 + 8) + 8 + 4;
 pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     let start = out.len();
     out.reserve(OVERHEAD + envelope.message.weight());
+
     out.put_u8(VERSION);
     out.put_u128(envelope.ensemble.raw());
     out.put_u16(envelope.from.raw());
@@ -27,6 +28,7 @@ pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     out.put_u64(envelope.to_incarnation.raw());
     out.put_u64(envelope.config_slot.raw());
     put_message(out, &envelope.message);
+
     let crc = crc32fast::hash(&out[start..]);
     out.put_u32(crc);
 }
@@ -35,10 +37,12 @@ pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
     if frame.len() < OVERHEAD {
         return Err(CodecError::Short);
     }
+
     let crc = frame.split_off(frame.len() - 4);
     if crc32fast::hash(&frame).to_be_bytes() != crc[..] {
         return Err(CodecError::Checksum);
     }
+
     let mut reader = frame;
     reader.version()?;
     let envelope = Envelope {
@@ -131,7 +135,9 @@ fn put_message(out: &mut BytesMut, message: &Message) {
 /// Appends a kind and its 8-byte fields.
 fn put(out: &mut BytesMut, kind: u8, fields: &[u64]) {
     out.put_u8(kind);
-    fields.iter().for_each(|field| out.put_u64(*field));
+    for field in fields {
+        out.put_u64(*field);
+    }
 }
 
 fn put_promise(out: &mut BytesMut, promise: &Promise) {

@@ -5,8 +5,7 @@
 //! |---|---|
 //! | `message` | envelopes and messages, with their checksum |
 //!
-//! docs/reference/formats.md has
-//! the tables.
+//! docs/reference/formats.md has the tables.
 
 mod message;
 
@@ -56,7 +55,7 @@ impl From<TryGetError> for CodecError {
 
 /// Reads the fields that these formats share.
 pub(crate) trait PaxosFields: BufExt {
-    /// 0 or 1.
+    /// A boolean, stored as the byte 0 or 1.
     fn flag(&mut self) -> Result<bool, CodecError> {
         match self.try_get_u8()? {
             0 => Ok(false),
@@ -79,9 +78,11 @@ pub(crate) trait PaxosFields: BufExt {
 
     /// A short text.
     fn text(&mut self) -> Result<String, CodecError> {
-        Some(self.long_text()?)
-            .filter(|text| text.len() <= ADDRESS_LIMIT)
-            .ok_or(CodecError::Range("a text's length"))
+        let text = self.long_text()?;
+        if text.len() > ADDRESS_LIMIT {
+            return Err(CodecError::Range("a text's length"));
+        }
+        Ok(text)
     }
 
     /// A text that a client wrote: only the frame bounds it.
@@ -132,7 +133,9 @@ pub(crate) fn put_list<T>(
     mut put: impl FnMut(&mut BytesMut, T),
 ) {
     out.put_u32(u32::try_from(items.len()).expect("no list of ours has 4 billion items"));
-    items.for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 pub fn put_value(out: &mut BytesMut, value: &Value) {
@@ -234,6 +237,7 @@ pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
     let client = reader.text()?;
     let (zone, standing) = split_standing(&reader.text()?);
     let token = reader.try_get_u64()?;
+
     if zone.len() > ZONE_LIMIT {
         return Err(CodecError::Range("a zone's length"));
     }
@@ -299,7 +303,7 @@ pub fn encode_history(history: &ConfigHistory) -> Bytes {
     out.freeze()
 }
 
-/// `alpha` is the ensemble's.
+/// Decodes the memberships of a snapshot. The bytes don't hold `alpha`, so pass the ensemble's.
 pub fn decode_history(mut reader: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
     reader.version()?;
     let entries =

@@ -37,17 +37,22 @@ impl Addressing {
     /// Checks an envelope, and records its sender's incarnation.
     pub fn admit(&mut self, envelope: &Envelope) -> Admission {
         let me = &self.identity;
-        let mine = envelope.ensemble == me.ensemble && envelope.to == me.server && envelope.from != me.server;
-        let unaddressed = envelope.to_incarnation == Incarnation::UNKNOWN && !envelope.message.is_reply();
-        let present = envelope.to_incarnation == me.incarnation || unaddressed;
+        let is_for_me =
+            envelope.ensemble == me.ensemble && envelope.to == me.server && envelope.from != me.server;
         let known = self.incarnations.get(&envelope.from).copied();
-        if !mine || known.is_some_and(|latest| envelope.from_incarnation < latest) {
+        if !is_for_me || known.is_some_and(|latest| envelope.from_incarnation < latest) {
             return Admission::Rejected;
         }
-        if !present {
-            let former = envelope.to_incarnation < me.incarnation && !envelope.message.is_reply();
-            return if former { Admission::StaleIncarnation } else { Admission::Rejected };
+
+        let is_request = !envelope.message.is_reply();
+        let is_for_any_incarnation = is_request && envelope.to_incarnation == Incarnation::UNKNOWN;
+        if envelope.to_incarnation != me.incarnation && !is_for_any_incarnation {
+            if is_request && envelope.to_incarnation < me.incarnation {
+                return Admission::StaleIncarnation;
+            }
+            return Admission::Rejected;
         }
+
         self.incarnations.insert(envelope.from, envelope.from_incarnation);
         match known {
             Some(latest) if latest < envelope.from_incarnation => Admission::NewIncarnation,

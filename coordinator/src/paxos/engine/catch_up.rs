@@ -33,6 +33,7 @@ impl Engine {
         if self.is_witness() || self.download.is_some() {
             return;
         }
+
         if let Some(fetch) = &mut self.fetch {
             if upto > fetch.upto {
                 fetch.upto = upto;
@@ -40,8 +41,9 @@ impl Engine {
             }
             return;
         }
-        let far = upto.since(self.learner.chosen_upto()) > self.options.alpha;
-        let first = if far { self.another_source(source, false) } else { source };
+
+        let is_far_behind = upto.since(self.learner.chosen_upto()) > self.options.alpha;
+        let first = if is_far_behind { self.another_source(source, false) } else { source };
         let next_source = (first != source).then_some(source);
         self.fetch = Some(Fetch { source: first, upto, next_source, sent: step.at(), tries: 0 });
         self.send_fetch(step, first);
@@ -60,6 +62,7 @@ impl Engine {
         let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(Role::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
+
         let drawn = self.rng.below(others.len() as u64) as usize;
         others.get(drawn).copied().unwrap_or(fallback)
     }
@@ -92,10 +95,13 @@ impl Engine {
         if self.is_witness() {
             return;
         }
+
         let chosen_upto = self.learner.chosen_upto();
         if first <= self.learner.floor() {
-            return self.offer_snapshot(step, from);
+            self.offer_snapshot(step, from);
+            return;
         }
+
         let values = self.learner.values_from(first, RESPONSE_BYTES);
         self.addressing.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
     }
@@ -112,6 +118,7 @@ impl Engine {
             self.learn_memberships(step, first, &values);
             return Ok(());
         }
+
         let before = self.learner.chosen_upto();
         if first <= before.next() {
             let mut slot = first;
@@ -122,10 +129,12 @@ impl Engine {
             self.deliver(step)?;
             self.confirm(step)?;
         }
+
         self.fetched(step, from, before, chosen_upto);
         Ok(())
     }
 
+    /// Learns a chosen value from another server's log. A leader that proposed another value steps down.
     fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: Value) -> Outcome {
         let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
         // A vote for this value is record enough, unless a later vote in the slot may have been lost here:
@@ -135,10 +144,12 @@ impl Engine {
         if is_new && !voted {
             self.outbox.record(Record::Learned { slot, value: value.clone() });
         }
-        if let Phase::Leader(leading) = &mut self.state
-            && !leading.proposer.learned(slot, &value)
-        {
-            self.step_down(step);
+
+        if let Phase::Leader(leading) = &mut self.state {
+            let matches_proposal = leading.proposer.learned(slot, &value);
+            if !matches_proposal {
+                self.step_down(step);
+            }
         }
         self.learner.learn(slot, value, Ballot::NONE)
     }
@@ -158,7 +169,8 @@ impl Engine {
         }
     }
 
-    /// Continues or ends the fetch after a response.
+    /// Continues or ends the fetch after a response. `before` was the chosen prefix here until that response,
+    /// and `theirs` is its sender's.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
         let now_at = self.learner.chosen_upto();
         let leads = self.is_leader();
@@ -168,6 +180,7 @@ impl Engine {
             }
             return;
         };
+
         fetch.upto = fetch.upto.max(theirs);
         if fetch.upto <= now_at || leads {
             self.fetch = None;
@@ -194,12 +207,14 @@ impl Engine {
         if self.fetch_deadline() > step.at() {
             return;
         }
+
         let Some(mut fetch) = self.fetch.take() else { return };
         self.responsive.remove(&fetch.source);
         fetch.tries += 1;
         if fetch.tries > TRIES_LIMIT || fetch.upto <= self.learner.chosen_upto() {
             return;
         }
+
         let leader = self.view.leader;
         let leader_next = fetch.tries % 2 == 1 && !leader.is_none() && leader != self.identity.server;
         fetch.source = if leader_next { leader } else { self.another_source(fetch.source, true) };

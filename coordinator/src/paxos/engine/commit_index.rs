@@ -69,6 +69,7 @@ impl Announcements {
                 self.sent_to_all(upto);
             }
         }
+
         let behind = self.members.iter().filter(|(_, member)| member.announced < upto);
         behind.filter(|(_, member)| is_due || member.waits_until > now).map(|(server, _)| *server).collect()
     }
@@ -81,8 +82,10 @@ impl Engine {
         let Phase::Leader(leading) = &mut self.state else { return };
         if leading.transfer.is_some() && leading.announcements.announced < chosen_upto {
             // A transfer waits for the members' progress, which they report in a new round.
-            return self.begin_round(step);
+            self.begin_round(step);
+            return;
         }
+
         for server in leading.announcements.recipients_due(chosen_upto, step.now.at, &self.options) {
             self.send_heartbeat(step, server);
         }
@@ -97,18 +100,22 @@ impl Engine {
         if !leading.leader_lease.is_given_up() {
             self.grant.extend(ballot, step.at(), &self.options);
         }
+
         let chosen_upto = self.learner.chosen_upto();
         leading.announcements.sent_to_all(chosen_upto);
         // A removed server must stop hearing a leader, or it would never learn that its removal is complete.
         let everyone = self.configs.everyone(chosen_upto);
         leading.announcements.members.retain(|server, _| everyone.contains(server));
+
         let last_proposed = leading.proposer.last_proposed();
         self.end_uncertainty(ballot, last_proposed);
+
         for member in everyone {
             if member != self.identity.server {
                 self.send_heartbeat(step, member);
             }
         }
+
         self.register_own_touches(step);
         self.advance_barriers(step);
     }
@@ -119,6 +126,7 @@ impl Engine {
         let chosen_upto = self.learner.chosen_upto();
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.announcements.sent_to(member, chosen_upto);
+
         let ballot = leading.proposer.ballot();
         let last_proposed = leading.proposer.last_proposed();
         let round = leading.leader_lease.round();

@@ -22,6 +22,7 @@ impl Engine {
         if !self.is_leader() {
             return Ok(());
         }
+
         let full = self.full_voters();
         if let Some(slot) = self.digests.dispute(&full) {
             step.act(Action::StatesDiffer { slot });

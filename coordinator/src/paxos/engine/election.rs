@@ -96,6 +96,7 @@ impl Engine {
     pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: Ticket) {
         let took = self.outbox.oldest().map_or(Duration::ZERO, |since| step.at().since(since));
         self.outbox.persisted(ticket);
+
         let is_slow = self.view.leader.is_none() && (self.options.resend..WRITE_TIME_MAX).contains(&took);
         self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
     }
@@ -116,12 +117,15 @@ impl Engine {
     /// The election timeout has passed.
     pub(super) fn election_due(&mut self, step: &mut Step<'_>) {
         if self.awaits_promises(step.at()) {
-            return self.await_leader(step);
+            self.await_leader(step);
+            return;
         }
+
         self.state = Phase::Follower;
         self.clear_leader(step);
         self.await_leader(step);
         self.deferred = false;
+
         if self.is_eligible() {
             self.canvass(step);
         } else {
@@ -133,10 +137,8 @@ impl Engine {
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
         let following = matches!(self.state, Phase::Follower);
         if following && self.view.leader == server && self.is_eligible() {
-            let soon = step
-                .at()
-                .max(self.grant.until())
-                .after(self.rng.span(Duration::ZERO, self.options.heartbeat));
+            let jitter = self.rng.span(Duration::ZERO, self.options.heartbeat);
+            let soon = step.at().max(self.grant.until()).after(jitter);
             self.election_at = self.election_at.min(soon);
         }
     }
@@ -154,18 +156,21 @@ impl Engine {
         let ballot = self.next_ballot();
         assert_eq!(ballot.owner(), self.identity.server, "I3: no two servers share a ballot");
         if self.grant.left(ballot, step.at()) > Duration::ZERO {
-            self.election_at =
-                self.grant.until().after(self.rng.span(Duration::ZERO, self.options.heartbeat));
+            // The lease granted to another server binds this server's own candidacy too.
+            let jitter = self.rng.span(Duration::ZERO, self.options.heartbeat);
+            self.election_at = self.grant.until().after(jitter);
             return;
         }
+
         let mut pre_votes = Tally::new();
         pre_votes.add(self.identity.server);
         self.state = Phase::PreCandidate { ballot, pre_votes, since: step.at() };
+
         let chosen_upto = self.learner.chosen_upto();
         for voter in self.other_voters() {
             self.addressing.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
         }
-        self.canvassed(step);
+        self.prepare_if_canvass_won(step);
     }
 
     pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, granted: Ballot) {
@@ -175,7 +180,7 @@ impl Engine {
             pre_votes.add(from);
             let since = *since;
             self.sample_round_trip(since, step.at(), 1);
-            self.canvassed(step);
+            self.prepare_if_canvass_won(step);
         }
     }
 
@@ -192,7 +197,7 @@ impl Engine {
         }
     }
 
-    fn canvassed(&mut self, step: &mut Step<'_>) {
+    fn prepare_if_canvass_won(&mut self, step: &mut Step<'_>) {
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
         if let Phase::PreCandidate { pre_votes, .. } = &self.state
             && pre_votes.is_majority_of(&voters)
@@ -205,14 +210,22 @@ impl Engine {
     /// that requested it.
     pub(super) fn prepare(&mut self, step: &mut Step<'_>, released: Ballot) {
         let ballot = self.next_ballot();
-        let blocked = self.grant.left(ballot, step.at()) > Duration::ZERO;
-        if blocked || self.acceptor.prepare(ballot) != Prepared::Promised {
+        let is_blocked_by_lease = self.grant.left(ballot, step.at()) > Duration::ZERO;
+        if is_blocked_by_lease {
             self.state = Phase::Follower;
             return;
         }
+
+        let own_decision = self.acceptor.prepare(ballot);
+        if own_decision != Prepared::Promised {
+            self.state = Phase::Follower;
+            return;
+        }
+
         self.see(ballot);
         self.clear_leader(step);
         self.outbox.promise(ballot);
+
         let from = self.learner.chosen_upto().next();
         for voter in self.other_voters() {
             let message = Message::Prepare { ballot, from_slot: from, released };
@@ -220,6 +233,7 @@ impl Engine {
         }
         assert!(self.outbox.is_dirty(), "I9: a candidacy waits for the write of its own promise");
         self.outbox.hold(Held::OwnPromise(ballot));
+
         let timeout = self.rng.span(self.options.election_min, self.options.election_max);
         self.state = Phase::Candidate(Candidacy {
             promises: Promises::new(ballot, from, self.mutations),
@@ -234,21 +248,27 @@ impl Engine {
         let others = self.other_voters();
         let awaits_promises = self.awaits_promises(step.at());
         let Phase::Candidate(candidacy) = &mut self.state else { return };
+
         if candidacy.until <= step.at() {
             if !awaits_promises {
-                return self.fail(step);
+                self.fail(step);
+                return;
             }
             candidacy.until = step.at().after(self.options.resend);
         }
+
         if candidacy.resend_at > step.at() {
             return;
         }
         candidacy.resend_at = step.at().after(self.options.resend);
+
         let promises = &candidacy.promises;
         // No prepare may be sent before this server's own promise is durable.
-        let missing =
-            others.into_iter().filter(|other| promises.has(self.identity.server) && !promises.has(*other));
-        for voter in missing {
+        if !promises.has(self.identity.server) {
+            return;
+        }
+
+        for voter in others.into_iter().filter(|other| !promises.has(*other)) {
             let ballot = promises.ballot();
             let from_slot = promises.from();
             let message = Message::Prepare { ballot, from_slot, released: candidacy.released };
@@ -289,6 +309,11 @@ impl Engine {
         }
     }
 
+    /// Begins phase 2, once a majority of the first open slot's voters has promised.
+    ///
+    /// A former leader may still believe that it leads, which is safe. Every majority of those voters now has
+    /// a member that rejects lower ballots, and that has reported its earlier votes. The proposer checks slot
+    /// by slot that the promises suffice, and proposes the values that they require (`Promises::find`).
     fn become_leader(&mut self, step: &mut Step<'_>) {
         let Phase::Candidate(candidacy) = std::mem::replace(&mut self.state, Phase::Follower) else {
             return;
@@ -297,14 +322,17 @@ impl Engine {
         assert_eq!(ballot.owner(), self.identity.server, "I3: a server leads at its own ballots only");
         assert!(ballot <= self.acceptor.promised(), "I3: a leader has promised its own ballot");
         assert!(candidacy.promises.has(ballot.owner()), "I3: a ballot is durable before it is used");
+
         self.failures = 0;
         self.fetch = None;
         self.silences.resume(step.at());
+
         let by_transfer = !candidacy.released.is_none();
         let leading =
             Leadership::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);
         self.state = Phase::Leader(Box::new(leading));
         self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: false });
+
         self.begin_round(step);
         self.touch_again(step);
     }
@@ -323,12 +351,14 @@ impl Engine {
         if !leading && chosen_upto > self.learner.chosen_upto() {
             self.fetch_chosen(step, from, chosen_upto);
         }
+
         if promised > ballot && self.own_ballot() == Some(ballot) {
             self.fail(step);
             // Another server is a candidate, and retrying at once would only block it.
             let timeout = self.rng.span(self.options.election_min, self.options.election_max);
             self.election_at = self.election_at.max(step.at().after(timeout));
         }
+
         self.step_down_if_behind(step, from, chosen_upto);
     }
 

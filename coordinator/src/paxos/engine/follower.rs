@@ -38,10 +38,18 @@ impl Engine {
             self.follow(step, ballot);
             self.grant.extend(ballot, step.at(), &self.options);
         }
-        if self.has_capacity_for(slot) && !self.vote(ballot, slot, &value)? {
-            self.reject(step, ballot.owner(), ballot);
+
+        if self.has_capacity_for(slot) {
+            let has_voted = self.vote(ballot, slot, &value)?;
+            if !has_voted {
+                self.reject(step, ballot.owner(), ballot);
+            }
         }
-        if is_current { self.on_commit_index(step, ballot, chosen_upto) } else { Ok(()) }
+
+        if is_current {
+            self.on_commit_index(step, ballot, chosen_upto)?;
+        }
+        Ok(())
     }
 
     /// Whether a vote for `slot` would leave memory bounded.
@@ -66,6 +74,7 @@ impl Engine {
         } else {
             self.acceptor.accept(ballot, slot, value)?
         };
+
         match outcome {
             Acceptance::Rejected => return Ok(false),
             Acceptance::Duplicate => {}
@@ -79,6 +88,9 @@ impl Engine {
                 self.outbox.record(Record::Accepted { ballot, slot, value: value.clone() });
             }
         }
+
+        // The leader counts a vote as durable, so the vote waits for all writes so far. A duplicate waits
+        // too, because its first record may still be on the way to the disk.
         let held = Held::Vote { ballot, slot };
         if self.mutations.has(Mutation::VoteNotDurable) {
             self.outbox.release_early(held);
@@ -93,12 +105,14 @@ impl Engine {
         if ballot < self.acceptor.promised() {
             return Acceptance::Rejected;
         }
+
         // The value was chosen at a later ballot, which this server learned from another's log without
         // promising it. A proposer of another value at an earlier ballot is outdated, and P2b does not
         // constrain it.
         if self.learner.value(slot).is_some_and(|known| known != value) {
             return Acceptance::Rejected;
         }
+
         if self.acceptor.prepare(ballot) == Prepared::Promised {
             self.outbox.promise(ballot);
         }
@@ -118,6 +132,7 @@ impl Engine {
         if self.own_ballot().is_some() {
             self.step_down(step);
         }
+
         self.failures = 0;
         self.deferred = false;
         self.set_view(step, LeaderView { leader: ballot.owner(), ballot, leading: false });
@@ -130,7 +145,9 @@ impl Engine {
             self.release_upto(step, chosen_upto);
             return Ok(());
         }
-        if ballot > self.announced.0 || chosen_upto > self.announced.1 {
+
+        let (announced_by, announced_upto) = self.announced;
+        if ballot > announced_by || chosen_upto > announced_upto {
             self.announced = (ballot, chosen_upto);
         }
         self.confirm(step)?;
@@ -182,33 +199,38 @@ impl Engine {
         if ballot.owner() != from {
             return Ok(());
         }
+
         self.see(ballot);
         if ballot < self.acceptor.promised() {
             self.reject(step, from, ballot);
             return Ok(());
         }
+
         self.follow(step, ballot);
         let new_promise = self.acceptor.prepare(ballot) == Prepared::Promised;
         if new_promise {
             // The lease granted below must outlast a restart, which only promises do (I15).
             self.outbox.promise(ballot);
         }
+
         assert_eq!(ballot, self.acceptor.promised(), "I15: a lease is granted at the promised ballot");
         if heartbeat.released {
             self.grant.release(ballot);
         } else {
             self.grant.extend(ballot, step.at(), &self.options);
         }
+
         self.touches_registered(step, (ballot, heartbeat.touches, heartbeat.last_proposed));
         self.on_verdict(heartbeat.verdict)?;
         self.on_commit_index(step, ballot, heartbeat.chosen_upto)?;
         if addressed {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }
-        let again =
+
+        let is_repeated =
             self.acknowledged == (ballot, heartbeat.round) && self.touches.unregistered_by(ballot).is_none();
         self.acknowledged = (ballot, heartbeat.round);
-        if !again || new_promise {
+        if !is_repeated || new_promise {
             let ack = self.heartbeat_ack(step);
             if new_promise {
                 self.hold_promise(Held::Send(self.addressing.envelope(from, ack)));

@@ -140,13 +140,17 @@ impl Engine {
     /// The last batch of `server` that this leader has registered.
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
         let Phase::Leader(leading) = &mut self.state else { return 0 };
+
         // Until this leader's `LeaderStart` is applied, a former leader's expiries may still be chosen.
-        let done = (leading.started && leading.keep_alives.waits(server)).then(|| {
+        let done = if leading.started && leading.keep_alives.waits(server) {
             let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
             let open = self.configs.open(self.learner.chosen_upto());
             let round = if has_lease { u64::MAX } else { leading.leader_lease.confirmed_round(open) };
-            Point { entries: leading.proposer.assigned(), round }
-        });
+            Some(Point { entries: leading.proposer.assigned(), round })
+        } else {
+            None
+        };
+
         let now = begun(&leading.proposer, &leading.leader_lease);
         leading.keep_alives.register(server, done, now)
     }
@@ -156,6 +160,7 @@ impl Engine {
         if self.touches.pending.is_none() {
             return;
         }
+
         let batch = self.registered_touches(step, self.identity.server);
         if let Phase::Leader(leading) = &self.state {
             let ballot = leading.proposer.ballot();

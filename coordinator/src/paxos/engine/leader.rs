@@ -26,9 +26,9 @@ use crate::paxos::value_choice::Promises;
 /// The leader's record of another member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
-    /// Its chosen prefix, as far as it is durable there.
+    /// The member's chosen prefix, as far as it is durable there.
     pub applied: Slot,
-    /// The prefix that it would know to be chosen after a crash.
+    /// The prefix that the member would know to be chosen after a crash.
     known: Slot,
     /// Its lag in slots at its last acknowledgement.
     pub lag: u64,
@@ -50,11 +50,13 @@ impl Progress {
         self.known = self.known.max(ack.known_upto);
         self.lag = chosen_upto.since(self.applied);
         self.heard = now;
+
         let goal = self.goal.filter(|(_, deadline)| now < *deadline);
         if goal.is_none_or(|(slot, _)| slot <= self.applied) {
             self.keeps_pace = goal.is_some();
             self.goal = Some((chosen_upto, now.after(options.election_max)));
         }
+
         if self.lag == 0 || self.keeps_pace {
             self.caught_up_at = Some(now);
         }
@@ -166,6 +168,7 @@ impl Engine {
             bytes += entry.len();
             piece.push(entry);
         }
+
         if !piece.is_empty() {
             self.addressing.send(step.actions, self.view.leader, Message::Forward { entries: piece });
         }
@@ -196,12 +199,15 @@ impl Engine {
             let ballot = leading.proposer.ballot();
             let ahead = slot.since(self.learner.chosen_upto());
             assert!(ahead <= self.options.alpha, "I11: the membership of a proposed slot is known");
+
             leading.announcements.sent_to_all(self.learner.chosen_upto());
             for voter in self.acceptors_of(slot, step.at()) {
                 self.send_accept(step, voter, ballot, slot, value.clone());
             }
-            if !self.vote(ballot, slot, &value)? {
-                // It has promised a higher ballot meanwhile.
+
+            let has_voted = self.vote(ballot, slot, &value)?;
+            if !has_voted {
+                // This server has promised a higher ballot meanwhile.
                 self.step_down(step);
             }
         }
@@ -228,6 +234,7 @@ impl Engine {
         let others = config.members.iter().filter(|member| member.id != self.identity.server);
         let all_respond =
             others.clone().filter(|member| member.role == Role::Voter).all(|member| responds(member.id));
+
         others
             .filter(|member| match member.role {
                 Role::Voter => true,
@@ -276,10 +283,12 @@ impl Engine {
         if leading.proposer.ballot() != ballot {
             return Ok(());
         }
+
         let chosen = leading.proposer.vote(from, slots, &self.configs);
         if chosen.is_empty() {
             return Ok(());
         }
+
         leading.chosen_at = step.at();
         for (slot, value) in chosen {
             self.learner.learn(slot, value, ballot)?;
@@ -291,12 +300,14 @@ impl Engine {
     pub(super) fn on_prefix_grown(&mut self, step: &mut Step<'_>, upto: Slot) {
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
+
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
             leading.started = true;
             let ballot = leading.proposer.ballot();
             self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: true });
         }
+
         self.register_own_touches(step);
         self.advance_barriers(step);
         self.advance_change(step);
@@ -317,6 +328,7 @@ impl Engine {
                 self.step_down(step);
                 return Ok(());
             }
+
             self.silences.count(self.configs.latest().1, self.identity.server, step.at());
             self.begin_round(step);
             self.request_promises(step);
@@ -324,6 +336,7 @@ impl Engine {
             self.flush_change_again();
             self.change_automatically(step);
         }
+
         self.resend_proposals(step);
         self.advance_transfer(step);
         Ok(())
@@ -349,6 +362,7 @@ impl Engine {
         if leading.prepare_at > step.at() || !proposer.lacks_promises(&self.configs) {
             return;
         }
+
         let ballot = proposer.ballot();
         let from_slot = self.learner.chosen_upto().next();
         let helps = |voter: &ServerId| !proposer.promises().has(*voter) || proposer.was_uncertain(*voter);
@@ -356,10 +370,13 @@ impl Engine {
             let message = Message::Prepare { ballot, from_slot, released: Ballot::NONE };
             self.addressing.send(step.actions, voter, message);
         }
-        let anew = helps(&self.identity.server) && !self.acceptor.is_uncertain();
+
+        let renews_own_promise = helps(&self.identity.server) && !self.acceptor.is_uncertain();
         leading.prepare_at = step.at().after(self.options.resend);
-        for part in if anew { self.promise_parts(ballot, from_slot) } else { Vec::new() } {
-            self.on_promise(step, self.identity.server, part);
+        if renews_own_promise {
+            for part in self.promise_parts(ballot, from_slot) {
+                self.on_promise(step, self.identity.server, part);
+            }
         }
     }
 
@@ -375,13 +392,15 @@ impl Engine {
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
         }
-        let confirmed = |leader_lease: &LeaderLease| {
+
+        let confirmed_at = |leader_lease: &LeaderLease| {
             leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()))
         };
-        let before = confirmed(&leading.leader_lease);
+        let before = confirmed_at(&leading.leader_lease);
         leading.leader_lease.acknowledge(from, ack.round, step.at());
-        let confirmed = confirmed(&leading.leader_lease);
+        let confirmed = confirmed_at(&leading.leader_lease);
         leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
+
         let progress =
             leading.members.entry(from).or_insert(Progress { first_heard: step.at(), ..Progress::default() });
         progress.update(&ack, self.learner.chosen_upto(), step.at(), &self.options);
@@ -389,10 +408,13 @@ impl Engine {
         if confirmed > before {
             self.sample_round_trip(confirmed, step.at(), 1);
         }
-        if self.touched(step, from, ack.touches, ack.payload) {
+
+        let has_new_touches = self.touched(step, from, ack.touches, ack.payload);
+        if has_new_touches {
             // Clients wait for this confirmation. The driver bounds the rate of batches.
             self.send_heartbeat(step, from);
         }
+
         self.inform_witness(step, from, config_slot);
         self.advance_barriers(step);
         self.advance_change(step);

@@ -188,6 +188,7 @@ impl Engine {
         let mut rng = Rng::new(seed);
         let snapshot_share = rng.below(16);
         let (acceptor, learner) = recover(identity.server, &recovered, mutations);
+
         Self {
             identity,
             mutations,
@@ -235,14 +236,17 @@ impl Engine {
         if self.stopped || (!self.started && event != Event::Start) {
             return;
         }
+
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
         let mut step = Step { now, actions };
         let outcome = self.handle(&mut step, event).and_then(|()| self.finish_step(&mut step));
         if let Err(violation) = outcome {
             self.stopped = true;
-            return step.act(Action::Stop(violation));
+            step.act(Action::Stop(violation));
+            return;
         }
+
         assert!(self.acceptor.promised() >= promised, "I1: a promise never decreases");
         assert!(self.learner.chosen_upto() >= chosen_upto, "I8: the chosen prefix never shrinks");
         assert!(!self.outbox.is_dirty(), "I9: a step issues all of its writes");
@@ -259,10 +263,12 @@ impl Engine {
         self.acceptor.check_invariants(chosen_upto);
         self.learner.check_invariants();
         self.outbox.check_invariants(chosen_upto);
+
         debug_assert!(self.seen >= promised, "I3: the next candidacy goes above the promise");
         debug_assert!(self.acknowledged.0 <= promised, "I15: an acknowledged leader has a promise");
         debug_assert!(self.announced.0 <= self.seen, "I10: a commit index comes with its ballot");
         debug_assert_eq!(self.view.leader, self.view.ballot.owner(), "a leader owns its ballot");
+
         if let Phase::Leader(leading) = &self.state {
             leading.proposer.check_invariants(chosen_upto);
             debug_assert_eq!(leading.proposer.ballot(), promised, "I14: a higher promise ends a leadership");
@@ -387,11 +393,13 @@ impl Engine {
         if self.started {
             return Ok(());
         }
+
         self.started = true;
         self.grant = Grant::after_start(self.acceptor.promised(), step.at(), &self.options, self.mutations);
         self.deliver(step)?;
         self.report_peers(step);
         self.await_leader(step);
+
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
         if self.is_eligible() && voters.len() == 1 {
             // The only voter has no other candidate to wait for.
@@ -410,6 +418,7 @@ impl Engine {
             Phase::Candidate(_) => self.tick_candidate(step),
             _ => {}
         }
+
         self.retry_fetch(step);
         self.retry_chunk(step);
         self.retry_read_index(step);
@@ -428,11 +437,13 @@ impl Engine {
             Admission::Admitted => {}
             Admission::NewIncarnation => self.on_peer_restart(step, from),
         }
+
         self.responsive.insert(from);
         if !self.is_leader() {
             // A leader of 0.3.0 sends no reports, so nothing else would end an old silence.
             self.silences.end(from);
         }
+
         let addressed = envelope.to_incarnation == self.identity.incarnation;
         match envelope.message {
             Message::Canvass { ballot, chosen_upto } => self.on_canvass(step, from, ballot, chosen_upto),
@@ -505,9 +516,10 @@ impl Engine {
         if self.view == view {
             return;
         }
-        let other = self.view.leader != view.leader || self.view.ballot != view.ballot;
+
+        let is_other_leadership = self.view.leader != view.leader || self.view.ballot != view.ballot;
         self.view = view;
-        if other {
+        if is_other_leadership {
             self.reject_reads(step);
         }
         step.act(Action::Leader(view));

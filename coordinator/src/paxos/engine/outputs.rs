@@ -20,6 +20,7 @@ impl Engine {
         loop {
             self.fill_window(step)?;
             self.advance_repair(step);
+
             let chosen_upto = self.learner.chosen_upto();
             let uncertain = self.acceptor.is_uncertain();
             if let Some(write) = self.outbox.flush(chosen_upto, uncertain, step.at()) {
@@ -28,10 +29,13 @@ impl Engine {
                 assert!(current || planted, "I9: a write carries the latest promise");
                 step.act(Action::Persist(write));
             }
-            if !self.release(step)? {
+
+            let has_released = self.release(step)?;
+            if !has_released {
                 break;
             }
         }
+
         self.announce(step);
         Ok(())
     }
@@ -48,6 +52,7 @@ impl Engine {
                 Held::OwnPromise(ballot) => self.own_promise(step, ballot),
             }
         }
+
         for (ballot, mut slots) in votes {
             slots.sort_unstable();
             let slots = SlotRange::collect(slots);
@@ -79,10 +84,12 @@ impl Engine {
             }
             step.act(Action::Apply { slot, value });
         }
+
         let upto = self.learner.chosen_upto();
         if upto == before {
             return Ok(());
         }
+
         self.acceptor.chosen(upto, &self.configs);
         if membership_changed {
             self.report_peers(step);
@@ -90,6 +97,7 @@ impl Engine {
         if self.learner.wants_snapshot(&self.options, self.snapshot_share) {
             self.take_snapshot(step);
         }
+
         self.on_prefix_grown(step, upto);
         self.release_reads(step, upto);
         self.touches_applied(step);

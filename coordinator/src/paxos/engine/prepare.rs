@@ -31,10 +31,10 @@ impl Engine {
     ) {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
-        let free = self.grant.left(ballot, step.at()) == Duration::ZERO && ballot > promised;
-        let current = !self.has_released(candidate_at.next())
+        let could_promise = self.grant.left(ballot, step.at()) == Duration::ZERO && ballot > promised;
+        let is_caught_up = !self.has_released(candidate_at.next())
             && (self.is_witness() || chosen_upto.since(candidate_at) <= self.options.alpha);
-        let response = if free && current && self.is_eligible_candidate(from) {
+        let response = if could_promise && is_caught_up && self.is_eligible_candidate(from) {
             self.defer(step);
             Message::CanvassOk { ballot }
         } else {
@@ -75,23 +75,29 @@ impl Engine {
         if ballot.owner() != from {
             return;
         }
+
         self.see(ballot);
         if !released.is_none() {
             self.grant.release(released);
         }
+
         let lease_left = self.grant.left(ballot, step.at());
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
-        let behind = self.has_released(from_slot)
-            || !self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha;
-        if behind || (ballot > promised && lease_left > Duration::ZERO) {
+        let is_candidate_behind = self.has_released(from_slot)
+            || (!self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha);
+        let is_blocked_by_lease = ballot > promised && lease_left > Duration::ZERO;
+        if is_candidate_behind || is_blocked_by_lease {
             let reject = Message::Reject { ballot, promised, lease_left, chosen_upto };
-            return self.addressing.send(step.actions, from, reject);
+            self.addressing.send(step.actions, from, reject);
+            return;
         }
+
         match self.acceptor.prepare(ballot) {
             Prepared::Rejected => {
                 let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
-                return self.addressing.send(step.actions, from, reject);
+                self.addressing.send(step.actions, from, reject);
+                return;
             }
             Prepared::Promised => {
                 self.outbox.promise(ballot);
@@ -99,6 +105,7 @@ impl Engine {
             }
             Prepared::Duplicate => {}
         }
+
         assert_eq!(ballot, self.acceptor.promised(), "I1: only the current promise is reported");
         assert!(from_slot > self.learner.floor(), "I13: a released vote is never reported as none");
         for part in self.promise_parts(ballot, from_slot) {
@@ -132,6 +139,7 @@ impl Engine {
     pub(super) fn promise_parts(&mut self, ballot: Ballot, from: Slot) -> Vec<Promise> {
         assert!(ballot <= self.acceptor.promised(), "I9: a promise is made before it is reported");
         self.promises_sent += 1;
+
         let chosen_upto = self.learner.chosen_upto();
         let mut items: Vec<(Slot, Report)> = Vec::new();
         let mut slot = from.max(self.learner.floor().next());
@@ -140,12 +148,14 @@ impl Engine {
             items.push((slot, Report::Chosen { value: value.clone() }));
             slot = slot.next();
         }
+
         let open = from.max(chosen_upto.next());
         let beyond = self.learner.beyond().filter(|(slot, _)| *slot >= open);
         items.extend(beyond.map(|(slot, value)| (slot, Report::Chosen { value: value.clone() })));
         items.extend(self.acceptor.reports(open).filter(|(slot, _)| self.learner.value(*slot).is_none()));
         items.sort_by_key(|(slot, _)| *slot);
         debug_assert!(items.is_sorted_by(|a, b| a.0 < b.0), "a promise reports each slot once");
+
         let parts = into_parts(items);
         let count = parts.len() as u32;
         let part = |(number, items)| Promise {

@@ -42,6 +42,7 @@ impl Engine {
         let responding = self.members_within(now, u64::MAX);
         let caught_up = self.members_within(now, self.options.window);
         let due = self.due_change(leading, now);
+
         let reason = |id: ServerId| match &due {
             _ if !responding.contains(&id) => Some(NotPromoted::Silent),
             _ if !caught_up.contains(&id) => {
@@ -52,6 +53,7 @@ impl Engine {
             }
             _ => Some(NotPromoted::Spare),
         };
+
         let spares = self.configs.latest().1.members.iter().filter(|member| !member.role.votes());
         spares
             .filter_map(|member| match member.standing {
@@ -79,12 +81,14 @@ impl Engine {
         if !self.options.auto_promote || latest.members.iter().all(|member| member.role.votes()) {
             return None;
         }
+
         // A former leader's count may be outdated, so every member first gets time to respond to this one.
         let has_listened = now.since(leading.since) >= self.options.election_max;
         let silent = |id: ServerId| if has_listened { self.silences.of(id) } else { Duration::ZERO };
         let replace_after = self.options.replace_after;
         let mut dead = latest.voters();
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
+
         let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();

@@ -112,6 +112,7 @@ impl Engine {
         let Phase::Leader(leading) = &mut self.state else { return };
         let confirmed = leading.leader_lease.confirmed_round(self.configs.open(self.learner.chosen_upto()));
         assert!(confirmed <= leading.leader_lease.round(), "I16: a read waits for a later round");
+
         let barriers = &mut leading.barriers;
         if let Some((_, slot, readers)) = barriers.in_flight.take_if(|(round, _, _)| *round <= confirmed) {
             assert!(slot <= self.learner.chosen_upto(), "I16: a leader has applied its read index");
@@ -120,6 +121,7 @@ impl Engine {
                 respond(reader, slot, step.actions, &self.addressing);
             }
         }
+
         if leading.started && barriers.in_flight.is_none() && !barriers.waiting.is_empty() {
             // The end of the chosen prefix is unknown until this leader's `LeaderStart` is applied.
             let readers = std::mem::take(&mut barriers.waiting);
@@ -135,6 +137,7 @@ impl Engine {
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
             return;
         }
+
         assert!(reads.waiting.len() <= READS_LIMIT, "waiting reads are bounded");
         reads.last += 1;
         let id = reads.last;
@@ -191,6 +194,7 @@ impl Engine {
         if deadline > step.at() {
             return;
         }
+
         request.tries += 1;
         request.sent = step.at();
         let id = request.id;

@@ -82,16 +82,19 @@ impl Engine {
         if !matches!(&self.state, Phase::Leader(leading) if leading.started && leading.transfer.is_none()) {
             return Err(ChangeError::NotLeader { leader: self.view.leader });
         }
+
         let (_, latest) = self.configs.latest();
         if let Change::Join { member } = change
             && member.token != 0
             && latest.members.iter().any(|known| known.token == member.token)
         {
+            // This join request repeats one that has succeeded.
             return Ok(None);
         }
         if self.is_changing() {
             return Err(ChangeError::InProgress);
         }
+
         let mut config = apply_change(latest, change)?;
         if config == **latest {
             return Ok(None);
@@ -99,6 +102,7 @@ impl Engine {
         if !has_live_majority(&config, &self.live_members(now)) {
             return Err(ChangeError::NoQuorum);
         }
+
         if self.mutations.has(Mutation::ServerIdReused) {
             config = Config::founding(config.members);
         }
@@ -240,6 +244,7 @@ impl Engine {
             peers.members.retain(|member| self.entry.member(member.id).is_none());
             peers.members.extend(self.entry.members.iter().cloned());
         }
+
         peers.members.sort();
         peers.members.dedup_by_key(|member| member.id);
         if peers != self.reported_peers {

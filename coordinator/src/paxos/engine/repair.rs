@@ -20,8 +20,8 @@ pub(super) struct Repair {
     covered: Slot,
     /// Slots whose votes and values are still to be written again.
     slots: VecDeque<Slot>,
-    /// Such a snapshot is stored, or none is needed.
-    snapshot: bool,
+    /// Whether a snapshot of `covered` is stored, or none is needed.
+    has_snapshot: bool,
     /// The write with the last piece. Later ones are not awaited, because a busy server always has some.
     awaited: Ticket,
 }
@@ -35,14 +35,20 @@ impl Engine {
             self.acceptor.reports(Slot::FIRST).map(|(slot, _)| slot).chain(beyond).collect();
         slots.sort_unstable();
         slots.dedup();
-        let snapshot = self.is_witness() || covered == Slot::ZERO;
+
+        let has_snapshot = self.is_witness() || covered == Slot::ZERO;
         self.repair =
-            Some(Repair { covered, slots: slots.into(), snapshot, awaited: self.outbox.last_ticket() });
+            Some(Repair { covered, slots: slots.into(), has_snapshot, awaited: self.outbox.last_ticket() });
         self.request_repair_snapshot(step);
     }
 
     fn request_repair_snapshot(&mut self, step: &mut Step<'_>) {
-        if self.repair.as_ref().is_some_and(|repair| !repair.snapshot) && self.learner.begin_snapshot() {
+        let needs_snapshot = self.repair.as_ref().is_some_and(|repair| !repair.has_snapshot);
+        if !needs_snapshot {
+            return;
+        }
+
+        if self.learner.begin_snapshot() {
             self.take_snapshot(step);
         }
     }
@@ -50,7 +56,7 @@ impl Engine {
     /// A snapshot is stored, or couldn't be.
     pub(super) fn repair_snapshot_done(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
         let Some(repair) = &mut self.repair else { return };
-        repair.snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
+        repair.has_snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
         if stored.is_some() {
             self.request_repair_snapshot(step);
         }
@@ -61,6 +67,7 @@ impl Engine {
         if !self.repair.as_ref().is_some_and(|repair| self.outbox.is_durable(repair.awaited)) {
             return;
         }
+
         let mut bytes = 0;
         let mut has_written = false;
         while bytes < PIECE_BYTES
@@ -83,7 +90,8 @@ impl Engine {
             repair.awaited = self.outbox.last_ticket();
             return;
         }
-        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.snapshot;
+
+        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.has_snapshot;
         if let Some(Repair { covered, .. }) = self.repair.take_if(done) {
             step.act(Action::Repaired { upto: covered });
         }

@@ -18,6 +18,7 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     let in_records = if mutations.has(Mutation::PromiseInRecordOnly) { voted.max() } else { None };
     let mut acceptor = Acceptor::new(recovered.promised.max(in_records.unwrap_or_default()), mutations);
     let mut learner = Learner::new(recovered.snapshot);
+
     // Where records may be missing, a vote that is left may have been superseded: the hint proves nothing
     // there.
     let hint =
@@ -38,12 +39,14 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
             }
         }
     }
+
     if let Some(above) = recovered.uncertain_above {
         acceptor.recover_uncertain(above);
     }
     if recovered.configs.latest().1.role(server).is_some_and(|role| !role.holds_state()) {
         learner.skip_to(hint);
     }
+
     for (slot, value) in chosen {
         // One value per slot: they come from a map.
         let learned = learner.learn(slot, value, Ballot::NONE);

@@ -86,6 +86,7 @@ impl Engine {
         if slot <= self.learner.chosen_upto() {
             self.stored.push(meta);
         }
+
         if let Some(upto) = self.learner.snapshot_stored(meta, &self.options) {
             assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
             self.configs.prune_below(upto);
@@ -110,6 +111,7 @@ impl Engine {
         if leads || busy || self.is_witness() || slot <= self.learner.chosen_upto() {
             return;
         }
+
         self.fetch = None;
         self.download =
             Some(Download { source: from, slot, offset: 0, sent: step.at(), tries: 0, storing: false });
@@ -143,6 +145,7 @@ impl Engine {
             self.download = None;
             return;
         }
+
         download.storing = true;
         step.act(Action::StoreSnapshotChunk { slot, offset, total, bytes });
     }
@@ -168,6 +171,9 @@ impl Engine {
     }
 
     /// Installs a received snapshot, which is complete and durable.
+    ///
+    /// The log up to `slot` is released. The snapshot holds only chosen values, and reaches beyond the prefix
+    /// here, so it replaces all of that log. The promise and the votes for later slots are kept.
     pub(super) fn snapshot_received(
         &mut self,
         step: &mut Step<'_>,
@@ -180,8 +186,10 @@ impl Engine {
         if leads || slot <= self.learner.chosen_upto() {
             return Ok(());
         }
+
         // With an unreadable head the snapshot is ignored, and the leader's next message starts over.
         let Ok(configs) = decode_history(head, self.options.alpha) else { return Ok(()) };
+
         self.step_down(step);
         self.configs = configs;
         self.addressing.config_slot = self.configs.latest().0;
@@ -190,6 +198,7 @@ impl Engine {
         self.acceptor.chosen(slot, &self.configs);
         self.stored = Stored::new(Some(meta));
         self.repair_snapshot_done(step, Some(slot));
+
         step.act(Action::Restore { slot });
         step.act(Action::Release { upto: slot });
         self.release_reads(step, slot);
@@ -203,6 +212,7 @@ impl Engine {
         if self.download_deadline() > step.at() {
             return;
         }
+
         let Some(download) = &mut self.download else { return };
         download.tries += 1;
         download.sent = step.at();

@@ -34,6 +34,7 @@ impl Engine {
         if !eligible || leading.transfer.is_some() {
             return;
         }
+
         leading.leader_lease.give_up();
         let until = step.at().after(self.options.election_max * 2);
         leading.transfer = Some(Transfer { target, until, send_at: step.at() });
@@ -56,8 +57,10 @@ impl Engine {
         let Some(transfer) = &mut leading.transfer else { return };
         let ballot = leading.proposer.ballot();
         if transfer.until <= step.at() {
-            return self.abort_transfer(step);
+            self.abort_transfer(step);
+            return;
         }
+
         let applied = leading.members.get(&transfer.target).map(|member| member.applied);
         let ready = leading.proposer.is_quiet() && applied >= Some(self.learner.chosen_upto());
         if ready && transfer.send_at <= step.at() {
@@ -78,8 +81,8 @@ impl Engine {
 
     /// Handles the leader's request to take over.
     pub(super) fn on_transfer_now(&mut self, step: &mut Step<'_>, from: ServerId, ballot: Ballot) {
-        let leads = ballot.owner() == from && self.view.ballot == ballot;
-        if leads && matches!(self.state, Phase::Follower) && self.is_eligible() {
+        let is_from_leader = ballot.owner() == from && self.view.ballot == ballot;
+        if is_from_leader && matches!(self.state, Phase::Follower) && self.is_eligible() {
             self.grant.release(ballot);
             self.prepare(step, ballot);
         }
@@ -88,7 +91,9 @@ impl Engine {
     /// A leader whose own disk stalls while the others continue transfers its leadership (grey failure). If
     /// their disks are as slow, it stays.
     pub(super) fn watch_disk(&mut self, step: &mut Step<'_>) {
-        let (Phase::Leader(leading), Some(since)) = (&mut self.state, self.outbox.oldest()) else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
+        let Some(since) = self.outbox.oldest() else { return };
+
         let mut due = since.after(self.options.disk_stall);
         if let Some(slot) = self.outbox.oldest_vote() {
             if slot > self.learner.chosen_upto() {
@@ -99,6 +104,7 @@ impl Engine {
             // An equally slow write takes twice as long if it waits behind another.
             due = due.max(chosen_at.after(chosen_at.since(since) * 2));
         }
+
         if due <= step.at() {
             self.transfer(step, None);
         }
