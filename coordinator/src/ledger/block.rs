@@ -50,6 +50,7 @@ impl Block {
         let reserve = Reserve::new(Arc::clone(disk), path.parent().unwrap_or(path));
         let mut block = Self { path: path.to_owned(), file, reserve, number: 0, copy_len, closed: None };
         let length = block.file.len().map_err(io)?;
+
         let mut newest: Option<(u64, Vec<u8>)> = None;
         for copy in 0..2 {
             if let Some(found) = block.read(copy)?
@@ -58,6 +59,7 @@ impl Block {
                 newest = Some(found);
             }
         }
+
         match newest {
             Some((number, payload)) => {
                 block.number = number;
@@ -89,6 +91,7 @@ impl Block {
         bytes.put_u32(crc32fast::hash(&bytes));
         assert!(bytes.len() <= self.copy_len, "a payload fits into a copy");
         bytes.resize(self.copy_len, 0);
+
         for copy in 0..2u64 {
             self.put(&bytes, copy)?;
         }
@@ -103,11 +106,13 @@ impl Block {
                 self.file.sync_data()
             });
             let Err(error) = written else { return Ok(()) };
+
             // Some file systems need space even to overwrite. The other copy is intact meanwhile.
             let waits = self.closed.as_ref().is_some_and(|closed| !closed.load(Ordering::Acquire));
             if !is_full(&error) || !waits {
                 return Err(LedgerError::io("write", &self.path, &error));
             }
+
             if !warned {
                 tracing::warn!(
                     path = %self.path.display(),
@@ -130,6 +135,7 @@ impl Block {
         Ok(false)
     }
 
+    /// The sequence number and the payload of one copy; `None` unless it is intact.
     fn read(&self, copy: usize) -> Result<Option<(u64, Vec<u8>)>, LedgerError> {
         let mut bytes = vec![0; self.copy_len];
         match self.file.read_exact_at(&mut bytes, (copy * self.copy_len) as u64) {
@@ -145,12 +151,15 @@ impl Block {
             }
             Err(error) => return Err(LedgerError::io("read", &self.path, &error)),
         }
+
         let mut fields = &bytes[8..];
         let number = fields.get_u64();
         let len = fields.get_u32() as usize;
-        let Some(covered) = bytes.get(..HEAD_LEN + len).filter(|_| bytes.starts_with(MAGIC)) else {
+        if !bytes.starts_with(MAGIC) {
             return Ok(None);
-        };
+        }
+        let Some(covered) = bytes.get(..HEAD_LEN + len) else { return Ok(None) };
+
         let check = bytes.get(HEAD_LEN + len..).and_then(|rest| rest.first_chunk::<4>());
         let is_intact = check.is_some_and(|crc| crc32fast::hash(covered) == u32::from_be_bytes(*crc));
         Ok(is_intact.then(|| (number, covered[HEAD_LEN..].to_vec())))
@@ -162,6 +171,7 @@ impl Block {
         if length <= second {
             return Ok(true);
         }
+
         let mut bytes = vec![0; (length - second).min(second) as usize];
         match self.file.read_exact_at(&mut bytes, second) {
             Err(error) if is_unreadable(&error) => return Ok(false),

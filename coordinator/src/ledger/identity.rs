@@ -28,7 +28,7 @@ pub(super) const MEMBERS_FILE: &str = "members";
 pub struct Identity {
     /// The ensemble; none until the server has joined one.
     pub ensemble: EnsembleId,
-    /// The server's id; none until then.
+    /// The server's id; none until it has joined an ensemble.
     pub server: ServerId,
     /// The number of starts so far.
     pub incarnation: Incarnation,
@@ -70,9 +70,13 @@ impl Identity {
         let server = ServerId::new(bytes.try_get_u16().ok()?);
         let incarnation = Incarnation::new(bytes.try_get_u64().ok()?);
         let token = bytes.try_get_u64().ok()?;
+
         let mut config = || {
             let len = bytes.try_get_u32().ok()? as usize;
-            (len <= bytes.len()).then(|| decode_config(bytes.split_to(len)).ok()).flatten()
+            if len > bytes.len() {
+                return None;
+            }
+            decode_config(bytes.split_to(len)).ok()
         };
         Some(Self { ensemble, server, incarnation, token, founding: config()?, entry: config()? })
     }
@@ -96,6 +100,7 @@ impl IdentityFile {
             })?,
             None => Identity { token, ..Identity::default() },
         };
+
         current.incarnation = current.incarnation.next();
         let mut file = Self { block, current: Identity::default() };
         file.store(current)?;

@@ -102,10 +102,12 @@ pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError>
 
 /// Rejects a directory whose ensemble is known to have been replaced.
 pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
-    match disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))? {
-        true => Err(LedgerError::Superseded { path: dir.to_owned() }),
-        false => Ok(()),
+    let is_superseded =
+        disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))?;
+    if is_superseded {
+        return Err(LedgerError::Superseded { path: dir.to_owned() });
     }
+    Ok(())
 }
 
 /// Creates the empty file `name`, which every later start on `dir` heeds. Blocks on the disk.
@@ -151,6 +153,7 @@ struct PromiseBlock {
 /// Writes that are queued after a promise.
 #[derive(Default)]
 struct WriteQueue {
+    /// Whether `write_queued` is running. Later writes must then queue too, to stay in order.
     busy: bool,
     waiting: VecDeque<(Write, OnDurable)>,
     /// Whether the promise block has the uncertainty marker.
@@ -175,6 +178,7 @@ impl Ledger {
     ) -> Result<(Self, LedgerState), LedgerError> {
         let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, votes::JOURNAL_FILE_BYTES);
         let (ledger, state) = Reserve::new(Arc::clone(&disk), dir).spend_on(open)?;
+
         // A start must not shrink the reserve of a tree that has outgrown its snapshot.
         if !disk.exists(&dir.join(reserve::FILE)).unwrap_or(false) {
             ledger.keep_reserve(0);
@@ -198,8 +202,10 @@ impl Ledger {
                 why: "it is of another version".to_owned(),
             })?,
         };
+
         let (store, snapshot, newer_lost) = SnapshotStore::open(Arc::clone(&disk), dir)?;
         let covered = snapshot.as_ref().map_or(Slot::ZERO, |snapshot| snapshot.meta.slot);
+
         let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
         let (votes, found) =
             Votes::open(Arc::clone(&disk), dir, inline, file_bytes, covered.minus(keep), |slot| {
@@ -212,6 +218,7 @@ impl Ledger {
                 "acknowledged votes are corrupt; only the other servers of an ensemble can restore them"
             );
         }
+
         let uncertain_above = promise.uncertain_above;
         let closed = Arc::new(AtomicBool::new(false));
         if !inline {
@@ -219,20 +226,22 @@ impl Ledger {
         }
         let reserve = Reserve::new(disk, dir);
         let snapshot_bytes = AtomicU64::new(snapshot.as_ref().map_or(0, |snapshot| snapshot.meta.bytes));
-        let memory = LedgerState {
+
+        let state = LedgerState {
             promised,
             records: found.records,
             chosen_upto: if newer_lost { Slot::ZERO } else { found.chosen_upto },
             snapshot,
             uncertain_above,
         };
+
         let queue = Mutex::new(WriteQueue { marked: uncertain_above.is_some(), ..WriteQueue::default() });
         let promise = Mutex::new(promise);
         let snapshots = Mutex::new(store);
         let certain = Arc::default();
         Ok((
             Self { votes, promise, snapshots, reserve, snapshot_bytes, queue, certain, closed, inline },
-            memory,
+            state,
         ))
     }
 
@@ -240,20 +249,26 @@ impl Ledger {
     /// inline.
     pub fn persist(self: &Arc<Self>, write: Write, on_durable: OnDurable) {
         let mut queue = self.queue.lock();
-        let unmarks = queue.marked && !self.suspects(&write);
-        if !queue.busy && write.promise.is_none() && !unmarks && queue.failed.is_none() {
+        let clears_marker = queue.marked && !self.suspects(&write);
+        let changes_promise_block = write.promise.is_some() || clears_marker;
+        if !queue.busy && !changes_promise_block && queue.failed.is_none() {
             // Under the lock, so that the journal has the writes in order.
-            return self.append(write, on_durable);
+            self.append(write, on_durable);
+            return;
         }
+
         queue.waiting.push_back((write, on_durable));
         if queue.busy {
             return;
         }
         queue.busy = true;
         drop(queue);
+
         if self.inline {
-            return self.write_queued();
+            self.write_queued();
+            return;
         }
+
         let ledger = Arc::clone(self);
         let spawned =
             std::thread::Builder::new().name("promise".to_owned()).spawn(move || ledger.write_queued());
@@ -281,6 +296,7 @@ impl Ledger {
                 continue;
             }
             drop(queue);
+
             match self.write_promise(&write) {
                 Ok(marked) => {
                     self.queue.lock().marked = marked;
@@ -303,7 +319,11 @@ impl Ledger {
     /// Returns whether the uncertainty marker is still set.
     fn write_promise(&self, write: &Write) -> Result<bool, LedgerError> {
         let mut promise = self.promise.lock();
-        let above = promise.uncertain_above.filter(|_| self.suspects(write));
+        let mut above = promise.uncertain_above;
+        if above.is_some() && !self.suspects(write) {
+            above = None;
+        }
+
         let promised = write.promise.map_or(promise.promised, |ballot| ballot.max(promise.promised));
         if promised != promise.promised || above != promise.uncertain_above {
             promise.write(promised, above)?;
@@ -315,7 +335,9 @@ impl Ledger {
         let ticket = write.ticket;
         let certain = (!write.uncertain).then(|| Arc::clone(&self.certain));
         let done = Box::new(move |result: Result<(), LedgerError>| {
-            if let (Ok(()), Some(certain)) = (&result, certain) {
+            if result.is_ok()
+                && let Some(certain) = certain
+            {
                 certain.store(true, Ordering::Release);
             }
             on_durable(result.map(|()| ticket));
@@ -365,6 +387,9 @@ impl Ledger {
     }
 
     /// Deletes the votes up to `upto`, as far as the oldest snapshot covers them. Blocks on the disk.
+    ///
+    /// A start falls back to an older snapshot if the newest is unreadable, and then needs the votes after
+    /// it. So those stay, and the oldest snapshot is marked as required before any vote is deleted.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
         let Some(oldest) = self.reserve.spend_on(|| self.snapshots.lock().require_oldest())? else {
             return Ok(());
@@ -416,6 +441,7 @@ impl Ledger {
         // Corrupt votes at the journal's end must lie before the released position.
         self.append_hint(slot)?;
         self.delete_before(self.durable_end(), slot)?;
+
         let mut promise = self.promise.lock();
         let promised = promise.promised;
         promise.write(promised, None)
@@ -425,6 +451,7 @@ impl Ledger {
     /// it, so this promises a ballot below all that are issued. Blocks on the disk.
     pub(crate) fn begin_with(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
         self.write_snapshot(slot, head, state)?;
+
         let mut promise = self.promise.lock();
         let promised = promise.promised.max(Ballot::of(0, ServerId::FIRST));
         promise.write(promised, None)
@@ -451,6 +478,7 @@ impl Ledger {
             }
             Err(error) => Some(error),
         };
+
         let kept = self.snapshots.lock().kept().to_vec();
         // A snapshot that was deleted meanwhile isn't corrupt.
         let read = |slot| {

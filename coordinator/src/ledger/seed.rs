@@ -20,6 +20,7 @@ pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Le
         if !disk.exists(&path)? {
             return Ok(None);
         }
+
         let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
         let mut state = vec![0; file.len()? as usize];
         file.read_exact_at(&mut state, 0)?;
@@ -45,6 +46,7 @@ pub fn write_seed(disk: &dyn Disk, dir: &Path, state: &[u8]) -> Result<(), Ledge
         let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(state)], 0)?;
         file.sync_data()?;
+
         disk.rename(&temporary, &path)?;
         disk.sync_dir(dir)
     };

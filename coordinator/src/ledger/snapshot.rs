@@ -55,7 +55,7 @@ pub enum Received {
 pub(super) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// The slots of those kept, oldest first.
+    /// The slots of the kept snapshots, oldest first.
     kept: Vec<Slot>,
     /// The newest snapshot that was ever stored.
     covered: SnapshotMark,
@@ -71,23 +71,25 @@ impl SnapshotStore {
         let mark = |prefix| SnapshotMark::read(&*disk, ledger, prefix);
         let covered = mark("covered-")?;
         let required = mark("required-")?;
+
         let dir = &ledger.join(DIR);
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let names = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
         let mut store =
             Self { disk, dir: dir.to_owned(), kept: Vec::new(), covered, required, incoming: None };
+
         let mut newest = None;
         let mut expected = store.covered.slot();
         for entry in names.iter().rev().filter(|entry| entry.name.starts_with(PREFIX)) {
             let path = dir.join(&entry.name);
             let hex = entry.name.strip_prefix(PREFIX).unwrap_or_default();
-            let slot = u64::from_str_radix(hex, 16).map(Slot::new);
-            let Ok(slot) = slot.map_err(drop) else {
+            let Ok(slot) = u64::from_str_radix(hex, 16).map(Slot::new) else {
                 if entry.name.ends_with(TEMPORARY) {
                     store.disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
                 }
                 continue;
             };
+
             // Older ones are read when they are needed.
             if newest.is_none() {
                 match store.read(slot) {
@@ -102,23 +104,38 @@ impl SnapshotStore {
             }
             store.kept.insert(0, slot);
         }
+
         let found = store.kept.last().copied();
-        if let Some(lost) = expected.filter(|_| found.is_none() || found < store.required.slot()) {
+        // An older snapshot replaces a lost one only while all votes after it are kept.
+        let has_usable_snapshot = found.is_some() && found >= store.required.slot();
+        if let Some(lost) = expected
+            && !has_usable_snapshot
+        {
             return Err(LedgerError::SnapshotLost { path: store.path(lost) });
         }
+
         // Earlier versions wrote no mark. A full disk must not prevent the start.
-        if let Some(slot) = found.filter(|_| found > store.covered.slot() && store.disk.sync_dir(dir).is_ok())
+        if let Some(slot) = found
+            && found > store.covered.slot()
         {
-            drop(store.covered.advance(&*store.disk, slot));
+            let synced = store.disk.sync_dir(dir);
+            if synced.is_ok() {
+                drop(store.covered.advance(&*store.disk, slot));
+            }
         }
-        Ok((store, newest, found < expected))
+
+        let is_newer_lost = found < expected;
+        Ok((store, newest, is_newer_lost))
     }
 
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
     pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
         let path = self.path(slot);
         let temporary = self.temporary(slot);
-        self.write_temporary(&temporary, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
+        if let Err(error) = self.write_temporary(&temporary, slot, head, state) {
+            self.remove_temporary(slot);
+            return Err(error);
+        }
         self.commit(slot, &temporary, &path)
     }
 
@@ -131,12 +148,14 @@ impl SnapshotStore {
     ) -> Result<(), LedgerError> {
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
         let file = self.disk.open(temporary, mode).map_err(|e| LedgerError::io("make", temporary, &e))?;
+
         let front = header(slot, head, state);
         let back = checksums(state);
         let parts = [IoSlice::new(&front), IoSlice::new(head), IoSlice::new(state), IoSlice::new(&back)];
         file.write_all_at(&parts, 0)
             .and_then(|()| file.sync_data())
             .map_err(|e| LedgerError::io("write", temporary, &e))?;
+
         self.verify(&file, temporary, slot).map(drop)
     }
 
@@ -146,12 +165,14 @@ impl SnapshotStore {
         drop(self.disk.remove_file(&self.temporary(slot)));
     }
 
-    /// Renames a complete file, and deletes the oldest snapshots.
+    /// Renames a complete file, and deletes the oldest snapshots. The caller has synced and verified the
+    /// file, and the rename is durable before anything is deleted.
     fn commit(&mut self, slot: Slot, temporary: &Path, path: &Path) -> Result<SnapshotMeta, LedgerError> {
         self.disk
             .rename(temporary, path)
             .and_then(|()| self.disk.sync_dir(&self.dir))
             .map_err(|e| LedgerError::io("rename", temporary, &e))?;
+
         self.kept.retain(|kept| *kept != slot);
         self.kept.push(slot);
         self.kept.sort_unstable();
@@ -160,6 +181,7 @@ impl SnapshotStore {
             let oldest = self.path(oldest);
             self.disk.remove_file(&oldest).map_err(|e| LedgerError::io("remove", &oldest, &e))?;
         }
+
         self.covered.advance(&*self.disk, slot)?;
         let file = self.open_file(path)?;
         Ok(SnapshotMeta { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
@@ -168,10 +190,11 @@ impl SnapshotStore {
     /// The oldest snapshot, whose votes may be released now: no start accepts an older one from here on.
     pub fn require_oldest(&mut self) -> Result<Option<Slot>, LedgerError> {
         let Some(&oldest) = self.kept.first() else { return Ok(None) };
-        self.required.advance(&*self.disk, oldest).map(|()| Some(oldest))
+        self.required.advance(&*self.disk, oldest)?;
+        Ok(Some(oldest))
     }
 
-    /// All that are kept, oldest first.
+    /// The slots of the kept snapshots, oldest first.
     pub fn kept(&self) -> &[Slot] {
         &self.kept
     }
@@ -182,6 +205,7 @@ impl SnapshotStore {
             let why = format!("no snapshot stands for slot {slot}");
             return Err(LedgerError::Corrupt { path: self.dir.clone(), why });
         }
+
         while let Some(oldest) = self.kept.first().copied().filter(|oldest| *oldest < slot) {
             let path = self.path(oldest);
             self.disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
@@ -204,6 +228,7 @@ impl SnapshotStore {
         if !self.kept.contains(&slot) {
             return Ok(None);
         }
+
         let io = |e: std::io::Error| LedgerError::io("read", &path, &e);
         let file = self.open_file(&path)?;
         let total = file.len().map_err(io)?;
@@ -221,7 +246,11 @@ impl SnapshotStore {
         total: u64,
         bytes: &[u8],
     ) -> Result<Received, LedgerError> {
-        self.store_chunk(slot, offset, total, bytes).inspect_err(|_| self.abort_incoming())
+        let received = self.store_chunk(slot, offset, total, bytes);
+        if received.is_err() {
+            self.abort_incoming();
+        }
+        received
     }
 
     fn abort_incoming(&mut self) {
@@ -247,6 +276,7 @@ impl SnapshotStore {
             // A full disk shows at the first chunk, which alone can be repeated with space from the reserve.
             file.reserve(0, total.max(1)).map_err(io)?;
         }
+
         let Some((_, file, have)) = self.incoming.as_mut().filter(|incoming| incoming.0 == slot) else {
             return Ok(Received::Partial(0));
         };
@@ -257,10 +287,12 @@ impl SnapshotStore {
         if *have < total {
             return Ok(Received::Partial(*have));
         }
+
         file.sync_data().map_err(io)?;
         let file = Arc::clone(file);
         let found = self.verify(&file, &temporary, slot)?;
         self.incoming = None;
+
         let path = self.path(slot);
         self.commit(slot, &temporary, &path)?;
         Ok(Received::Complete(found))
@@ -286,9 +318,11 @@ impl SnapshotStore {
         if length < HEADER_LEN {
             return Err(corrupt("its header is truncated"));
         }
+
         let mut bytes = vec![0; length];
         file.read_exact_at(&mut bytes, 0).map_err(io)?;
         let bytes = Bytes::from(bytes);
+
         let mut fields = bytes.slice(8..HEADER_LEN);
         if !bytes.starts_with(MAGIC) {
             return Err(corrupt("it is of another format"));
@@ -302,6 +336,7 @@ impl SnapshotStore {
         if head_len > HEAD_LIMIT || expected_len != Some(length) || named != slot {
             return Err(corrupt("its header is corrupt, or it is truncated"));
         }
+
         let head = bytes.slice(HEADER_LEN..HEADER_LEN + head_len);
         let state = bytes.slice(HEADER_LEN + head_len..length - back_len);
         if header(slot, &head, &state) != bytes[..HEADER_LEN] {

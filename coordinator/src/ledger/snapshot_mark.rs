@@ -39,8 +39,11 @@ impl SnapshotMark {
             disk.open(&path, OpenMode { create: true, ..OpenMode::default() }).map_err(io)?;
             disk.sync_dir(&self.dir).map_err(io)?;
             self.slot = Some(slot);
-            // One that is left does no harm: the highest counts.
-            drop(previous.map(|previous| disk.remove_file(&previous)));
+
+            // A mark that can't be removed does no harm: the highest counts.
+            if let Some(previous) = previous {
+                drop(disk.remove_file(&previous));
+            }
         }
         Ok(())
     }

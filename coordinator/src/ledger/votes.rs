@@ -96,11 +96,15 @@ impl Votes {
         let resume = Journal::replay(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
             replay.take(&journal_dir, replayed);
         })?;
+
         let Replay { found, release_points, failure, .. } = replay;
         if let Some(failure) = failure {
             return Err(failure);
         }
-        found.uncertain_above.map_or(Ok(()), record_loss)?;
+        if let Some(last_certain) = found.uncertain_above {
+            record_loss(last_certain)?;
+        }
+
         let release_points = Arc::new(Mutex::new(release_points));
         let released = Mutex::new(from.unwrap_or_default());
         let journal = resume(Some(Reserve::new(Arc::clone(&disk), dir)))?;
@@ -133,6 +137,7 @@ impl Votes {
             piece.highest = piece.highest.max(record.slot());
             piece.entries.push(Entry { head: vec![RECORD], body });
         }
+
         // Only in the last piece: a vote below the hint is taken as the chosen value, unless a record says
         // otherwise.
         let mut hint = vec![HINT];
@@ -147,17 +152,19 @@ impl Votes {
             // An earlier piece has failed, and the hint must not be written without its records.
             return;
         }
+
         let Piece { entries, highest, .. } = piece;
         let release_points = Arc::clone(&self.release_points);
-        let theirs = Arc::clone(done);
+        let shared_done = Arc::clone(done);
         let on_append = move |result: Result<Lsn, JournalError>| {
             if let Ok(end) = &result {
                 add_release_point(&mut release_points.lock(), ReleasePoint { highest, end: *end });
             }
             if last || result.is_err() {
-                complete_once(&theirs, result.map(drop));
+                complete_once(&shared_done, result.map(drop));
             }
         };
+
         if let Err(error) = self.journal.append(entries, Box::new(on_append)) {
             complete_once(done, Err(error));
         }
@@ -172,9 +179,15 @@ impl Votes {
                 lsn = Some(point.end);
             }
         }
-        lsn.map_or(Ok(()), |lsn| self.store_release(lsn))
+
+        if let Some(lsn) = lsn {
+            self.store_release(lsn)?;
+        }
+        Ok(())
     }
 
+    /// Deletes the journal before `lsn`. The position is durable first, or a start after a crash would take
+    /// the missing files for corruption.
     fn store_release(&self, lsn: Lsn) -> Result<(), LedgerError> {
         let mut released = self.released.lock();
         if lsn > *released {
@@ -301,18 +314,22 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
     if !disk.exists(&path).map_err(io)? {
         return Ok(None);
     }
+
     let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(io)?;
     let mut bytes = [0; 20];
-    let read = match file.read_exact_at(&mut bytes, 0) {
+    let was_read = match file.read_exact_at(&mut bytes, 0) {
+        Ok(()) => true,
         Err(error) if is_unreadable(&error) || error.kind() == std::io::ErrorKind::UnexpectedEof => false,
-        read => read.map(|()| true).map_err(io)?,
+        Err(error) => return Err(io(error)),
     };
+
     let (lsn, mut crc) = bytes.split_at(16);
-    if !read || crc.get_u32() != crc32fast::hash(lsn) {
+    if !was_read || crc.get_u32() != crc32fast::hash(lsn) {
         // Replay then finds the journal's beginning missing, which counts as corruption of the votes.
         tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; it is written again");
         return Ok(None);
     }
+
     let mut raw = [0; 16];
     raw.copy_from_slice(lsn);
     Ok(Some(Lsn::from_bytes(raw)))
@@ -320,14 +337,15 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
 
 fn write_release(disk: &Arc<dyn Disk>, dir: &Path, lsn: Lsn) -> Result<(), LedgerError> {
     let path = dir.join("released");
-    let aside = dir.join("released.tmp");
+    let temporary = dir.join("released.tmp");
     let mut bytes = lsn.to_bytes().to_vec();
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
+
     let write = || {
-        let file = disk.open(&aside, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(&bytes)], 0)?;
         file.sync_data()?;
-        disk.rename(&aside, &path)?;
+        disk.rename(&temporary, &path)?;
         disk.sync_dir(dir)
     };
     Reserve::new(Arc::clone(disk), dir)

@@ -37,19 +37,21 @@ fn is_one_of(required: &Id, ids: &[Id]) -> bool {
 /// Whether `address` lies in `pattern`, an address or a network in CIDR notation.
 fn address_matches(pattern: &str, address: &str) -> bool {
     let (network, bits) = pattern.split_once('/').map_or((pattern, None), |(net, bits)| (net, Some(bits)));
-    let (Ok(network), Ok(address)) = (network.parse::<IpAddr>(), address.parse::<IpAddr>()) else {
-        return false;
-    };
+    let Ok(network) = network.parse::<IpAddr>() else { return false };
+    let Ok(address) = address.parse::<IpAddr>() else { return false };
     let (network, address): (Vec<u8>, Vec<u8>) = match (network, address) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.octets().into(), b.octets().into()),
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.octets().into(), b.octets().into()),
         _ => return false,
     };
-    let all = network.len() * 8;
-    let Some(bits) = bits.map_or(Some(all), |bits| bits.parse().ok().filter(|bits| *bits <= all)) else {
-        return false;
+
+    let address_bits = network.len() * 8;
+    let prefix_bits = match bits.map(str::parse::<usize>) {
+        None => address_bits,
+        Some(Ok(bits)) if bits <= address_bits => bits,
+        Some(_) => return false,
     };
-    (0..bits).all(|bit| (network[bit / 8] ^ address[bit / 8]) & (0x80 >> (bit % 8)) == 0)
+    (0..prefix_bits).all(|bit| (network[bit / 8] ^ address[bit / 8]) & (0x80 >> (bit % 8)) == 0)
 }
 
 /// The ACL to store for a requested one: `auth` becomes the caller's identities, and duplicates are dropped.
@@ -61,6 +63,7 @@ pub(super) fn resolve(given: &[Acl], ids: &[Id]) -> Option<Vec<Acl>> {
             kept.push(acl);
         }
     };
+
     for entry in given {
         let id = &entry.id;
         match id.scheme.as_str() {
@@ -71,12 +74,16 @@ pub(super) fn resolve(given: &[Acl], ids: &[Id]) -> Option<Vec<Acl>> {
             "x509" if id.id.contains('=') && ids.contains(&login_schemes_mark()) => add(entry.clone()),
             "auth" => {
                 let mut own = ids.iter().filter(|id| id.scheme != "ip" && id.scheme != "super").peekable();
+                // `auth` is invalid for a caller that has proved no identity.
                 own.peek()?;
-                own.for_each(|id| add(Acl { perms: entry.perms, id: id.clone() }));
+                for id in own {
+                    add(Acl { perms: entry.perms, id: id.clone() });
+                }
             }
             _ => return None,
         }
     }
+
     (!kept.is_empty()).then_some(kept)
 }
 

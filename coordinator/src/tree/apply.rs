@@ -46,6 +46,7 @@ impl Tree {
                 over_quota: None,
             };
         }
+
         self.zxid = Zxid::new(self.zxid.raw() + 1);
         let mut events = Vec::new();
         let mut ended = Vec::new();
@@ -57,10 +58,13 @@ impl Tree {
             }
             Command::Close { session, .. } | Command::Expire { session, .. } => {
                 let expired = matches!(entry.command, Command::Expire { .. });
-                self.end_session(*session, expired, &mut events).map(|()| {
-                    ended.push(*session);
-                    Outcome::Done
-                })
+                match self.end_session(*session, expired, &mut events) {
+                    Ok(()) => {
+                        ended.push(*session);
+                        Ok(Outcome::Done)
+                    }
+                    Err(code) => Err(code),
+                }
             }
             Command::Write { session, ids, write, .. } => {
                 self.write(&Caller { session: *session, ids }, write, &mut events)
@@ -68,11 +72,14 @@ impl Tree {
             Command::Remove { path } => self.remove_if_unused(path, &mut events),
             Command::Attach { .. } | Command::Noop | Command::Rewind => Ok(Outcome::Done),
         };
+
         assert_eq!(self.zxid, zxid, "I18: an entry takes one zxid, even if it is rolled back");
         assert!(outcome.is_ok() || events.is_empty(), "I22: a failed command fires no watch");
         let unchanged = size == (self.nodes.len(), self.data_bytes);
         assert!(unchanged || !events.is_empty(), "I22: a change of nodes or data has an event");
-        let over_quota = self.over_quota.take().filter(|_| outcome.is_ok());
+
+        let exceeded_quota = self.over_quota.take();
+        let over_quota = if outcome.is_ok() { exceeded_quota } else { None };
         Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
@@ -92,7 +99,7 @@ impl Tree {
             Command::Expire { epoch, .. } if *epoch != self.epoch => Some(Err(ErrorCode::SESSION_EXPIRED)),
             Command::Close { session, stamp } | Command::Write { session, stamp, .. } => {
                 let admitted = self.admit(*session, *stamp);
-                (!admitted).then_some(Err(ErrorCode::SESSION_EXPIRED))
+                if admitted { None } else { Some(Err(ErrorCode::SESSION_EXPIRED)) }
             }
             Command::Expire { .. } | Command::Remove { .. } => None,
         }
@@ -112,6 +119,7 @@ impl Tree {
         let zxid = self.zxid;
         let time_ms = self.time_ms;
         let data = text(self.zxid);
+
         let mut events = Vec::new();
         if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + data.len() - node.data_len();
@@ -135,10 +143,12 @@ impl Tree {
         }
     }
 
+    /// Applies a `Remove`. It checks the node again: a client may have used it since the leader's sweep.
     fn remove_if_unused(&mut self, path: &str, events: &mut Vec<NodeEvent>) -> Result<Outcome, ErrorCode> {
         if !self.is_unused(path, self.time_ms) {
             return Err(ErrorCode::NOT_EMPTY);
         }
+
         self.remove_node(path, events);
         Ok(Outcome::Done)
     }
@@ -175,6 +185,7 @@ impl Tree {
                         assert!(events.is_empty(), "I22: a failed multi changes nothing");
                     }
                     events.clear();
+
                     let code_of = |index: usize| match index.cmp(&at) {
                         std::cmp::Ordering::Less => ErrorCode::OK,
                         std::cmp::Ordering::Equal => code,
@@ -244,6 +255,7 @@ impl Tree {
         if !acl::allows(&parent.acl, perms::CREATE, caller.ids) {
             return Err(ErrorCode::NO_AUTH);
         }
+
         let path =
             if kind.is_sequential() { format!("{path}{:010}", parent.creates) } else { path.to_owned() };
         if !path::is_valid(&path) {
@@ -256,6 +268,7 @@ impl Tree {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS);
         }
         self.check_quota(caller.ids, &path, Usage::new(1, data.map_or(0, Bytes::len)))?;
+
         let acl = self.shared(acl);
         let node = self.new_node(data, acl, owner_of(kind, caller.session));
         let stat = node.stat();
@@ -266,6 +279,7 @@ impl Tree {
     /// Adds a node without checks. Its parent must exist.
     fn insert_node(&mut self, path: &str, node: Node, events: &mut Vec<NodeEvent>) {
         events.push(event(EventType::NodeCreated, path, &node.acl));
+
         let zxid = self.zxid;
         let key: Arc<str> = path.into();
         let (parent_path, _) = path::split(path).expect("the root is never created");
@@ -275,6 +289,7 @@ impl Tree {
         parent.pzxid = zxid;
         parent.children = parent.children.saturating_add(1);
         events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
+
         match node.owner {
             Owner::Ephemeral(session) => {
                 let owner =
@@ -287,6 +302,7 @@ impl Tree {
             // A new node never lingers.
             Owner::None | Owner::Lingering { .. } => {}
         }
+
         let bytes = node.data_len();
         self.data_bytes += path.len() + bytes;
         let replaced = self.nodes.insert(key, Arc::new(node));
@@ -323,16 +339,19 @@ impl Tree {
         if ROOTS.contains(&path) {
             return Err(ErrorCode::BAD_ARGUMENTS);
         }
+
         let parent = self.nodes.get(parent_of(path)?).ok_or(ErrorCode::NO_NODE)?;
         // Checked first, so that a client without the permission doesn't learn which nodes exist.
         if !acl::allows(&parent.acl, perms::DELETE, caller.ids) {
             return Err(ErrorCode::NO_AUTH);
         }
+
         let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
         check_version(version, node.version)?;
         if node.children != 0 {
             return Err(ErrorCode::NOT_EMPTY);
         }
+
         self.remove_node(path, events);
         Ok(())
     }
@@ -357,6 +376,7 @@ impl Tree {
             }
             Owner::None => {}
         }
+
         events.push(event(EventType::NodeDeleted, path, &node.acl));
         let Some((parent_path, _)) = path::split(path) else { return };
         let zxid = self.zxid;
@@ -365,6 +385,7 @@ impl Tree {
             parent.pzxid = zxid;
             events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
         }
+
         self.note_usage(path, Usage::new(0, 0).since(Usage::new(1, node.data_len())));
     }
 
@@ -377,15 +398,17 @@ impl Tree {
         events: &mut Vec<NodeEvent>,
     ) -> Result<Stat, ErrorCode> {
         let node = self.permitted(caller, path, perms::WRITE)?;
-        let held = node.data_len();
-        let found = node.version;
+        let old_len = node.data_len();
+        let current_version = node.version;
         let zxid = self.zxid;
         let time_ms = self.time_ms;
-        let holds = data.map_or(0, Bytes::len);
-        let change = Usage::new(0, holds).since(Usage::new(0, held));
+        let new_len = data.map_or(0, Bytes::len);
+        let change = Usage::new(0, new_len).since(Usage::new(0, old_len));
+
         // The quota is checked before the version, as in ZooKeeper.
         self.check_quota(caller.ids, path, change)?;
-        check_version(version, found)?;
+        check_version(version, current_version)?;
+
         let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
         node.data = data.map(|data| Arc::from(&data[..]));
         node.version = next_version(node.version);
@@ -393,7 +416,8 @@ impl Tree {
         node.mtime_ms = time_ms;
         events.push(event(EventType::NodeDataChanged, path, &node.acl));
         let stat = node.stat();
-        self.data_bytes = self.data_bytes + holds - held;
+
+        self.data_bytes = self.data_bytes + new_len - old_len;
         self.note_usage(path, change);
         Ok(stat)
     }
@@ -411,6 +435,7 @@ impl Tree {
         let resolved = acl::resolve(given, caller.ids).ok_or(ErrorCode::INVALID_ACL)?;
         let node = self.permitted(caller, path, perms::ADMIN)?;
         check_version(version, node.aversion)?;
+
         let resolved = self.shared(resolved);
         let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
         node.acl = resolved;
@@ -450,8 +475,11 @@ const fn next_version(version: i32) -> i32 {
 
 /// The parent of a path that may be malformed. ZooKeeper validates the path later, so other errors win.
 fn parent_of(path: &str) -> Result<&str, ErrorCode> {
-    let (parent, _) =
-        path.rsplit_once('/').filter(|_| !path.contains('\0')).ok_or(ErrorCode::BAD_ARGUMENTS)?;
+    if path.contains('\0') {
+        return Err(ErrorCode::BAD_ARGUMENTS);
+    }
+
+    let (parent, _) = path.rsplit_once('/').ok_or(ErrorCode::BAD_ARGUMENTS)?;
     Ok(if parent.is_empty() { "/" } else { parent })
 }
 

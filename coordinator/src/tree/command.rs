@@ -79,7 +79,7 @@ impl CreateKind {
 pub enum Write {
     Create {
         path: String,
-        /// Its data; null differs from empty.
+        /// The node's data; null differs from empty.
         data: Option<Bytes>,
         acl: Vec<Acl>,
         kind: CreateKind,
@@ -212,6 +212,7 @@ impl Command {
             Self::Noop => out.put_u8(7),
             Self::Rewind => out.put_u8(8),
         }
+
         // The log keeps it in memory until the next snapshot.
         out.into_boxed_slice().into()
     }
@@ -221,6 +222,7 @@ impl Command {
         if reader.try_get_u8()? != VERSION {
             return Err(TreeError::Malformed);
         }
+
         let command = match reader.try_get_u8()? {
             1 => Self::CreateSession {
                 timeout_ms: reader.try_get_u32()?,
@@ -241,6 +243,7 @@ impl Command {
             8 => Self::Rewind,
             _ => return Err(TreeError::Malformed),
         };
+
         if reader.is_empty() { Ok(command) } else { Err(TreeError::Malformed) }
     }
 }

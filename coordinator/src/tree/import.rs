@@ -92,6 +92,7 @@ impl Tree {
         if !(0..ZXID_LIMIT).contains(&zxid.raw()) {
             return Err(ImportError::Zxid(zxid.raw()));
         }
+
         let mut tree = Self { zxid, ..Self::empty() };
         for ImportedSession { id, timeout_ms, password } in sessions {
             let fence = Fence(1);
@@ -101,14 +102,19 @@ impl Tree {
             tree.sessions.insert(id, session);
             tree.passwords.insert(password, id);
         }
+
         for (path, node) in &Self::default().nodes {
-            let given = nodes.remove(&**path).filter(|_| &**path != CONFIG).map(Node::from);
+            let given = match nodes.remove(&**path) {
+                Some(given) if &**path != CONFIG => Some(Node::from(given)),
+                _ => None,
+            };
             let node = Node { owner: Owner::None, children: 0, ..given.unwrap_or_else(|| Node::clone(node)) };
             tree.import_node(path, node)?;
         }
         for (path, node) in nodes {
             tree.import_node(&path, node.into())?;
         }
+
         tree.recount_quotas();
         Ok(tree)
     }
@@ -122,6 +128,7 @@ impl Tree {
         {
             return Err(ImportError::NoParent(path.to_owned()));
         }
+
         self.restore_node(path.to_owned(), node).map_err(|_| ImportError::NoSession(path.to_owned()))
     }
 }

@@ -84,7 +84,7 @@ pub enum Outcome {
     /// A session was created or moved.
     Session(SessionId),
     Created {
-        /// Its path, including a sequence number.
+        /// The new node's path, including a sequence number.
         path: String,
         stat: Stat,
     },
@@ -99,7 +99,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     Created {
-        /// Its path, including a sequence number.
+        /// The new node's path, including a sequence number.
         path: String,
         stat: Stat,
     },
@@ -198,6 +198,7 @@ impl Default for Tree {
             owner: Owner::None,
             children,
         };
+
         let mut insert = |path: &str, node: Node| nodes.insert(path.into(), Arc::new(node));
         insert("/", made(&anyone, 1));
         insert("/zookeeper", made(&anyone, 2));
@@ -205,6 +206,7 @@ impl Default for Tree {
         // Its aversion is -1, as in ZooKeeper.
         let config = Node { aversion: -1, ..made(&readers, 0) };
         insert("/zookeeper/config", config);
+
         let data_bytes =
             nodes.keys().filter(|path| path::split(path).is_some()).map(|path: &Arc<str>| path.len()).sum();
         Self { nodes, data_bytes, ..Self::empty() }
@@ -311,14 +313,13 @@ impl Tree {
         let count = usize::try_from(node.children).unwrap_or(0);
         let mut names = Vec::with_capacity(count);
         let prefix = path::join(if path.is_empty() { "/" } else { path }, "");
+
         // The root begins with its own prefix.
-        let mut from = (prefix.clone(), false);
+        let mut from = Bound::Excluded(prefix.clone());
         while names.len() < count {
             let mut steps = 0;
             let mut beyond = None;
-            let text = from.0.as_str();
-            let itself = from.1;
-            let start = if itself { Bound::Included(text) } else { Bound::Excluded(text) };
+            let start = from.as_ref().map(String::as_str);
             for (key, _) in self.nodes.range::<_, str>((start, Bound::Unbounded)) {
                 let Some(rest) = key.strip_prefix(prefix.as_str()) else { return names };
                 match rest.split_once('/') {
@@ -335,8 +336,9 @@ impl Tree {
                     return names;
                 }
             }
+
             match beyond {
-                Some(next) => from = (next, true),
+                Some(next) => from = Bound::Included(next),
                 None => return names,
             }
         }
@@ -423,6 +425,7 @@ impl Tree {
         if let Some(known) = self.acls.get(&acl) {
             return Arc::clone(known);
         }
+
         // Clearing bounds the cache when every ACL is new. Frequent ones return to it.
         if self.acls.len() >= SHARED_ACLS {
             self.acls.clear();

@@ -76,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Its data for a reply; a large one is shared.
+    /// The node's data for a reply. Large data is shared, not copied.
     pub fn bytes(&self) -> Option<Bytes> {
         self.data.as_ref().map(|data| match data.len() {
             0..COPIED => Bytes::copy_from_slice(data),

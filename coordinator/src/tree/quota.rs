@@ -15,7 +15,7 @@ use loggos_protocol::zookeeper::{ErrorCode, Id};
 
 use super::{Tree, path};
 
-/// Below it, the limited nodes' paths are repeated.
+/// The root of the quota nodes. The limited nodes' paths are repeated below it.
 const QUOTAS: &str = "/zookeeper/quota";
 /// The name of the node with a subtree's limits.
 const LIMITS: &str = "zookeeper_limits";
@@ -101,14 +101,15 @@ impl Tree {
         if [hard, soft] == [(None, None); 2] {
             return Ok(());
         }
+
         let Some(held) = self.held(limited) else { return Ok(()) };
-        let then = held.plus(change);
-        let exceeds = |(count, bytes): (Option<i64>, Option<i64>)| {
-            let one = |change: i64, then: i64, limit: Option<i64>| {
-                change != 0 && limit.is_some_and(|limit| then > limit)
-            };
-            one(change.count, then.count, count) || one(change.bytes, then.bytes, bytes)
+        let after = held.plus(change);
+        let exceeds = |(count_limit, bytes_limit): (Option<i64>, Option<i64>)| {
+            let too_many_nodes = change.count != 0 && count_limit.is_some_and(|limit| after.count > limit);
+            let too_many_bytes = change.bytes != 0 && bytes_limit.is_some_and(|limit| after.bytes > limit);
+            too_many_nodes || too_many_bytes
         };
+
         if exceeds(hard) && are_bound(ids) {
             return Err(ErrorCode::QUOTA_EXCEEDED);
         }
@@ -166,10 +167,12 @@ impl Tree {
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))
     }
 
+    /// The usage that the stats node holds; `None` if that is missing or malformed.
     fn stated(&self, limited: &str) -> Option<Usage> {
         Usage::parse(self.nodes.get(quota_path(limited, STATS).as_str())?.data.as_deref()?)
     }
 
+    /// The usage found by walking the subtree.
     fn counted(&self, limited: &str) -> Usage {
         let itself = self.nodes.get(limited);
         let sizes = itself.into_iter().chain(self.below(limited).map(|(_, node)| node));

@@ -6,7 +6,9 @@ use super::node::Owner;
 
 impl Tree {
     pub(super) fn rewind(&mut self, time_ms: i64) {
-        let by_ms = std::mem::replace(&mut self.time_ms, time_ms).saturating_sub(time_ms);
+        let by_ms = self.time_ms.saturating_sub(time_ms);
+        self.time_ms = time_ms;
+
         for (_, path) in std::mem::take(&mut self.lingering) {
             let node = Self::node_mut(&mut self.nodes, &path).expect("an indexed node exists");
             if let Owner::Lingering { until_ms, .. } = &mut node.owner {

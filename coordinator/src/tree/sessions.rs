@@ -92,6 +92,7 @@ impl Tree {
         if session.fence != before {
             return Err(ErrorCode::SESSION_MOVED);
         }
+
         session.fence = fence;
         session.next_number = 1;
         Ok(Outcome::Session(id))
@@ -117,6 +118,7 @@ impl Tree {
     ) -> Result<(), ErrorCode> {
         let ended = self.sessions.remove(&session).ok_or(ErrorCode::SESSION_EXPIRED)?;
         self.passwords.remove(&ended.password);
+
         for path in &ended.ephemerals {
             if expired && ended.linger_ms > 0 {
                 self.let_linger(path, session, ended.linger_ms);

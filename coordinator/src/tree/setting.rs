@@ -56,6 +56,7 @@ impl Tree {
     ) -> Result<Stat, ErrorCode> {
         let text = data.and_then(|data| std::str::from_utf8(data).ok());
         let number: u32 = text.and_then(|text| text.parse().ok()).ok_or(ErrorCode::BAD_ARGUMENTS)?;
+
         let known = self.sessions.get_mut(&session).ok_or(ErrorCode::SESSION_EXPIRED)?;
         match setting {
             Setting::Linger if number > LINGER_MAX_MS => return Err(ErrorCode::BAD_ARGUMENTS),

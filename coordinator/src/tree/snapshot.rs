@@ -3,7 +3,6 @@
 //! ```text
 //! magic u32 | version u8 | zxid i64 | time i64 | epoch u64 | sessions | nodes | crc32 of all before u32
 //! ```
-//!
 
 use std::sync::Arc;
 
@@ -37,14 +36,17 @@ impl Tree {
         out.put_i64(self.zxid.raw());
         out.put_i64(self.time_ms);
         out.put_u64(self.epoch);
+
         put_count(&mut out, self.sessions.len());
         for (id, session) in &self.sessions {
             put_session(&mut out, *id, session);
         }
+
         put_count(&mut out, self.nodes.len());
         for (path, node) in &self.nodes {
             put_node(&mut out, path, node);
         }
+
         let crc = crc32fast::hash(&out);
         out.put_u32(crc);
         out
@@ -55,6 +57,7 @@ impl Tree {
         if crc32fast::hash(bytes).to_be_bytes() != *crc {
             return Err(TreeError::Corrupt);
         }
+
         let mut reader = bytes;
         let magic = reader.try_get_u32()?;
         let version = reader.try_get_u8()?;
@@ -64,6 +67,7 @@ impl Tree {
         let zxid = Zxid::new(reader.try_get_i64()?);
         let time_ms = reader.try_get_i64()?;
         let epoch = reader.try_get_u64()?;
+
         let sessions = reader.list(|reader| {
             let id = reader.session()?;
             let timeout_ms = reader.try_get_u32()?;
@@ -78,6 +82,7 @@ impl Tree {
         let passwords = sessions.iter().map(|(id, session)| (session.password, *id)).collect();
         let sessions = sessions.into_iter().collect();
         let mut tree = Self { sessions, passwords, epoch, zxid, time_ms, ..Self::empty() };
+
         // Each node is inserted at once, because a temporary list of a million nodes would fragment the heap.
         reader.list(|reader| {
             let (path, node) = take_node(reader)?;
@@ -98,6 +103,7 @@ impl Tree {
             self.data_bytes += path.len();
         }
         self.data_bytes += node.data_len();
+
         match node.owner {
             Owner::Ephemeral(session) => {
                 let session = self.sessions.get_mut(&session).ok_or(TreeError::Malformed)?;
@@ -111,6 +117,7 @@ impl Tree {
             }
             Owner::None => {}
         }
+
         let node = Node { acl: self.shared(node.acl.to_vec()), ..node };
         self.nodes.insert(key, Arc::new(node));
         Ok(())
@@ -160,6 +167,7 @@ fn put_node(out: &mut Vec<u8>, path: &str, node: &Node) {
     for count in [node.version, node.aversion, node.creates] {
         out.put_i32(count);
     }
+
     let (kind, value) = match node.owner {
         Owner::None => (0, 0),
         Owner::Ephemeral(session) => (1, session.raw()),
@@ -187,6 +195,7 @@ fn take_node(reader: &mut &[u8]) -> Result<(String, Node), TreeError> {
     let version = reader.try_get_i32()?;
     let aversion = reader.try_get_i32()?;
     let creates = reader.try_get_i32()?;
+
     let kind = reader.try_get_u8()?;
     let value = reader.try_get_i64()?;
     let owner = match kind {
@@ -197,6 +206,7 @@ fn take_node(reader: &mut &[u8]) -> Result<(String, Node), TreeError> {
         4 => Owner::Lingering { session: SessionId::new(value), until_ms: reader.try_get_i64()? },
         _ => return Err(TreeError::Malformed),
     };
+
     let acl = SharedAcl::new(acl);
     let data = data.map(|data| Arc::from(&data[..]));
     let children = 0;
