@@ -83,12 +83,15 @@ impl Driver {
     /// Watchers can't be notified of the changes that a snapshot skips, so all clients must reconnect.
     fn install_snapshot(&mut self, slot: Slot) {
         let Some((configs, tree)) = self.storage.take_received(slot) else {
-            return self.fail(DriverError::NoSnapshot(slot));
+            self.fail(DriverError::NoSnapshot(slot));
+            return;
         };
+
         tracing::info!(%slot, zxid = tree.zxid().raw(), "caught up by a snapshot of another server");
         self.replica.tree = tree;
         self.replica.configs = configs;
         self.replica.applied = slot;
+
         self.lock_delays = LockDelays::restore(&self.replica.tree, self.replica.uptime());
         self.fingerprints = Fingerprints::new(slot, &self.replica.tree);
         self.roster.on_snapshot_installed();
@@ -100,6 +103,7 @@ impl Driver {
         let replica = &mut self.replica;
         assert!(slot > replica.applied, "I8: slots are applied in order, each once");
         replica.applied = slot;
+
         match value {
             Value::LeaderStart { ballot, time } => {
                 self.sessions.set_former_leader(Ballot::from_raw(replica.tree.epoch()).owner());
@@ -117,9 +121,12 @@ impl Driver {
             // A membership that a new leader re-proposed inside the window of another has no effect.
             Value::Noop | Value::Config { .. } => {}
             Value::Batch(batch) => {
-                batch.entries.iter().for_each(|bytes| self.apply_entry(batch.time.raw(), bytes))
+                for bytes in &batch.entries {
+                    self.apply_entry(batch.time.raw(), bytes);
+                }
             }
         }
+
         self.fingerprints.push(slot, &self.replica.tree);
         self.storage.digest_if_due(&self.replica);
         self.clients.resume_handshakes(&self.replica);
@@ -130,9 +137,11 @@ impl Driver {
             Ok(command) => Entry { time_ms, command },
             Err(error) => {
                 let slot = self.replica.applied;
-                return tracing::error!(%error, %slot, "a log entry is malformed; every server skips it");
+                tracing::error!(%error, %slot, "a log entry is malformed; every server skips it");
+                return;
             }
         };
+
         self.lock_delays.before_apply(&self.replica.tree, &entry.command, || self.replica.uptime());
         let applied = self.replica.tree.apply(&entry);
         self.sessions.on_applied(&self.replica, &entry.command, &applied);
@@ -147,6 +156,7 @@ impl Driver {
             self.sessions.set_outage(since.elapsed());
             self.clients.disconnect_read_only();
         }
+
         if before.leader != view.leader || before.leading != view.leading {
             tracing::info!(leader = %view.leader, ballot = %view.ballot, leading = view.leading, "the leader changed");
         }
@@ -155,6 +165,7 @@ impl Driver {
         } else if !view.leading && before.leading {
             self.sessions.on_step_down(self.clients.sessions());
         }
+
         if !view.leader.is_none() && (before.leader, before.ballot) != (view.leader, view.ballot) {
             self.clients.propose_all_again();
         }

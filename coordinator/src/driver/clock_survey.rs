@@ -53,9 +53,11 @@ impl ClockSurvey {
                 self.agreement.record(wall, now);
             }
         }
+
         if !self.requests.is_empty() || (self.config == *replica.config() && !self.agreement.is_due(now)) {
             return;
         }
+
         self.responders.clear();
         self.config = Arc::clone(replica.config());
         let peers = self.config.members.iter().filter(|member| member.id != identity.server);
@@ -77,8 +79,12 @@ impl ClockSurvey {
         let time_ms = self.time_ms(now)?.max(self.timestamp_ms(now));
         let is_ahead = replica.tree.time_ms().saturating_sub(time_ms) > TOLERANCE_MS;
         let mut peers = replica.config().members.iter().filter(|member| member.id != replica.identity.server);
-        (is_ahead && replica.leads_majority() && peers.all(|member| self.responders.contains(&member.id)))
-            .then(|| Command::Rewind.encode())
+        if !is_ahead || !replica.leads_majority() {
+            return None;
+        }
+
+        let all_can_apply_it = peers.all(|member| self.responders.contains(&member.id));
+        all_can_apply_it.then(|| Command::Rewind.encode())
     }
 
     pub fn set_gauge(&self, now: Now) {

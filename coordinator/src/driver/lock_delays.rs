@@ -41,6 +41,7 @@ impl LockDelays {
 
     /// The entries that remove the nodes whose delay has ended.
     pub fn sweep(&mut self, tree: &Tree, now: Duration) -> Vec<Bytes> {
+        // An ended delay is forgotten only once all its nodes are gone, since a proposal may be lost.
         let mut due = Vec::new();
         let ended = self.ends.extract_if(..=(now, SessionId::new(i64::MAX)), |(_, session), paths| {
             let before = due.len();
@@ -49,6 +50,7 @@ impl LockDelays {
             due.len() == before
         });
         ended.for_each(drop);
+
         due.truncate(SWEEP_NODES);
         self.earliest_ms = due.iter().map(|(until_ms, _)| *until_ms).max();
         due.into_iter().map(|(_, path)| Command::Remove { path: path.to_string() }.encode()).collect()

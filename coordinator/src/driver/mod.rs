@@ -181,14 +181,17 @@ struct Driver {
 /// Runs until `inbox.stop` fires or the server fails.
 pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverError> {
     let (mut driver, Results { mut completions, mut replies, mut persisted }) = Driver::start(start);
-    let [mut ticks, mut stall_probes] = [TICK, STALL_PROBE].map(tokio::time::interval);
+    let mut ticks = tokio::time::interval(TICK);
+    let mut stall_probes = tokio::time::interval(STALL_PROBE);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stall_probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let [mut urgent, mut inputs] = [TURN_INPUTS; 2].map(Vec::with_capacity);
+    let mut urgent = Vec::with_capacity(TURN_INPUTS);
+    let mut inputs = Vec::with_capacity(TURN_INPUTS);
     let mut backlog = VecDeque::with_capacity(TURN_INPUTS);
     let mut events = Vec::with_capacity(TURN_PEER_EVENTS);
     let mut deadline = std::pin::pin!(tokio::time::sleep(SLEEP_MAX));
     let mut stopping: Option<Instant> = None;
+
     loop {
         // Postponing a timer is much cheaper than setting a new one.
         deadline.as_mut().reset(tokio::time::Instant::now() + driver.until_deadline());
@@ -216,7 +219,9 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             }
             Some(reply) = replies.recv() => driver.on_peer_reply(reply),
             _ = inbox.peers.recv_many(&mut events, TURN_PEER_EVENTS) => {
-                events.drain(..).for_each(|event| driver.on_peer_event(event));
+                for event in events.drain(..) {
+                    driver.on_peer_event(event);
+                }
                 // A steady stream of votes must not keep the leader from its heartbeats.
                 if driver.replica.view.leading && driver.replica.engine.next_deadline() <= clocks().at {
                     driver.feed(Event::Tick);
@@ -233,11 +238,16 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             1.. = inbox.inputs.recv_many(&mut inputs, TURN_INPUTS), if has_capacity && backlog.is_empty() => {
                 backlog.extend(inputs.drain(..));
                 // A connection's `Connect` was sent before its requests, and must be handled before them.
-                let earlier = (0..inbox.urgent.len()).map_while(|_| inbox.urgent.try_recv().ok());
-                earlier.filter(|_| stopping.is_none()).for_each(|input| driver.on_input(input));
+                for _ in 0..inbox.urgent.len() {
+                    let Ok(input) = inbox.urgent.try_recv() else { break };
+                    if stopping.is_none() {
+                        driver.on_input(input);
+                    }
+                }
             }
             () = std::future::ready(()), if has_backlog => {}
         }
+
         if stopping.is_some() {
             backlog.clear();
         }
@@ -247,6 +257,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             // The tasks that read the sockets may share this thread.
             tokio::task::yield_now().await;
         }
+
         if driver.failure.is_some() || stopping.is_some_and(|since| driver.may_stop(since)) {
             break;
         }
@@ -287,6 +298,7 @@ impl Driver {
             trace_mask: TRACE_MASK,
             failure: None,
         };
+
         driver.roster.introduce(driver.replica.identity.server, start.introduction);
         driver.check_removal();
         driver.feed(Event::Start);
@@ -302,13 +314,20 @@ impl Driver {
 
     /// One step of the engine. Steps never nest: all actions of one are performed before the next begins.
     fn step(&mut self, event: Option<Event>) {
-        let Some(event) = event.filter(|_| !self.membership.is_retired()) else { return };
+        let Some(event) = event else { return };
+        if self.membership.is_retired() {
+            return;
+        }
+
         let mut actions = Actions::new();
         let mut now = clocks();
         let time_ms = self.clock_survey.timestamp_ms(now);
         now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
+
         self.replica.engine.step(now, event, &mut actions);
-        actions.drain().for_each(|action| self.perform(action));
+        for action in actions.drain() {
+            self.perform(action);
+        }
     }
 
     fn route_client_outputs(&mut self) {
@@ -331,9 +350,12 @@ impl Driver {
             if !self.clients.has_time() {
                 return true;
             }
+
             self.clients.resume_deferred(&self.replica);
             self.route_client_outputs();
-            if let Some(input) = backlog.pop_front_if(|_| self.clients.has_capacity()) {
+            if self.clients.has_capacity()
+                && let Some(input) = backlog.pop_front()
+            {
                 self.on_input(input);
             }
         }
@@ -386,8 +408,10 @@ impl Driver {
         if let Some(report) = self.health.tick(&self.replica) {
             self.links.broadcast(&report);
         }
+
         self.clients.tick(&self.replica, self.links.lossless_for(self.replica.view.leader));
         self.route_client_outputs();
+
         self.membership.tick(&self.replica, &self.calls);
         self.tick_roster();
         self.check_calls();
@@ -395,10 +419,12 @@ impl Driver {
             self.storage.store_last_membership(&self.replica);
         }
         self.policy_feed.tick(&self.replica);
+
         let upkeep = self.storage.tick(&self.replica);
         self.feed(upkeep);
         self.expire_sessions();
         self.expire_nodes();
+
         if self.gauges_set.elapsed() >= GAUGES {
             self.gauges_set = Instant::now();
             self.set_gauges();
@@ -413,6 +439,7 @@ impl Driver {
         if !self.membership.is_removed() {
             self.clock_survey.tick(replica, now);
         }
+
         let mut entries = self.lock_delays.sweep(&replica.tree, replica.uptime());
         entries.extend(self.clock_survey.rewind(replica, now));
         entries.extend(self.sessions.sweep(replica, self.clock_survey.time_ms(now)));
@@ -439,13 +466,16 @@ impl Driver {
         if self.sessions.has_applied_expiries(&self.replica) {
             self.expire_sessions();
         }
+
         self.links.flush();
         self.clients.flush();
     }
 
     fn propose(&mut self, entries: Vec<Bytes>) {
         if self.replica.view.leading {
-            entries.iter().for_each(|entry| self.proposal_sizes.note(entry.len()));
+            for entry in &entries {
+                self.proposal_sizes.note(entry.len());
+            }
         }
         if !entries.is_empty() {
             self.feed(Event::Propose(entries));
@@ -473,6 +503,7 @@ impl Driver {
 
     async fn finish(self) -> Result<(), DriverError> {
         self.clients.close_all();
+
         let mark = match &self.failure {
             Some(DriverError::Unusable(Unusable { cause: UnusableCause::Superseded, .. })) => {
                 Some(SUPERSEDED)

@@ -49,6 +49,7 @@ impl Driver {
                 if self.roster.conflict_with(from) != Some(Conflict::OldCopy) {
                     self.links.on_address(from, address);
                 }
+
                 self.compare_histories();
                 if was_admitted && self.roster.conflict_with(from).is_some() {
                     tracing::warn!(
@@ -69,7 +70,8 @@ impl Driver {
     fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: Conflict) {
         if boot != self.membership.boot() {
             // The sender has met a copy of this server, and must learn that the original still runs.
-            return self.links.introduce_again(from);
+            self.links.introduce_again(from);
+            return;
         }
         // If the sender is an old copy, this server may be the last one with acknowledged writes.
         if self.roster.conflict_with(from) == Some(Conflict::OldCopy) {
@@ -98,7 +100,8 @@ impl Driver {
     fn on_polled(&mut self, peer: String, info: &ServerInfo) {
         let ensemble = self.replica.identity.ensemble;
         if info.ensemble.succeeds(ensemble) {
-            return self.fail_as_unusable(UnusableCause::Superseded);
+            self.fail_as_unusable(UnusableCause::Superseded);
+            return;
         }
         if info.ensemble != ensemble {
             return;
@@ -164,7 +167,7 @@ impl Driver {
 
     /// Ends a sole voter whose callers show that its real ensemble runs elsewhere.
     pub(super) fn check_calls(&mut self) {
-        // Only then has it applied every membership that it has voted for.
+        // Only a leader is sure to have applied every membership that it has voted for.
         if !self.replica.view.leading {
             return;
         }

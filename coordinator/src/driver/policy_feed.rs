@@ -35,8 +35,10 @@ impl PolicyFeed {
                 is_membership: true,
             });
         }
+
         let modified = replica.tree.stat(POLICY).map(|stat| stat.mzxid);
-        if std::mem::replace(&mut self.modified, modified) != modified {
+        if self.modified != modified {
+            self.modified = modified;
             self.exchange.set_record(replica.tree.data(POLICY).unwrap_or_default());
         }
     }

@@ -20,6 +20,7 @@ impl Driver {
             Word::Stmk(mask) => self.trace_mask = mask,
             _ => {}
         }
+
         let replica = &self.replica;
         let tree = &self.replica.tree;
         let mut report = Report {
@@ -31,6 +32,7 @@ impl Driver {
             trace_mask: self.trace_mask,
             ..self.clients.report(word)
         };
+
         match word {
             Word::Srvr | Word::Stat if report.mode == "leader" => report.following = self.following(),
             Word::Mntr => {
@@ -91,7 +93,11 @@ impl Driver {
     fn following(&self) -> Option<Following> {
         let replica = &self.replica;
         let now = clocks().at;
-        let since = replica.engine.leads_since().filter(|_| replica.view.leading)?;
+        if !replica.view.leading {
+            return None;
+        }
+
+        let since = replica.engine.leads_since()?;
         let others = |members: BTreeSet<ServerId>| {
             let roles = members.into_iter().filter(|id| *id != replica.identity.server);
             roles.filter_map(|id| replica.config().role(id)).collect::<Vec<Role>>()
@@ -133,8 +139,11 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
         ("reconfigEnabled", options.reconfig.to_string()),
         ("enforceQuota", options.enforce_quota.to_string()),
     ];
+
     let own = replica.config().member(replica.identity.server);
-    if let Some(own) = own.filter(|_| replica.config().members.len() > 1) {
+    if let Some(own) = own
+        && replica.config().members.len() > 1
+    {
         // The lease is how long followers wait for a leader, and a leader for them.
         let limit = options.lease.as_millis().div_ceil(tick.as_millis()).to_string();
         let port = address::split(&own.peer).map(|(_, port)| port.to_string());

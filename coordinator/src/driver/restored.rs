@@ -29,6 +29,7 @@ impl Restored {
             let configs = ConfigHistory::founding(identity.entry.clone(), alpha);
             return Ok(Self { tree, applied: Slot::ZERO, configs });
         };
+
         let corrupt = |why: String| LedgerError::Corrupt { path: dir.to_owned(), why };
         let configs = decode_history(snapshot.head.clone(), alpha)
             .map_err(|_| corrupt("the head of a snapshot is of another version".to_owned()))?;

@@ -17,7 +17,7 @@ struct Entry {
     introduction: Introduction,
     /// The longest prefix that it has reported as stored.
     stored_slot: u64,
-    /// A later process that was one. The original may still run beside it.
+    /// A later process that runs on an old copy. The original may still run beside it.
     old_copy: Option<Introduction>,
     /// Whether this server has had another tree at its position.
     differs: bool,

@@ -74,7 +74,8 @@ impl Sessions {
 
     /// A ping waits for the next batch, even if its session was in the last one.
     pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
-        self.pings.push_back(Ping { batch: self.batches.touch([session]), connection, at });
+        let batch = self.batches.touch([session]);
+        self.pings.push_back(Ping { batch, connection, at });
     }
 
     /// The time until the next batch is due.
@@ -91,10 +92,13 @@ impl Sessions {
         if !self.touches_due().is_zero() {
             return None;
         }
+
         self.batch_sent = Some(Instant::now());
         let (batch, sessions) = self.batches.take();
         let mut payload = BytesMut::new();
-        sessions.for_each(|session| payload.put_i64(session.raw()));
+        for session in sessions {
+            payload.put_i64(session.raw());
+        }
         Some(Event::Touches { batch, payload: payload.freeze() })
     }
 
@@ -115,17 +119,29 @@ impl Sessions {
 
     /// Follows the sessions that a command has created, moved or ended.
     pub fn on_applied(&mut self, replica: &Replica, command: &Command, applied: &Applied) {
-        if let Some(session) = applied.session().filter(|_| replica.view.leading && !applied.skipped) {
+        if replica.view.leading
+            && !applied.skipped
+            && let Some(session) = applied.session()
+        {
             if !matches!(command, Command::Attach { .. }) {
                 self.track(replica, session);
-            } else if replica.trust.mode() != Mode::Required || self.moved.insert(session) {
+            } else if replica.trust.mode() != Mode::Required {
                 self.expiry.touch(session, replica.uptime());
+            } else {
+                let is_first_move = self.moved.insert(session);
+                if is_first_move {
+                    self.expiry.touch(session, replica.uptime());
+                }
             }
         }
+
         if replica.view.leading {
             let declaring = applied.events.iter().filter_map(|event| declaring_session(&event.event.path));
-            declaring.for_each(|session| self.track(replica, session));
+            for session in declaring {
+                self.track(replica, session);
+            }
         }
+
         for session in &applied.ended {
             self.expiry.untrack(*session);
             self.batches.remove(*session);
@@ -158,12 +174,13 @@ impl Sessions {
         self.expiry = SessionExpiry::default();
         let now = replica.uptime();
         let former = self.former_leader;
-        // This includes this server.
+        // This server counts as responding, in case it is the former leader itself.
         let responding = replica.engine.members_within(clocks().at, u64::MAX);
         let fell_silent =
             replica.engine.leads_after_silence() && !former.is_none() && !responding.contains(&former);
         let outage = self.outage.saturating_sub(replica.options.engine().election_max).min(OUTAGE_GRACE_MAX);
         let grace = outage + replica.engine.round_trip() * 2;
+
         for (session, _) in replica.tree.sessions() {
             let Some(timeout) = replica.session_timeout(session) else { continue };
             let lost = fell_silent && replica.tree.server_beside(session) == former.raw();
@@ -185,11 +202,15 @@ impl Sessions {
     }
 
     /// The proposal that ends the next batch of sessions whose deadlines have passed.
+    ///
+    /// An expiry deletes ephemeral nodes, so each entry names this leader's epoch. If it is chosen after the
+    /// `LeaderStart` of a successor, which gives the session a new timeout, the tree ignores it.
     pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
         self.last_expiring = None;
         if !replica.leads_majority() {
             return None;
         }
+
         let now = replica.uptime();
         let mut entries = Vec::new();
         for session in self.expiry.expired_batch(now, |session| replica.tree.ephemeral_count_of(session)) {
@@ -211,6 +232,7 @@ impl Sessions {
         {
             return Vec::new();
         }
+
         self.swept = replica.uptime();
         let paths = replica.tree.removable(time_ms.unwrap_or(i64::MIN), SWEEP_NODES);
         paths.into_iter().map(|path| Command::Remove { path }.encode()).collect()

@@ -20,9 +20,9 @@ pub struct MemberStatus {
     pub leader: bool,
     pub peer: String,
     pub bulk_port: u16,
-    /// Its client address; empty for a witness.
+    /// The member's client address; empty for a witness.
     pub client: String,
-    /// Its zone, or empty.
+    /// The member's zone, or empty.
     pub zone: String,
     /// The id of the broker that last ran under its name.
     pub broker: Option<i32>,
@@ -43,7 +43,7 @@ pub struct EnsembleStatus {
     pub leader: u16,
     /// The leader's client address.
     pub leader_client: String,
-    /// Its ballot, as round and owner.
+    /// The leader's ballot, as round and owner.
     pub ballot: String,
     /// The rest of this server's lease; 0 if it doesn't lead.
     pub lease_left_ms: u64,
@@ -106,6 +106,7 @@ impl Driver {
             broker: brokers.get(member.peer.as_bytes()).copied(),
             dismissed: member.standing == Standing::Dismissed,
         };
+
         EnsembleStatus {
             ensemble: replica.identity.ensemble.to_string(),
             server: replica.identity.server.raw(),

@@ -289,6 +289,7 @@ Completion::Chunk(envelope)
             self.scrub = Scrub::Waiting(self.scrub_started, None);
             self.spawn(|ledger| Completion::Scrubbed(ledger.scrub()));
         }
+
         if let Scrub::Waiting(at, from) = self.scrub
             && at <= Instant::now()
         {
@@ -437,6 +438,7 @@ Completion::Chunk(envelope)
                 return None;
             }
         }
+
         self.start_repair()
     }
 
@@ -456,7 +458,11 @@ Completion::Chunk(envelope)
     }
 
     fn start_digest(&mut self) {
-        let Some((slot, tree)) = self.to_digest.take_if(|_| !self.digesting) else { return };
+        if self.digesting {
+            return;
+        }
+        let Some((slot, tree)) = self.to_digest.take() else { return };
+
         self.digesting = true;
         // Not through `spawn`: a long digest must not keep the ledger alive after a stop.
         self.complete(Box::new(move || {

@@ -34,13 +34,13 @@ pub(super) struct Client {
     pub pending: VecDeque<Pending>,
     /// When the pings arrived that wait for its login; bounded by its limit on outstanding requests.
     pub early_pings: Vec<Instant>,
-    /// Its reads wait for another turn.
+    /// Whether the client's reads wait for another turn.
     pub is_deferred: bool,
-    /// It is served before other clients.
+    /// A broker is served before other clients.
     pub is_broker: bool,
     /// Proposed entries that aren't applied, oldest first.
     pub unapplied: VecDeque<Bytes>,
-    /// The last time that one of them was applied, or all were proposed.
+    /// The last time that an entry of `unapplied` was applied, or all were proposed.
     pub progress: Instant,
     pub received: u64,
     pub sent: u64,
@@ -154,6 +154,7 @@ impl Client {
     pub fn accept_session(&mut self, session: SessionId, password: [u8; 16], stage: Stage) {
         self.session = session;
         self.stage = stage;
+
         let timeout_ms = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
         let read_only = self.has_read_only_flag.then_some(self.is_read_only());
         let response = ConnectResponse { protocol_version: 0, timeout_ms, session, password, read_only };
@@ -190,6 +191,7 @@ impl Client {
             encode_reply(out, call.xid, zxid, outcome.as_ref().map_err(|code| *code));
             bytes = out.len() - before;
         });
+
         self.outbox.complete_request();
         self.sent += 1;
         self.note_last(call, zxid);

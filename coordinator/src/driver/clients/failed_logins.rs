@@ -36,6 +36,7 @@ impl Clients {
         self.log
             .report(client.peer, &Reason::LoginFailed { mechanism, user: user.clone().unwrap_or_default() });
         replica.trust.report_failed_login(client.peer, mechanism, user);
+
         let now = Instant::now();
         Some(now + self.backoff.failed(client.peer.ip(), FIRST_DELAY, now))
     }
@@ -49,7 +50,7 @@ impl Clients {
     ) {
         match self.report_failed_login(replica, connection) {
             Some(until) => {
-                drop(self.delayed.insert(connection, Delayed { until, response, later: Vec::new() }))
+                self.delayed.insert(connection, Delayed { until, response, later: Vec::new() });
             }
             None => self.respond_in_turn(replica, connection, response),
         }
@@ -61,7 +62,9 @@ impl Clients {
         let due: Vec<_> = self.delayed.extract_if(.., |_, delayed| delayed.until <= now).collect();
         for (connection, Delayed { response, later, .. }) in due {
             self.respond_in_turn(replica, connection, response);
-            later.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+            for arrival in later {
+                self.on_request(replica, connection, arrival);
+            }
         }
     }
 }

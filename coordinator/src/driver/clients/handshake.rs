@@ -36,13 +36,16 @@ impl Clients {
     ) {
         if self.stopped {
             self.log.report(transport.peer, &Reason::Removed);
-            return outbox.abort();
+            outbox.abort();
+            return;
         }
+
         let timeout = replica.options.session_timeout(connect.timeout_ms);
         let login = Login::new(replica, transport, connect.session.raw() != 0);
         self.connections.insert(connection, Client::new(outbox, transport, login, timeout, &connect));
         // A certificate can't be guessed, so its rejection is not delayed.
         self.report_failed_login(replica, connection);
+
         let read_only =
             replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
         let seen = connect.last_zxid_seen;
@@ -71,10 +74,12 @@ impl Clients {
     /// zxid.
     pub(super) fn on_handshake_synced(&mut self, replica: &Replica, connection: ConnectionId) {
         let Some(&(_, seen, _)) = self.ahead.iter().find(|(id, ..)| *id == connection) else {
-            return self.propose_handshake(replica, connection);
+            self.propose_handshake(replica, connection);
+            return;
         };
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
+
         // A lone server may be a wiped member that was started without its list, while its ensemble lives on.
         // A client of that ensemble finds another server within its timeout, or has expired there too.
         if replica.config().members.len() == 1 {
@@ -83,10 +88,12 @@ impl Clients {
                 Some(_) => return,
                 None => {
                     self.foreign.drain(..self.foreign.len().saturating_sub(FOREIGN_MAX));
-                    return self.foreign.push_back((session, seen, Instant::now()));
+                    self.foreign.push_back((session, seen, Instant::now()));
+                    return;
                 }
             }
         }
+
         self.ahead.retain(|(id, ..)| *id != connection);
         self.log.report(client.peer, &Reason::OtherEnsemble { seen: seen.raw() });
         client.reject_session();
@@ -97,7 +104,9 @@ impl Clients {
     pub(super) fn expire_handshakes(&mut self, replica: &Replica) {
         let now = Instant::now();
         let late: Vec<_> = self.ahead.extract_if(.., |(.., until)| *until < now).collect();
-        late.into_iter().for_each(|(connection, seen, _)| self.reject_ahead(replica, connection, seen));
+        for (connection, seen, _) in late {
+            self.reject_ahead(replica, connection, seen);
+        }
     }
 
     /// Proposes the entry that creates or moves the session, under a new fence.
@@ -107,6 +116,7 @@ impl Clients {
         let session = handshake.session;
         let fence = Fence(rand::random_range(1..=u64::MAX));
         client.stamp = Stamp { fence, number: 1 };
+
         let command = if session.raw() == 0 {
             let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
             Command::CreateSession { timeout_ms, password: rand::random(), fence }
@@ -114,15 +124,19 @@ impl Clients {
             // A restored backup knows the session too, and its zxids catch up with those of the lost history.
             && !self.foreign.iter().any(|(foreign, ..)| *foreign == session)
         {
-            self.outputs.extend(client.login.keeps_session_alive(replica).then_some(Output::Touch(session)));
+            if client.login.keeps_session_alive(replica) {
+                self.outputs.push_back(Output::Touch(session));
+            }
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             Command::Attach { session, before, fence }
         } else if handshake.synced {
-            return self.reject_session(replica, connection);
+            self.reject_session(replica, connection);
+            return;
         } else {
             self.request_barrier(connection);
             return;
         };
+
         self.opening.insert(fence, connection);
         self.propose(connection, command.encode());
     }
@@ -130,12 +144,14 @@ impl Clients {
     /// The entry of a handshake, here or on another server, is applied.
     pub(super) fn on_handshake_applied(&mut self, replica: &Replica, fence: Fence, applied: &Applied) {
         // The session has left its earlier connection, unless this is a skipped duplicate of its creation.
-        if let Some(session) = applied.session().filter(|_| !applied.skipped)
+        if !applied.skipped
+            && let Some(session) = applied.session()
             && let Some(&earlier) = self.by_session.get(&session)
             && !self.has_fence(earlier, fence)
         {
             self.disconnect(earlier);
         }
+
         let Some(connection) = self.opening.remove(&fence) else { return };
         self.pop_applied(connection);
         match applied.session() {
@@ -155,14 +171,24 @@ impl Clients {
         let at = handshake.at;
         let tree = &replica.tree;
         self.dirty.insert(connection);
+
         let details = tree.session_password(session).zip(tree.session_timeout_ms(session));
-        let Some((password, timeout_ms)) = details else { return client.reject_session() };
+        let Some((password, timeout_ms)) = details else {
+            client.reject_session();
+            return;
+        };
+
         client.timeout = Duration::from_millis(timeout_ms.into());
         client.accept_session(session, password, Stage::Open);
         client.note_last(Call { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
         self.by_session.insert(session, connection);
-        self.outputs.extend(client.login.keeps_session_alive(replica).then_some(Output::Touch(session)));
-        early.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+        if client.login.keeps_session_alive(replica) {
+            self.outputs.push_back(Output::Touch(session));
+        }
+
+        for arrival in early {
+            self.on_request(replica, connection, arrival);
+        }
     }
 
     /// A known session keeps its password, which the client needs when it finds a server that can write.

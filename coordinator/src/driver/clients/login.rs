@@ -69,11 +69,15 @@ impl Login {
             Some(Subject::Server) => ids.push(id("super", "")),
             Some(subject) => {
                 user = holder(replica, subject);
-                ids.extend(user.as_ref().map(|_| id("x509", &transport.distinguished_name)));
-                failure = user.is_none().then(|| Failure::new("certificate", subject.user_name()));
+                if user.is_some() {
+                    ids.push(id("x509", &transport.distinguished_name));
+                } else {
+                    failure = Some(Failure::new("certificate", subject.user_name()));
+                }
             }
             None => {}
         }
+
         let is_tls = transport.is_tls;
         let since = Instant::now();
         Self { ids, is_tls, user, nonce: None, since, always_checked: true, has_resumed, failure }
@@ -105,6 +109,7 @@ impl Login {
             self.always_checked = false;
             return Ok(());
         }
+
         match (&self.user, request) {
             (None, Ok(request)) if access::permits(None, request) => Ok(()),
             (None, _) => Err(Reason::NoLogin),
@@ -124,8 +129,10 @@ impl Login {
         if scheme == "x509" && self.ids.iter().any(|id| id.scheme == scheme) {
             return Ok(Reply::Empty);
         }
+
         let proved = request::prove(scheme, auth, replica.options.super_digest.as_deref())?;
         self.ids = request::with_proved(&self.ids, proved)?;
+
         if scheme == "digest"
             && self.user.is_none()
             && let Some((name, password)) = String::from_utf8_lossy(auth).split_once(':')
@@ -153,7 +160,8 @@ impl Login {
                 reply
             }
             None if token.is_empty() && replica.trust.credentials().is_some() => {
-                Some(digest_md5::challenge(self.nonce.insert(sasl::nonce())))
+                let nonce = self.nonce.insert(sasl::nonce());
+                Some(digest_md5::challenge(nonce))
             }
             None => None,
         };
@@ -163,6 +171,7 @@ impl Login {
     fn verify(&mut self, replica: &Replica, nonce: &str, response: &digest_md5::Response) -> Option<String> {
         let user = find_user(replica, response.user())?;
         let reply = response.verify(nonce, &user.record.password_hash?)?;
+
         self.ids = request::with_proved(&self.ids, vec![id("sasl", &user.name)]).ok()?;
         self.user.get_or_insert(user);
         Some(reply)
@@ -176,8 +185,10 @@ impl Login {
         if self.user.as_ref().is_some_and(is_changed) || (is_checked && !self.always_checked) {
             return Some(Reason::Revoked);
         }
-        (is_checked && self.user.is_none() && self.since.elapsed() > LOGIN_DEADLINE)
-            .then_some(Reason::NoLogin)
+        if is_checked && self.user.is_none() && self.since.elapsed() > LOGIN_DEADLINE {
+            return Some(Reason::NoLogin);
+        }
+        None
     }
 }
 
@@ -197,7 +208,8 @@ fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
             let since = user.record.unmarked_since()?;
             let stored = replica.tree.stat(&user.path)?.mtime_ms / 1000;
             let is_own = (since..=since.max(stored).saturating_add(CREATION_SLACK)).contains(issued_at);
-            // That node outlives a deleted Kafka user.
+
+            // The node of a Kafka user's configs outlives that user.
             let namesake = replica.tree.stat(&entity_path(&ClientEntity::user(name)));
             let is_ambiguous =
                 namesake.is_some_and(|node| node.ctime_ms / 1000 - CREATION_SLACK <= *issued_at);

@@ -162,14 +162,18 @@ impl Clients {
         let dirty = std::mem::take(&mut self.dirty);
         let heard = std::mem::take(&mut self.heard);
         let outbox = |id| self.connections.get(id).map(|client| &client.outbox);
+
         let mut outboxes = dirty.iter().filter_map(outbox);
-        outboxes.by_ref().take(DIRECT_WRITES_MAX).for_each(|outbox| outbox.flush_directly());
-        outboxes.for_each(|outbox| outbox.flush());
-        heard
-            .iter()
-            .filter(|id| !dirty.contains(id))
-            .filter_map(outbox)
-            .for_each(|outbox| outbox.acknowledge());
+        for outbox in outboxes.by_ref().take(DIRECT_WRITES_MAX) {
+            outbox.flush_directly();
+        }
+        for outbox in outboxes {
+            outbox.flush();
+        }
+
+        for outbox in heard.iter().filter(|id| !dirty.contains(id)).filter_map(outbox) {
+            outbox.acknowledge();
+        }
     }
 
     pub fn on_closed(&mut self, connection: ConnectionId) {
@@ -182,6 +186,7 @@ impl Clients {
     /// A command is applied: notifies its watchers, then responds to its client if that is connected here.
     pub fn on_applied(&mut self, replica: &Replica, command: &Command, mut applied: Applied) {
         self.notify_watchers(&applied);
+
         let ended = std::mem::take(&mut applied.ended);
         let mut responded = None;
         match command {
@@ -197,8 +202,12 @@ impl Clients {
             }
             _ => {}
         }
+
         for session in ended {
-            if let Some(connection) = self.by_session.remove(&session).filter(|id| Some(*id) != responded) {
+            // A client that closed its own session must still get the reply.
+            if let Some(connection) = self.by_session.remove(&session)
+                && Some(connection) != responded
+            {
                 self.disconnect(connection);
             }
         }
@@ -249,9 +258,11 @@ impl Clients {
                 );
             }
         }
+
         self.expire_handshakes(replica);
         self.resume_delayed(replica);
         self.tick_reconfigs(replica);
+
         if !replica.view.leader.is_none() {
             self.outputs.extend(self.rejected_barriers.drain(..).map(Output::Barrier));
             self.propose_again(|client| is_overdue(client, lossless_for));
@@ -267,7 +278,9 @@ impl Clients {
     pub fn disconnect_revoked(&mut self, replica: &Replica) {
         let log = self.log.clone();
         self.disconnect_if(|client| {
-            client.login.revocation(replica).inspect(|why| log.report(client.peer, why)).is_some()
+            let Some(reason) = client.login.revocation(replica) else { return false };
+            log.report(client.peer, &reason);
+            true
         });
     }
 
@@ -294,14 +307,17 @@ impl Clients {
 
     /// Disconnects and rejects all clients. One with a pending `reconfig` gets its reply first.
     pub fn stop_serving(&mut self) {
-        if !std::mem::replace(&mut self.stopped, true) {
+        if !self.stopped {
+            self.stopped = true;
             self.disconnect_if(|client| !matches!(client.stage, Stage::Reconfiguring));
         }
     }
 
     /// Closes every connection after its queued frames.
     pub fn close_all(&self) {
-        self.connections.values().for_each(|client| client.outbox.close());
+        for client in self.connections.values() {
+            client.outbox.close();
+        }
     }
 
     fn has_fence(&self, connection: ConnectionId, fence: Fence) -> bool {
@@ -330,6 +346,7 @@ impl Clients {
         if self.is_idle() {
             return;
         }
+
         for client in self.connections.values_mut() {
             if !client.unapplied.is_empty() && is_due(client) {
                 client.progress = Instant::now();
@@ -353,6 +370,7 @@ impl Clients {
         self.reconfigs.remove(&connection);
         self.delayed.remove(&connection);
         self.ahead.retain(|(id, ..)| *id != connection);
+
         let Some(client) = self.connections.get_mut(&connection) else { return };
         self.unapplied -= client.unapplied.len();
         client.unapplied.clear();
@@ -376,7 +394,9 @@ impl Clients {
     fn disconnect_if(&mut self, matches: impl Fn(&Client) -> bool) -> usize {
         let ids: Vec<_> =
             self.connections.iter().filter(|(_, client)| matches(client)).map(|(id, _)| *id).collect();
-        ids.iter().for_each(|id| self.disconnect(*id));
+        for id in &ids {
+            self.disconnect(*id);
+        }
         ids.len()
     }
 }

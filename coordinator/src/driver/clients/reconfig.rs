@@ -117,9 +117,13 @@ impl Clients {
         client.stage = Stage::Open;
         let state = Progress::Applied(outcome);
         self.respond(replica, connection, Pending { call, state, last: self.stopped, _permit: None });
+
         if self.stopped {
-            return self.release(connection);
+            self.release(connection);
+            return;
         }
-        held.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+        for arrival in held {
+            self.on_request(replica, connection, arrival);
+        }
     }
 }

@@ -37,17 +37,26 @@ impl Clients {
         if self.connections.len() < MANY_CLIENTS || !matches!(arrival.request, Ok(Request::Ping)) {
             self.heard.insert(connection);
         }
+
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if let Some(delayed) = self.delayed.get_mut(&connection) {
-            return delayed.later.push(arrival);
+            delayed.later.push(arrival);
+            return;
         }
         match &mut client.stage {
             Stage::Open | Stage::ReadOnly => {}
-            Stage::Opening(handshake) => return handshake.early.push(arrival),
+            Stage::Opening(handshake) => {
+                handshake.early.push(arrival);
+                return;
+            }
             Stage::Reconfiguring if matches!(arrival.request, Ok(Request::Ping)) => {}
-            Stage::Reconfiguring => return self.hold(connection, arrival),
+            Stage::Reconfiguring => {
+                self.hold(connection, arrival);
+                return;
+            }
             Stage::Closing => return,
         }
+
         client.received += 1;
         let Arrival { header, mut request, at, permit } = arrival;
         let call = Call { xid: header.xid, op: header.op, at };
@@ -67,6 +76,7 @@ impl Clients {
                 Classified::Rejected { code: ErrorCode::NO_AUTH, last: false }
             }
         };
+
         if !matches!(request, Classified::Ping) && !read_only && client.login.keeps_session_alive(replica) {
             self.outputs.push_back(Output::Touch(session));
         }
@@ -86,8 +96,12 @@ impl Clients {
         let read_only = client.is_read_only();
         let is_login = matches!(request, Classified::Auth { .. } | Classified::Sasl(_));
         let reject = |code| (Progress::Decided(Err(code)), false);
+
         let (state, last) = match request {
-            Classified::Ping => return self.on_ping(replica, connection, call),
+            Classified::Ping => {
+                self.on_ping(replica, connection, call);
+                return;
+            }
             Classified::Command { last: true, .. } if read_only => {
                 (Progress::Decided(Ok(Reply::Empty)), true)
             }
@@ -110,7 +124,10 @@ impl Clients {
             Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
                 reject(ErrorCode::UNIMPLEMENTED)
             }
-            Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
+            Classified::Reconfig(request) => {
+                self.start_reconfig(replica, connection, call, request);
+                return;
+            }
             Classified::Auth { scheme, auth } => {
                 let outcome = client.login.add_auth(replica, &scheme, &auth);
                 self.after_login(replica, connection, scheme, outcome)
@@ -125,7 +142,8 @@ impl Clients {
             Classified::Read(request) => (begin_read(replica, client, request), false),
             Classified::Malformed => {
                 self.log.report(client.peer, &Reason::Unreadable);
-                return self.disconnect(connection);
+                self.disconnect(connection);
+                return;
             }
             Classified::Rejected { code, last: false } => reject(code),
             Classified::Rejected { code, last: true } => {
@@ -133,8 +151,13 @@ impl Clients {
                 (Progress::Decided(Err(code)), true)
             }
         };
-        let respond = if is_login { Self::respond_to_login } else { Self::respond_in_turn };
-        respond(self, replica, connection, Pending { call, state, last, _permit: permit });
+
+        let pending = Pending { call, state, last, _permit: permit };
+        if is_login {
+            self.respond_to_login(replica, connection, pending);
+        } else {
+            self.respond_in_turn(replica, connection, pending);
+        }
     }
 
     fn on_ping(&mut self, replica: &Replica, connection: ConnectionId, call: Call) {
@@ -162,17 +185,16 @@ impl Clients {
         let Some(client) = self.connections.get_mut(&connection) else {
             return (Progress::Decided(outcome), has_failed);
         };
+
         if has_failed {
             self.statistics.auth_failures += 1;
             self.log.report(client.peer, &Reason::Credentials { scheme });
         } else if !client.is_read_only() && client.login.keeps_session_alive(replica) {
             let session = client.session;
             self.outputs.push_back(Output::Touch(session));
-            self.outputs.extend(client.early_pings.drain(..).map(|at| Output::Ping {
-                connection,
-                session,
-                at,
-            }));
+            for at in client.early_pings.drain(..) {
+                self.outputs.push_back(Output::Ping { connection, session, at });
+            }
         }
         (Progress::Decided(outcome), has_failed)
     }
@@ -185,16 +207,21 @@ impl Clients {
     }
 
     /// A client's oldest write is applied. Its reply may still have to wait for an earlier `sync`.
+    ///
+    /// The write may be acknowledged: only chosen entries are applied, and a majority has those on disk. The
+    /// outcome belongs to the first proposed request, as the tree admits a connection's entries in order.
     pub(super) fn on_write_applied(&mut self, replica: &Replica, connection: ConnectionId, applied: Applied) {
         self.pop_applied(connection);
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if let Some(path) = applied.over_quota {
             self.log.report(client.peer, &Reason::OverQuota { path });
         }
+
         for pending in &mut client.pending {
             if let Progress::Proposed(shape) = &pending.state {
                 pending.state = Progress::Applied(request::write_reply(shape, applied.outcome));
-                return self.respond_to_ready(replica, connection);
+                self.respond_to_ready(replica, connection);
+                return;
             }
         }
     }
@@ -207,24 +234,28 @@ impl Clients {
             // A read cannot wait while a later write of its client is in progress: it would see that write.
             let may_wait = matches!(next.state, Progress::Read(_)) && client.unapplied.is_empty();
             if may_wait && !client.is_broker && !self.has_time() {
-                return self.defer(connection);
+                self.defer(connection);
+                return;
             }
             self.respond_to_next(replica, connection);
         }
+
         self.submit_reconfig(replica, connection);
     }
 
     /// Responds to a client's oldest request, if it is ready.
     fn respond_to_next(&mut self, replica: &Replica, connection: ConnectionId) -> bool {
-        let client = self.connections.get_mut(&connection);
-        let next = client.and_then(|client| client.pending.pop_front_if(|next| next.is_ready()));
-        next.map(|next| self.respond(replica, connection, next)).is_some()
+        let Some(client) = self.connections.get_mut(&connection) else { return false };
+        let Some(next) = client.pending.pop_front_if(|next| next.is_ready()) else { return false };
+        self.respond(replica, connection, next);
+        true
     }
 
     fn defer(&mut self, connection: ConnectionId) {
         if let Some(client) = self.connections.get_mut(&connection)
-            && !std::mem::replace(&mut client.is_deferred, true)
+            && !client.is_deferred
         {
+            client.is_deferred = true;
             self.deferred.push_back(connection);
         }
     }
@@ -261,6 +292,7 @@ impl Clients {
             Progress::Decided(Err(ErrorCode::UNIMPLEMENTED)) => Zxid::new(-1),
             _ => replica.tree.zxid(),
         };
+
         let outcome = match state {
             Progress::Proposed(_) => unreachable!("a write gets its response only after it is applied"),
             Progress::Applied(outcome) | Progress::Decided(outcome) => outcome,
@@ -283,6 +315,7 @@ impl Clients {
                 outcome
             }
         };
+
         let bytes = client.reply(call, zxid, &outcome);
         if is_read && let Some(reason) = Reason::of_response(bytes) {
             self.log.report(client.peer, &reason);

@@ -66,6 +66,7 @@ impl Clients {
             }
             _ => {}
         }
+
         let statistics = &self.statistics;
         let (received, sent) = self.packets();
         let mut report = Report {
@@ -80,6 +81,7 @@ impl Clients {
             replies: statistics.replies,
             ..Report::default()
         };
+
         match word {
             Word::Stat | Word::Cons | Word::Dump => report.clients = self.client_reports(),
             Word::Wchs => report.watched_paths = self.watches.path_count(),

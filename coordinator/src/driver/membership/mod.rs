@@ -76,17 +76,16 @@ pub(super) struct Membership {
 
 impl Membership {
     pub fn new(info: ServerInfo, replies: mpsc::Sender<PeerReply>) -> Self {
-        let (changes, last_id, promotion_log) = Default::default();
         Self {
             info,
             replies,
-            changes,
-            last_id,
+            changes: BTreeMap::new(),
+            last_id: RequestId::default(),
             removed: false,
             retired: false,
             has_served: false,
             polled: None,
-            promotion_log,
+            promotion_log: PromotionLog::default(),
         }
     }
 
@@ -169,6 +168,7 @@ impl Membership {
         let replies = self.replies.clone();
         // Sending fails only after the driver has ended.
         let reply = async move |response| drop(replies.send(PeerReply::Reconfig(connection, response)).await);
+
         if replica.view.leading {
             let (response, receiver) = oneshot::channel();
             tokio::spawn(async move {
@@ -176,6 +176,7 @@ impl Membership {
             });
             return self.start_reconfig(replica, &request, response);
         }
+
         let trust = replica.trust.clone();
         tokio::spawn(async move {
             let result = send_request(&trust, &leader, Some(identity), &PeerRequest::Reconfig(request)).await;
@@ -212,10 +213,12 @@ impl Membership {
     pub fn tick(&mut self, replica: &Replica, calls: &Calls) {
         self.promotion_log.tick(&replica.engine, clocks().at);
         self.has_served |= replica.leaderless.is_none();
+
         let polled_lately = self.polled.is_some_and(|last| last.elapsed() < POLL_INTERVAL);
         if !replica.is_isolated() || polled_lately || self.retired {
             return;
         }
+
         self.polled = Some(Instant::now());
         let identity = replica.identity;
         let others = replica.config().members.iter().filter(|member| member.id != identity.server);
@@ -252,7 +255,8 @@ impl Membership {
     }
 
     fn mark_removed(&mut self) {
-        if !std::mem::replace(&mut self.removed, true) {
+        if !self.removed {
+            self.removed = true;
             tracing::warn!(
                 server = %self.info.server,
                 "this server was removed from its ensemble and serves no more ZooKeeper clients. It joins anew without \
@@ -286,6 +290,7 @@ impl Membership {
                 PeerResponse::Rejected("too many changes are under way".to_owned()),
             );
         }
+
         self.last_id.0 += 1;
         self.changes.insert(self.last_id, requester);
         Some(Event::Reconfigure { id: self.last_id, change })
@@ -310,6 +315,7 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     if request.version != -1 && request.version != replica.config_version().raw() {
         return Err(ErrorCode::BAD_VERSION);
     }
+
     let roles = server_list::roles(request, replica.config())?;
     let ids: Vec<Id> = request.identities.iter().cloned().map(|(scheme, id)| Id { scheme, id }).collect();
     replica.tree.may_write(CONFIG, &ids)?;

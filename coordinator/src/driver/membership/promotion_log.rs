@@ -24,6 +24,7 @@ impl PromotionLog {
             return;
         }
         self.due = now.after(INTERVAL);
+
         for (server, reason) in self.news(engine.not_promoted(now)) {
             if reason == NotPromoted::Spare {
                 tracing::info!(%server, "a server is not promoted to voter: {reason}");

@@ -44,6 +44,7 @@ pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
     }
+
     let mut text = String::new();
     for member in &config.members {
         let kind = match member.role {
@@ -93,6 +94,7 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
             next.insert(id, Some(line));
         }
     }
+
     let is_aspirant = |member: &&Member| member.role == Role::Aspirant;
     next.retain(|id, line| line.is_some() || !known(now, *id).as_ref().is_some_and(is_aspirant));
     let aspirants: Vec<(ServerId, Role)> = now
@@ -102,6 +104,7 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
         .filter(|member| !next.contains_key(&i64::from(member.id.raw())))
         .map(|member| (member.id, member.role))
         .collect();
+
     let voters = next.iter().filter(|(id, line)| match line {
         Some(line) => line.votes,
         None => known(now, **id).is_some_and(|member| member.role.votes()),
@@ -109,6 +112,7 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
     if voters.count() < VOTERS_MIN {
         return reject("fewer than two voters would be left");
     }
+
     next.into_iter()
         .map(|(id, line)| {
             let Some(member) = known(now, id) else {
@@ -178,7 +182,9 @@ fn parse_members(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
             // The server assigns the version itself.
             "version" => {}
             key => match key.strip_prefix("server.") {
-                Some(id) => drop(servers.insert(number(id)?, Line::parse(value.trim())?)),
+                Some(id) => {
+                    servers.insert(number(id)?, Line::parse(value.trim())?);
+                }
                 None => return reject("a membership consists of server.NUMBER=… lines"),
             },
         }
@@ -194,6 +200,7 @@ impl Line {
             Some((servers, client)) => (servers, Some(client)),
             None => (text, None),
         };
+
         let parts = host_and_rest(servers);
         let (host, peer_port, bulk_port, role) = match parts[..] {
             [host, peer, bulk] => (host, port(peer)?, port(bulk)?, "participant"),
@@ -205,6 +212,7 @@ impl Line {
             "observer" => false,
             _ => return reject("a server's role is participant or observer"),
         };
+
         let client = match client.map(host_and_rest).as_deref() {
             None => None,
             Some([only]) => Some((None, port(only)?)),
@@ -232,7 +240,8 @@ impl Line {
     }
 }
 
-/// The text of a name and an IP address can't tell. A line's id and ports identify its server anyway.
+/// Whether two hosts may be one. Text can't tell that of a name and an IP address, so those count as equal:
+/// a line's id and ports identify its server anyway.
 fn may_be_same_host(one: &str, other: &str) -> bool {
     match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
         (Ok(one), Ok(other)) => one == other,
@@ -252,7 +261,7 @@ fn host_and_rest(text: &str) -> Vec<&str> {
 }
 
 fn port(text: &str) -> Result<u16, ErrorCode> {
-    text.trim().parse().map_or_else(|_| reject("a port is a number up to 65535"), Ok)
+    text.trim().parse().map_err(|_| invalid("a port is a number up to 65535"))
 }
 
 #[cfg(test)]
