@@ -73,7 +73,7 @@ pub struct CoordinatorOptions {
     pub frame_limit: usize,
     /// How many clients other than brokers may be connected at a time, if the descriptor limit allows it.
     pub connections_max: usize,
-    /// How many of them from one address; 0 is no limit.
+    /// How many clients may be connected from one address; 0 is no limit.
     pub connections_per_address: usize,
     /// The interval between checks for unused containers and TTL nodes.
     pub unused_check: Duration,
@@ -142,6 +142,7 @@ impl CoordinatorOptions {
                 return invalid("--servers", &format!("'{server}' is named twice"));
             }
         }
+
         if self.join.as_deref().is_some_and(|server| host_and_port(server).is_none()) {
             return invalid(
                 "--join",
@@ -157,6 +158,7 @@ impl CoordinatorOptions {
         if self.zone.len() > ZONE_LIMIT || self.zone.chars().any(char::is_control) {
             return invalid("--zone", "a short name, as in --zone east");
         }
+
         if self.heartbeat.is_zero() || self.lease < self.heartbeat * 3 {
             return invalid("--lease-ms", "a lease must outlast three heartbeats (--heartbeat-ms)");
         }
@@ -166,6 +168,7 @@ impl CoordinatorOptions {
         if self.digest_slots == 0 {
             return invalid("digest_slots", "states are compared at every n-th slot; 4096 is the default");
         }
+
         if self.session_min.is_zero() {
             return invalid("--session-min-ms", "a session needs more than 0 ms; 500 is the default");
         }

@@ -49,7 +49,7 @@ pub enum CoordinatorError {
     RunsElsewhere { server: u16, name: String },
     #[error("--peer-advertise: another server responds at {name}; give each server its own name")]
     NameTaken { name: String },
-    /// It was about to found an ensemble.
+    /// Another ensemble has called this server while it was about to found its own.
     #[error(
         "--data-dir: it is empty, but the server at {caller} calls this one as a member of an existing ensemble, so \
          it founds no second one. Mount its volume, or replace the lost server: start with --join {caller}"

@@ -158,6 +158,7 @@ impl Operator {
         if roles.iter().filter(|(_, role)| role.votes()).count().is_multiple_of(2) {
             return Err(OperatorError::Rejected("an even number of voters would remain".to_owned()));
         }
+
         self.through_leader(PeerRequest::Change(Change::Roles(roles))).await
     }
 
@@ -173,6 +174,7 @@ impl Operator {
         let pending = PendingRequest { request: request.clone(), response: sender };
         self.inputs.send(Input::Admin(pending)).await.map_err(|_| OperatorError::Stopping)?;
         let mut response = receiver.await.map_err(|_| OperatorError::Stopping)?;
+
         for _ in 0..REDIRECTS_MAX {
             match response {
                 PeerResponse::Done | PeerResponse::ServerInfo(_) => return Ok(()),

@@ -37,13 +37,18 @@ pub(crate) async fn prepare_exchange(
         None if identity.is_member() && trust.mode() == Mode::Required => return invalid(NEEDS_SECRET),
         _ => {}
     }
-    let listed = options.servers.iter().chain(&options.join).filter(|_| !identity.is_member());
-    let addresses: Vec<String> = listed.cloned().collect();
+
+    let addresses: Vec<String> = if identity.is_member() {
+        Vec::new()
+    } else {
+        options.servers.iter().chain(&options.join).cloned().collect()
+    };
     let exchange = SecretExchange::new(
         trust,
         is_witness,
         ServerList { addresses, own: None, is_membership: identity.is_member() },
     );
+
     if !identity.is_member() {
         exchange.change(Trust::secure_if_requested).await.map_err(cannot_store)?;
     }
@@ -97,7 +102,10 @@ pub(crate) async fn await_calls(shared: &Shared, listening: &Listening) -> Vec<C
 pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
     let trust = &exchange.trust;
     let is_pending = trust.mode() == Mode::Open && (trust.options().secure || trust.credentials().is_none());
-    if is_pending && is_alone(exchange).await { secure_alone(exchange).await } else { Ok(()) }
+    if is_pending && is_alone(exchange).await {
+        secure_alone(exchange).await?;
+    }
+    Ok(())
 }
 
 /// Whether the ensemble has one server. The snapshot doesn't show it: others may have joined in the log after
@@ -122,6 +130,7 @@ async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError>
              `loggos secret replace` locks them out"
         );
     }
+
     let stored = exchange.change(|trust| {
         trust.generate_secret()?;
         trust.raise_peer_tls(PeerTls::Required)?;

@@ -14,7 +14,7 @@ use crate::peer::send_request;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct SecurityStatus {
-    /// Its id in the ensemble.
+    /// The server's id in the ensemble.
     pub server: u16,
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
@@ -35,6 +35,7 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     else {
         return Err(ErrorKind::InvalidData.into());
     };
+
     let mut all = Vec::new();
     for member in &info.config.members {
         let address = if member.id == info.server { first } else { &member.peer };
@@ -43,11 +44,13 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => (Err(NotReady::OldVersion), None),
             Err(error) => (Err(NotReady::Unavailable(error)), None),
         };
+
         let mut unauthenticated = Vec::new();
         if epoch.is_ok() {
             unauthenticated =
                 serde_json::from_slice(&request_data(&trust, address, &PeerRequest::Unauthenticated).await?)?;
         }
+
         all.push(SecurityStatus {
             server: member.id.raw(),
             address: member.peer.clone(),

@@ -59,6 +59,7 @@ impl Seed {
             }
             state.extend_from_slice(&chunk);
         }
+
         let seed = tokio::task::spawn_blocking(|| Self::verify(state.into())).await?;
         seed.ok().filter(|seed| seed.id == id).ok_or_else(|| io::Error::other("it has changed meanwhile"))
     }
@@ -68,6 +69,7 @@ impl Seed {
         let mut tree = Tree::restore(&self.state).map_err(|error| corrupt(dir, error))?;
         tree.configure(0, |zxid| config_text(founding, zxid));
         let history = ConfigHistory::founding(founding.clone(), Options::default().alpha);
+
         let (ledger, _) = Ledger::open(Arc::new(FsDisk), dir, 0, true)?;
         // No server has a value for this slot, so one that joins later gets a snapshot.
         let stored = ledger.begin_with(Slot::FIRST, &encode_history(&history), &tree.snapshot());

@@ -81,11 +81,13 @@ impl SessionExpiry {
     pub fn expired_batch(&mut self, now: Duration, nodes: impl Fn(SessionId) -> usize) -> Vec<SessionId> {
         let now = self.own_time(now);
         let mut weight = 0;
-        let next = || {
+        let mut batch = Vec::new();
+        loop {
             let due = if weight < BATCH_WEIGHT { now } else { now.saturating_sub(OVERDUE_MAX) };
-            self.pop_due(due).inspect(|session| weight += 1 + nodes(*session))
-        };
-        std::iter::from_fn(next).collect()
+            let Some(session) = self.pop_due(due) else { return batch };
+            weight += 1 + nodes(session);
+            batch.push(session);
+        }
     }
 
     fn pop_due(&mut self, by: Duration) -> Option<SessionId> {

@@ -73,7 +73,9 @@ struct PeerListeners {
 
 impl Drop for PeerListeners {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
     }
 }
 
@@ -105,23 +107,27 @@ impl Coordinator {
     ) -> Result<CoordinatorHandle, CoordinatorError> {
         options.check()?;
         options.widen();
+
         let dir = options.data_dir.clone();
         let Owner { last_known, mut file } = on_disk(&options.data_dir, move || Owner::read(&dir)).await?;
-        if let Some(unusable) =
-            options.unusable.take().filter(|unusable| unusable.server == last_known.server)
+        if let Some(unusable) = options.unusable.take()
+            && unusable.server == last_known.server
         {
             file = Err(unusable);
         }
         let new_until = newly_founded_until(&options, &last_known);
 
         let dir = options.data_dir.clone();
-        let seed = match last_known.is_member() {
-            true => None,
-            false => on_disk(&options.data_dir, move || Seed::read(&dir)).await?,
+        let seed = if last_known.is_member() {
+            None
+        } else {
+            on_disk(&options.data_dir, move || Seed::read(&dir)).await?
         };
-        let clients = match is_witness(&options, &last_known, seed.is_some())? {
-            true => None,
-            false => Some(listener::bind("--coordinator-listen", options.client_listen)?),
+
+        let clients = if is_witness(&options, &last_known, seed.is_some())? {
+            None
+        } else {
+            Some(listener::bind("--coordinator-listen", options.client_listen)?)
         };
         let peers = listener::bind("--peer-listen", options.peer_listen)?;
         if let Some(clients) = &clients {
@@ -129,7 +135,7 @@ impl Coordinator {
         }
         options.peer_listen = bound("--peer-listen", &peers, options.peer_listen)?;
         let shares_port = options.bulk_listen == Some(options.peer_listen);
-        let bulk = (!shares_port).then(|| bind_bulk(&options)).transpose()?;
+        let bulk = if shares_port { None } else { Some(bind_bulk(&options)?) };
         let listening = Listening {
             peer: options.peer_listen,
             given_name: options.peer_advertise.clone(),
@@ -137,6 +143,7 @@ impl Coordinator {
             client: clients.as_ref().map(|_| options.client_listen),
             zone: options.zone.clone(),
         };
+
         let info = listening.info(&options, &last_known);
         let exchange = Arc::new(prepare_exchange(trust, &options, &last_known, clients.is_none()).await?);
         let state = RwLock::new(ListenerState::joining(&info, seed.clone().map(Seed::into_parts)));
@@ -149,6 +156,7 @@ impl Coordinator {
         let listeners = std::iter::once(peers).chain(bulk);
         let tasks = listeners.map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).collect();
         let peer_listeners = PeerListeners { shared, tasks };
+
         let capacity = Capacity::of_process(options.connections_max);
         let starting =
             Starting { shared: &peer_listeners.shared, options, listening, info: &info, last_known };
@@ -161,6 +169,7 @@ impl Coordinator {
             },
             None => joining.await?,
         };
+
         let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
         let handle = Self::serve(member, new_until, info, clients, peer_listeners);
         secure_if_alone(&exchange).await?;
@@ -180,11 +189,13 @@ impl Coordinator {
         let exchange = Arc::clone(&peers.shared.exchange);
         let policy_feed = PolicyFeed::new(Arc::clone(&exchange), &replica);
         peers.tasks.push(tokio::spawn(async move { match exchange.run().await {} }));
+
         let client_addr = options.client_listen;
         let peer_addr = options.peer_listen;
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
         log_start(&replica, own, takes_clients);
+
         let client_log = ClientLog::default();
         let limits = Limits {
             frame: options.frame_limit,
@@ -194,7 +205,9 @@ impl Coordinator {
         };
         let capacity = Capacity::of_process(options.connections_max);
         let most = ConnectionLimits { all: capacity, per_address: options.connections_per_address };
-        let [(urgent, received_urgent), (ordinary, received)] = [INPUTS_MAX; 2].map(mpsc::channel);
+
+        let (urgent, received_urgent) = mpsc::channel(INPUTS_MAX);
+        let (ordinary, received) = mpsc::channel(INPUTS_MAX);
         let lanes = Lanes { urgent: urgent.clone(), ordinary };
         let (frames, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
         let (requests, pending_requests) = mpsc::channel(PEER_REQUESTS_MAX);
@@ -205,6 +218,7 @@ impl Coordinator {
             frames: frames.clone(),
             requests,
         };
+
         let name = introduction.address.peer.clone();
         let has_founders_name =
             identity.founding.members.iter().any(|founder| founder.id == own.server || founder.peer == name);
@@ -216,6 +230,7 @@ impl Coordinator {
             founding: identity.founding,
             ..info
         };
+
         let links = Links::new(trust.clone(), own, introduction.clone(), frames);
         let stateless = (!takes_clients).then_some(file);
         let start = Start {
@@ -238,10 +253,12 @@ impl Coordinator {
             stop: stopped,
         };
         let driver = tokio::spawn(driver::run(start, inbox));
+
         let (stop_accepting, accept_until) = oneshot::channel();
         let accepting = clients.map(|(socket, waiting)| {
             tokio::spawn(listener::accept(socket, waiting, lanes, limits, most, accept_until))
         });
+
         CoordinatorHandle {
             client_addr,
             takes_clients,
@@ -286,15 +303,16 @@ impl Starting<'_> {
         let Self { shared, options, listening, info, last_known } = &self;
         let stored = match file {
             Ok(file) => {
-                self.read_if_usable(become_member(shared, options, listening, info, file, seed).await?)
-                    .await?
+                let file = become_member(shared, options, listening, info, file, seed).await?;
+                self.read_if_usable(file).await?
             }
             Err(unusable) => Err(unusable),
         };
         let stored = match stored {
             Ok(stored) => stored,
             Err(unusable) => {
-                self.read(rejoin(shared, options, listening, info, last_known, unusable).await?).await?
+                let file = rejoin(shared, options, listening, info, last_known, unusable).await?;
+                self.read(file).await?
             }
         };
 
@@ -440,7 +458,9 @@ impl CoordinatorHandle {
 
     async fn end(mut self) {
         // Sending fails if the driver has failed, which it has logged.
-        let _ = self.stop.take().map(|stop| stop.send(()));
+        if let Some(stop) = self.stop.take() {
+            let _ = stop.send(());
+        }
         if let Ok(Err(error)) = (&mut self.driver).await {
             tracing::error!(%error, "the coordinator stopped on an error; fix its cause before a restart");
         }
@@ -455,6 +475,7 @@ impl CoordinatorHandle {
             task.abort();
             let _ = task.await;
         }
+
         if let Some(accepting) = &mut self.accepting {
             // The task's own wait has a deadline.
             let _ = accepting.await;
@@ -479,6 +500,7 @@ fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorErr
     if let Some(address) = options.bulk_listen {
         return listener::bind("--bulk-listen", address);
     }
+
     let above = options.peer_listen.port().checked_add(BULK_PORT_OFFSET).unwrap_or(0);
     let at = |port| SocketAddr::new(options.peer_listen.ip(), port);
     listener::bind("--bulk-listen", at(above)).or_else(|_| listener::bind("--bulk-listen", at(0)))

@@ -21,7 +21,7 @@ use crate::paxos::mutation::Mutations;
 
 /// The server that a directory belongs to.
 pub(crate) struct Owner {
-    /// Its ensemble and id, with its last known membership as `entry`.
+    /// The server's ensemble and id, with its last known membership as `entry`.
     pub last_known: Identity,
     pub file: Result<IdentityFile, Unusable>,
 }
@@ -33,6 +33,7 @@ impl Owner {
         check_layout(&disk, dir)?;
         disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         aside::resume(&disk, dir)?;
+
         let path = dir.join(CALLED);
         if disk.exists(&path).map_err(|e| LedgerError::io("look into", dir, &e))? {
             return Err(LedgerError::Called { path });

@@ -14,11 +14,13 @@ pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>
     if !starts_with_tls(&tcp).await.unwrap_or(false) {
         return Ok(tcp.into());
     }
+
     let stream =
         Stream::accept(tcp, credentials.ok_or(Reason::Tls)?.server_config()).await.map_err(|error| {
             let (what, remedy) = handshake_advice(&error);
             Reason::Handshake(format!("{what}: {remedy}"))
         })?;
+
     // A client with Nagle's algorithm holds its first request back until the end of its handshake is
     // acknowledged.
     loggos_platform::socket::acknowledge_now(stream.tcp().as_fd());

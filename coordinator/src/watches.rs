@@ -130,6 +130,7 @@ impl Watches {
             Some((shared, _)) => Arc::clone(shared),
             None => Arc::from(path),
         };
+
         let bytes = WATCH_BYTES + path.len();
         let own = self.by_connection.entry(connection).or_default();
         let watch = (kind, Arc::clone(&shared));
@@ -142,6 +143,7 @@ impl Watches {
             }
             return Err(TooManyWatches);
         }
+
         if own.watches.insert(watch) {
             own.bytes += bytes;
             self.bytes += bytes;
@@ -201,6 +203,7 @@ impl Watches {
             }
             EventType::NodeChildrenChanged => self.take(WatchKind::Child, path, &mut recipients),
         }
+
         recipients.extend(self.persistent.get(path).into_iter().flatten().copied());
         recipients.sort_unstable();
         recipients.dedup();
@@ -243,6 +246,7 @@ impl Watches {
         if self.recursive.is_empty() {
             return;
         }
+
         let mut at = path;
         loop {
             recipients.extend(self.recursive.get(at).into_iter().flatten().copied());

@@ -103,6 +103,7 @@ impl Joiner<'_> {
             let callers = BTreeSet::from_iter(self.shared.calls.addresses());
             let contacts: Vec<String> = named.union(&callers).cloned().collect();
             let infos = self.poll_all(&contacts).await;
+
             let responses =
                 || contacts.iter().zip(&infos).filter_map(|(at, info)| Some((at, info.as_ref()?)));
             let serving = responses()
@@ -115,14 +116,17 @@ impl Joiner<'_> {
                 self.warn(&format!("{unusable}, and none of {} has a leader", contacts.join(",")));
                 continue;
             };
+
             if let Some(identity) = adopted(info, token) {
                 return Ok(Identity { token, ..identity });
             }
+
             let recorded = info.config.member(former.server).map(|member| &member.peer);
             if let Some(moved_to) = recorded.filter(|name| !contacts.contains(name)) {
                 named.insert(moved_to.clone());
                 continue;
             }
+
             if let Some((name, _)) =
                 responses().find(|(_, info)| is_same(info) && info.server == former.server)
             {
@@ -218,10 +222,14 @@ impl Joiner<'_> {
             match send_request(self.trust, &at, None, &request).await {
                 Ok((PeerResponse::Redirect(leader), _)) if !leader.is_empty() => at = leader,
                 Ok((PeerResponse::Rejected(why), _)) => {
-                    return self.warn(&format!("the join was rejected: {why}"));
+                    self.warn(&format!("the join was rejected: {why}"));
+                    return;
                 }
                 Ok((_, _)) => return,
-                Err(error) => return self.warn(&format!("{at} is unreachable: {error}")),
+                Err(error) => {
+                    self.warn(&format!("{at} is unreachable: {error}"));
+                    return;
+                }
             }
         }
     }

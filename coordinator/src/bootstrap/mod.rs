@@ -115,10 +115,12 @@ pub(crate) async fn ensure_member(
     if seed.is_some() && options.join.is_some() {
         return Err(CoordinatorError::ImportedTree { path: seed_path(&options.data_dir) });
     }
+
     let trust = &shared.exchange.trust;
     let dir = options.data_dir.as_path();
     let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None };
     joiner.wait_for_secret().await;
+
     let token = file.get().token;
     let identity = if let Some(target) = &options.join {
         joiner.join(target, token).await?
@@ -131,14 +133,21 @@ pub(crate) async fn ensure_member(
     } else {
         joiner.form(&options.servers, file.get()).await?
     };
+
     let incarnation = file.get().incarnation;
     let seed = joiner.seed;
     let path = dir.to_owned();
     let store = move || {
         // After a crash before the identity is stored, the next start installs the seed again.
-        seed.iter().try_for_each(|seed| seed.install(&path, &identity.founding))?;
+        if let Some(seed) = &seed {
+            seed.install(&path, &identity.founding)?;
+        }
         file.store(Identity { incarnation, token, ..identity })?;
-        seed.iter().try_for_each(|_| remove_seed(&FsDisk, &path))?;
+
+        // The seed is the ledger's first snapshot by now, and a member never reads its file again.
+        if seed.is_some() {
+            remove_seed(&FsDisk, &path)?;
+        }
         Ok(file)
     };
     on_disk(dir, store).await
@@ -194,6 +203,7 @@ impl Joiner<'_> {
             if own.is_none() && infos.iter().all(Option::is_some) {
                 return Err(CoordinatorError::NotListed { servers: servers.to_vec() });
             }
+
             if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
                     tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the ensemble");
@@ -229,6 +239,7 @@ impl Joiner<'_> {
             } else {
                 self.warn("waiting for the first server of the list to form the ensemble");
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -241,9 +252,12 @@ impl Joiner<'_> {
         infos: &[Option<ServerInfo>],
     ) -> Option<(&'s str, SeedId)> {
         let all_agree = infos.iter().all(|info| info.as_ref().is_some_and(|info| info.servers == servers));
+        if !all_agree || self.listening.is_witness() {
+            return None;
+        }
+
         let is_newer = |id: &SeedId| self.seed.as_ref().is_none_or(|own| own.id.zxid < id.zxid);
-        newest_seed(servers, infos)
-            .filter(|(_, id)| all_agree && !self.listening.is_witness() && is_newer(id))
+        newest_seed(servers, infos).filter(|(_, id)| is_newer(id))
     }
 
     async fn copy_seed(&mut self, from: &str, id: SeedId) -> Result<(), CoordinatorError> {
@@ -254,9 +268,11 @@ impl Joiner<'_> {
                 return Ok(());
             }
         };
+
         let dir = self.dir.to_owned();
         let state = seed.state.clone();
         on_disk(self.dir, move || write_seed(&FsDisk, &dir, &state)).await?;
+
         *self.shared.state.write() = ListenerState::joining(self.info, Some(seed.clone().into_parts()));
         match self.seed.replace(seed) {
             Some(_) => tracing::warn!(
@@ -284,6 +300,7 @@ impl Joiner<'_> {
                 tokio::spawn(async move { send_request(&trust, &server, None, &PeerRequest::Info).await })
             })
             .collect();
+
         let mut infos = Vec::new();
         for task in tasks {
             infos.push(match task.await {
@@ -362,11 +379,12 @@ fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Memb
             && !info.witness
             && info.seed != Some(newest)
         {
-            return Err(match info.seed.is_some_and(|own| own.zxid == newest.zxid) {
-                true => FoundingError::OtherSeed { server: server.clone(), other: from.to_owned() },
-                false => FoundingError::SeedMissing { server: server.clone(), from: from.to_owned() },
-            });
+            if info.seed.is_some_and(|own| own.zxid == newest.zxid) {
+                return Err(FoundingError::OtherSeed { server: server.clone(), other: from.to_owned() });
+            }
+            return Err(FoundingError::SeedMissing { server: server.clone(), from: from.to_owned() });
         }
+
         let host = host_and_port(server).map_or("", |(host, _)| host);
         let client =
             if info.client.starts_with(':') { format!("{host}{}", info.client) } else { info.client.clone() };
@@ -381,6 +399,7 @@ fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Memb
             standing: Standing::Ordinary,
         });
     }
+
     let witnesses = members.iter().filter(|member| member.role == Role::Witness).count();
     if witnesses * 2 >= members.len() {
         return Err(FoundingError::TooManyWitnesses { witnesses, servers: members.len() });

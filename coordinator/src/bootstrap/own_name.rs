@@ -136,13 +136,15 @@ impl NameFinder<'_> {
         if let Some(name) = self.first_own(candidates).await {
             return Some(name);
         }
-        // It also recorded every joiner by its IP address, which a replacement would not have.
+
+        // That version also recorded every joiner by its IP address, which a replacement would not have.
         if ip_of(&own.peer).is_some()
             && let Some(target) = options.join.as_ref().filter(|target| ip_of(target).is_none())
             && let Some(name) = self.as_seen_by(target, config).await.filter(|name| ip_of(name).is_none())
         {
             return Some(name);
         }
+
         if matches!(self.probe(&own.peer).await, Found::ThisServer) {
             return Some(own.peer.clone());
         }
@@ -187,11 +189,9 @@ impl NameFinder<'_> {
 
     /// Whether this machine's host name leads all members that respond here.
     async fn is_known_by_host_name(&self, config: &Config) -> bool {
+        let names = config.members.iter().map(|member| member.peer.clone()).collect();
         let mut resolutions = Vec::new();
-        for (peer, found) in self
-            .probe_all(config.members.iter().map(|member| member.peer.clone()).collect(), NO_TIMEOUT)
-            .await
-        {
+        for (peer, found) in self.probe_all(names, NO_TIMEOUT).await {
             if matches!(found, Found::Another(_)) {
                 resolutions.push(self.resolve_at(&peer, host_name()).await);
             }
@@ -212,7 +212,7 @@ impl NameFinder<'_> {
         None
     }
 
-    /// `None` also from a released version, which doesn't know the request.
+    /// Where `host` leads `peer`; `None` if that doesn't respond, or its version doesn't know the request.
     async fn resolve_at(&self, peer: &str, host: String) -> Option<Resolution> {
         let data = request_data(self.trust, peer, &PeerRequest::Resolve { host }).await.ok()?;
         serde_json::from_slice(&data).ok()

@@ -119,10 +119,10 @@ pub(crate) struct ServerInfo {
     pub client: String,
     pub witness: bool,
     pub zone: String,
-    /// Its ensemble's first membership.
+    /// The first membership of the server's ensemble.
     pub founding: Config,
     pub config: Config,
-    /// Its view of the leader.
+    /// The leader, as far as the server knows.
     pub leader: ServerId,
     /// Its imported tree, until it is a member. A version without seeds can't decode a description that has
     /// one, and so forms no ensemble with this server.
@@ -163,6 +163,7 @@ impl Hello {
         if reader.try_get_u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
+
         let channel = match reader.try_get_u8()? {
             1 => Channel::Agreement,
             2 => Channel::Bulk,
@@ -187,6 +188,7 @@ impl Welcome {
         if reader.try_get_u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
+
         let (ensemble, server, incarnation) = take_identity(&mut reader)?;
         let bulk_port = reader.try_get_u16()?;
         reader.end(Self { ensemble, server, incarnation, bulk_port })

@@ -121,10 +121,12 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 continue;
             }
         };
+
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             shared.log.report(peer, &Reason::Full { most });
             continue;
         };
+
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
             match serve(stream, &shared).await {
@@ -146,16 +148,19 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let caller = SocketAddr::new(tcp.peer_addr()?.ip().to_canonical(), tcp.local_addr()?.port());
     let accepted = timeout(HELLO_DEADLINE, tls::accept(tcp, trust.peer_credentials())).await.map_err(late)?;
     let stream = Arc::new(accepted.map_err(End::Rejected)?);
+
     let is_server = || tls::subject(&stream, trust.peer_credentials()) == Some(Subject::Server);
     let is_allowed = || trust.peer_tls() < PeerTls::Required || is_server();
     let limit = if is_allowed() { FRAME_LIMIT } else { UNAUTHENTICATED_FRAME_LIMIT };
     let mut socket = FramedSocket::new(Arc::clone(&stream), limit);
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
+
     let is_call = hello.channel == Channel::Agreement && !hello.from.is_none();
     if is_call && (is_allowed() || admits_strangers(trust)) {
         shared.calls.push(Call { hello, from: caller });
     }
+
     // A server that has just joined connects before it is given the secret. That deserves no warning.
     let awaits_secret = !is_allowed() && admits_strangers(trust) && !hello.from.is_none();
     let refused = || if awaits_secret { Ok(()) } else { Err(End::Rejected(Reason::NoServer)) };
@@ -167,12 +172,14 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
             ended = receive(socket, hello, shared) => Ok(ended?),
         };
     }
+
     let request = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let request = PeerRequest::decode(request).map_err(io::Error::other)?;
     if !is_public(&request, trust) && !is_server() {
         socket.send(&PeerResponse::Rejected(NEEDS_SECRET.to_owned()).encode()).await?;
         return refused();
     }
+
     let response = timeout(RESPONSE_DEADLINE, handle(request, caller.ip(), shared)).await.map_err(late)?;
     Ok(socket.send(&response.encode()).await?)
 }
@@ -201,6 +208,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let ListenerState::Member { identity, bulk_port, frames, .. } = shared.state.read().clone() else {
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of an ensemble yet"));
     };
+
     // Sent to servers of other ensembles too, so that they learn of their mistake.
     let ensemble = identity.ensemble;
     let server = identity.server;
@@ -215,8 +223,8 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let connection = Arc::new(());
     let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
     // Only its first frame shows that the peer has stopped dropping messages for lack of a connection.
-    if hello.channel == Channel::Agreement && frames.send(connected).await.is_err() {
-        return Ok(());
+    if hello.channel == Channel::Agreement {
+        let Ok(()) = frames.send(connected).await else { return Ok(()) };
     }
 
     loop {
@@ -280,6 +288,7 @@ async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerRespons
         }
         ListenerState::Member { requests, .. } => requests,
     };
+
     let (response, receiver) = oneshot::channel();
     if requests.send(PendingRequest { request, response }).await.is_err() {
         return PeerResponse::Rejected("the server stops".to_owned());

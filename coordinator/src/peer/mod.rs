@@ -96,7 +96,9 @@ struct Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
     }
 }
 
@@ -192,9 +194,10 @@ impl Links {
             };
             (queue, tokio::spawn(dialler.run()))
         };
-        let (agreement, first) = start(Channel::Agreement);
-        let (bulk, second) = start(Channel::Bulk);
-        Link { address, agreement, bulk, tasks: [first, second] }
+
+        let (agreement, agreement_task) = start(Channel::Agreement);
+        let (bulk, bulk_task) = start(Channel::Bulk);
+        Link { address, agreement, bulk, tasks: [agreement_task, bulk_task] }
     }
 
     /// Continues the panic of a link's task, without which the peer would never hear from this server again.
@@ -320,6 +323,7 @@ impl Dialler {
                     tracing::debug!(peer = %self.to, address = self.address(), "connected");
                     pause = BACKOFF_MIN;
                     logged = false;
+
                     let is_current = || {
                         outgoing(&self.trust).as_ref().map(Arc::as_ptr)
                             == credentials.as_ref().map(Arc::as_ptr)
@@ -329,6 +333,7 @@ impl Dialler {
                         () = tls::until_disallowed(&self.trust, is_current) => None,
                         error = self.pump(stream) => Some(error),
                     };
+
                     self.queue.on_disconnected();
                     // With new credentials the link is replaced at once.
                     let Some(error) = error else { continue };
@@ -343,6 +348,7 @@ impl Dialler {
                     self.hint(&error);
                 }
             }
+
             let jitter = Duration::from_micros(rand::random_range(0..5_000));
             tokio::time::sleep(pause + jitter).await;
             pause = (pause * 2).min(BACKOFF_MAX);
@@ -390,6 +396,7 @@ impl Dialler {
                     welcome.server, welcome.ensemble
                 )));
             }
+
             self.bulk_port.store(welcome.bulk_port, Ordering::Relaxed);
             Ok(socket.into_stream())
         };
@@ -400,7 +407,8 @@ impl Dialler {
     /// [called](calls). Nothing is read from it.
     async fn call_without_tls(&self) -> io::Result<()> {
         if self.hello.channel == Channel::Agreement {
-            FramedSocket::dial(&self.peer, None).await?.send(&self.hello.encode()).await?;
+            let mut socket = FramedSocket::dial(&self.peer, None).await?;
+            socket.send(&self.hello.encode()).await?;
         }
         Ok(())
     }
@@ -444,7 +452,8 @@ async fn write(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
 
 /// The credentials with which this server connects to its peers; `None` while it connects without TLS.
 fn outgoing(trust: &Trust) -> Option<Arc<Credentials>> {
-    trust.peer_credentials().filter(|_| trust.peer_tls() > PeerTls::Off)
+    let credentials = trust.peer_credentials()?;
+    if trust.peer_tls() > PeerTls::Off { Some(credentials) } else { None }
 }
 
 /// Sends a request to `address`. Returns the response, and the connection's local address.
@@ -458,6 +467,7 @@ pub(crate) async fn send_request(
         PeerRequest::Policy { .. } => trust.peer_credentials(),
         _ => outgoing(trust),
     };
+
     let exchange = async {
         let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address, credentials.as_deref()))
             .await
@@ -474,6 +484,7 @@ pub(crate) async fn send_request(
         let response = PeerResponse::decode(socket.frame().await?).map_err(io::Error::other)?;
         Ok((response, local))
     };
+
     let deadline = match request {
         PeerRequest::Change(_) | PeerRequest::Transfer(_) | PeerRequest::Reconfig(_) => RESPONSE_DEADLINE,
         _ => DIAL_DEADLINE,

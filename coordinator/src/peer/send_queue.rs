@@ -115,11 +115,12 @@ impl SendQueue {
     /// Writes as much of the queue as the socket takes.
     pub fn flush(&self) {
         let state = &mut *self.state.lock();
-        let Some(stream) = state.stream.as_ref().filter(|_| !state.is_taken && !state.waiting.is_empty())
-        else {
+        let Some(stream) = &state.stream else { return };
+        if state.is_taken || state.waiting.is_empty() {
             return;
-        };
-        // The link's task gets the same error again.
+        }
+
+        // An error is left to the link's task, which meets it again.
         if let Ok(written) = stream.try_write(&state.waiting) {
             state.waiting.advance(written);
         }

@@ -41,10 +41,13 @@ pub(super) fn raise(tree: &mut Tree) {
         }
         rewrite(tree, &format!("{root}{CONTROLLER_EPOCH}"), add);
         tree.overwrite(&format!("{root}{SEQID}"), b"", BROKER_ID_GAP);
+
         let path = format!("{root}{PRODUCER_IDS}");
         let block = tree.data(&path).and_then(|data| ProducerIdBlock::from_bytes(&data).ok());
-        if let Some((broker, (_, end))) = block.and_then(|block| Some((block.broker, block.range()?))) {
-            let skipped = ProducerIdBlock::new(broker, end, end.saturating_add(PRODUCER_ID_GAP));
+        if let Some(block) = block
+            && let Some((_, end)) = block.range()
+        {
+            let skipped = ProducerIdBlock::new(block.broker, end, end.saturating_add(PRODUCER_ID_GAP));
             tree.overwrite(&path, &skipped.to_bytes(), EPOCH_GAP);
         }
     }

@@ -35,10 +35,10 @@ use crate::tree::{Command, Entry, Tree};
 /// Why a directory can't become an ensemble.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// It has no identity.
+    /// The directory has no identity.
     #[error("{} holds no coordination server's data", .0.display())]
     NoMember(PathBuf),
-    /// It has no tree.
+    /// The directory has no tree.
     #[error("{} belongs to a witness, which holds no tree; recover a full server", .0.display())]
     Witness(PathBuf),
     #[error(transparent)]
@@ -50,7 +50,7 @@ pub enum RecoveryError {
 pub struct Preview {
     pub ensemble: EnsembleId,
     pub server: u16,
-    /// Its last slot.
+    /// The last slot that the survivor knows of.
     pub slot: u64,
     /// The zxid after that slot.
     pub zxid: i64,
@@ -102,6 +102,7 @@ impl Survivor {
             return Err(RecoveryError::NoMember(dir.to_owned()));
         }
         check_not_superseded(disk, dir)?;
+
         let file = IdentityFile::open(disk, dir, 0)?;
         let identity = file.get();
         match identity.entry.role(identity.server) {
@@ -109,24 +110,31 @@ impl Survivor {
             Some(role) if !role.holds_state() => return Err(RecoveryError::Witness(dir.to_owned())),
             Some(_) => {}
         }
+
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
         let alpha = Options::default().alpha;
         let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
         let chosen_upto = state.applied.max(memory.chosen_upto);
+
         // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new
         // leader.
         let records: BTreeMap<Slot, &Record> =
             memory.records.iter().map(|record| (record.slot(), record)).collect();
-        records.values().for_each(|record| replay(&mut state, record));
+        for record in records.values() {
+            replay(&mut state, record);
+        }
+
         let is_open =
             |record: &&&Record| matches!(record, Record::Accepted { slot, .. } if *slot > memory.chosen_upto);
         let Restored { tree, applied, configs } = state;
         let partitions = counters::partitions(&tree);
-        let mut in_sync = BTreeMap::new();
-        partitions
-            .iter()
-            .flat_map(|state| state.isr.iter().chain(&state.elr.replicas))
-            .for_each(|id| *in_sync.entry(*id).or_default() += 1);
+        let mut in_sync: BTreeMap<BrokerId, usize> = BTreeMap::new();
+        for partition in &partitions {
+            for broker in partition.isr.iter().chain(&partition.elr.replicas) {
+                *in_sync.entry(*broker).or_default() += 1;
+            }
+        }
+
         let preview = Preview {
             ensemble: identity.ensemble,
             server: identity.server.raw(),
@@ -203,13 +211,16 @@ impl Survivor {
         let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
         let own = Member { role: Role::Voter, ..own.expect("`open` found it in its entry").clone() };
         let config = Config { members: vec![own], next_id: self.config.next_id.max(identity.entry.next_id) };
+
         self.tree.skip_lost_entries();
         counters::raise(&mut self.tree);
         self.tree.configure(0, |zxid| config_text(&config, zxid));
+
         let chosen_at = Slot::new(self.preview.slot).next();
         let alpha = Options::default().alpha;
         let history =
             ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
+
         let ensemble = identity.ensemble.successor(rand::random());
         self.file.store(Identity { ensemble, ..identity })?;
         let head = encode_history(&history);

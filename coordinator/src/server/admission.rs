@@ -63,8 +63,8 @@ pub(super) struct Permit {
 
 impl Admission {
     pub fn new(capacity: Capacity) -> Self {
-        let [all, ordinary] =
-            [capacity.total(), capacity.ordinary].map(|most| Arc::new(Semaphore::new(most)));
+        let all = Arc::new(Semaphore::new(capacity.total()));
+        let ordinary = Arc::new(Semaphore::new(capacity.ordinary));
         Self { capacity, all, ordinary, opening: VecDeque::new() }
     }
 
@@ -73,11 +73,20 @@ impl Admission {
         if self.opening.len() >= self.capacity.total() * 2 {
             self.opening.retain(|evict| !evict.is_closed());
         }
+
         if self.all.available_permits() == 0 {
-            while self.opening.pop_front().is_some_and(|evict| evict.send(()).is_err()) {}
+            // Sending fails for a connection that has had its first frame, or has ended.
+            while let Some(evict) = self.opening.pop_front() {
+                let is_evicted = evict.send(()).is_ok();
+                if is_evicted {
+                    break;
+                }
+            }
         }
+
         let acquired = tokio::time::timeout(EVICTION_DEADLINE, Arc::clone(&self.all).acquire_owned()).await;
         let held = acquired.ok().and_then(Result::ok).ok_or(Reason::Full { most: self.capacity.total() })?;
+
         let (evict, eviction) = oneshot::channel();
         self.opening.push_back(evict);
         Ok(Permit {

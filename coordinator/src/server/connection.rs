@@ -89,6 +89,7 @@ pub(super) async fn serve(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
     }
+
     let mut frames = FrameReader::new(Budget::of_process(), READ_DEADLINE).with_quick_acks();
     let trust = &limits.trust;
     let decoder = FrameDecoder::new(limits.frame);
@@ -97,30 +98,46 @@ pub(super) async fn serve(
         first(&stream, &mut frames, decoder).await.map(|first| (Arc::new(stream), first))
     };
     let Some(greeting) = permit.unless_evicted(timeout(HANDSHAKE_DEADLINE, greeting)).await else {
-        return tracing::debug!(%peer, "a silent connection is evicted for a new one");
+        tracing::debug!(%peer, "a silent connection is evicted for a new one");
+        return;
     };
+
     let (stream, connect) = match greeting {
         Ok(Ok((stream, First::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
-        Ok(Ok((_, First::Connect(_)))) => return limits.client_log.report(peer, &Reason::Plaintext),
+        Ok(Ok((_, First::Connect(_)))) => {
+            limits.client_log.report(peer, &Reason::Plaintext);
+            return;
+        }
         Ok(Ok((stream, First::Word(word)))) => {
-            return respond_to_word(word, &stream, trust, &lanes.urgent).await;
+            respond_to_word(word, &stream, trust, &lanes.urgent).await;
+            return;
         }
         // This server's own broker tries TLS until the ensemble has its secret.
         Ok(Err(End::Rejected(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => {
             return;
         }
-        Ok(Err(End::Rejected(why))) => return limits.client_log.report(peer, &why),
-        Ok(Err(End::Closed(error))) => {
-            return tracing::debug!(%peer, %error, "a client closed before its first request");
+        Ok(Err(End::Rejected(why))) => {
+            limits.client_log.report(peer, &why);
+            return;
         }
-        Err(_) => return tracing::debug!(%peer, "a client sent no request in time"),
+        Ok(Err(End::Closed(error))) => {
+            tracing::debug!(%peer, %error, "a client closed before its first request");
+            return;
+        }
+        Err(_) => {
+            tracing::debug!(%peer, "a client sent no request in time");
+            return;
+        }
     };
+
     let transport = Box::new(transport(&stream, peer, trust, &connect));
     if !transport.is_broker
         && let Err(why) = permit.make_ordinary()
     {
-        return limits.client_log.report(peer, &why);
+        limits.client_log.report(peer, &why);
+        return;
     }
+
     let is_broker = transport.is_broker;
     let driver = if is_broker { &lanes.urgent } else { &lanes.ordinary };
     let outbox = Arc::new(Outbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
@@ -128,6 +145,7 @@ pub(super) async fn serve(
     if lanes.urgent.send(input).await.is_err() {
         return;
     }
+
     let _end = EndOnDrop(&outbox);
     let sender = tokio::spawn(send(Arc::clone(&stream), Arc::clone(&outbox)));
     let reader =
@@ -137,6 +155,7 @@ pub(super) async fn serve(
         () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(Reason::Revoked)),
         ended = reader.receive(&stream, &mut frames) => ended,
     };
+
     report_end(&limits.client_log, peer, ended, &outbox);
     // Sending fails only after the driver has ended.
     let _ = driver.send(Input::Closed { connection: id }).await;
@@ -213,6 +232,7 @@ async fn first(read: &Stream, frames: &mut FrameReader, decoder: FrameDecoder) -
     if let Some(word) = Word::of_bytes(&begins) {
         return Ok(First::Word(with_argument(word, read, frames).await?));
     }
+
     loop {
         // No connect request is that long, so these bytes are not a length.
         if let Some(len) = frames.head(decoder).map_err(|_| End::Rejected(Reason::of_first_bytes(begins)))? {
@@ -270,6 +290,7 @@ impl RequestReader<'_> {
                 if !outbox.wait_for_capacity().await {
                     return Ok(());
                 }
+
                 let free = if outbox.outstanding() < SMALL_OUTSTANDING { SMALL_BYTES } else { TINY_BYTES };
                 let needs_permit = len > free && !self.is_broker;
                 let (frame, permit) = tokio::select! {
@@ -278,6 +299,7 @@ impl RequestReader<'_> {
                     () = self.report_queued() => return Ok(()),
                     () = outbox.ended() => return Ok(()),
                 };
+
                 let (header, request) =
                     Request::decode(frame).map_err(|_| End::Rejected(Reason::Unreadable))?;
                 let lane = if matches!(request, Ok(Request::Ping)) { self.pings } else { self.driver };
@@ -287,6 +309,7 @@ impl RequestReader<'_> {
                     return Ok(());
                 }
             }
+
             tokio::select! {
                 is_open = frames.fill(read) => if !is_open? { return Ok(()) },
                 () = outbox.ended() => return Ok(()),
@@ -322,14 +345,19 @@ async fn respond_to_word(word: Word, stream: &Stream, trust: &Trust, driver: &mp
     // Probes need these two. The others show paths, sessions and addresses.
     let is_public = trust.mode() != Mode::Required || matches!(word, Word::Ruok | Word::Isro);
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
-        return send_text(stream, WORD_REFUSED).await;
+        send_text(stream, WORD_REFUSED).await;
+        return;
     }
+
     let (response, report) = oneshot::channel();
-    let text = match driver.send(Input::Word { word, response }).await {
+    let report = match driver.send(Input::Word { word, response }).await {
         Ok(()) => timeout(WORD_DEADLINE, report).await.ok().and_then(Result::ok),
         Err(_) => None,
-    }
-    .map_or_else(|| four_letter::NOT_SERVING.to_owned(), |report| four_letter::respond(word, &report));
+    };
+    let text = match report {
+        Some(report) => four_letter::respond(word, &report),
+        None => four_letter::NOT_SERVING.to_owned(),
+    };
     send_text(stream, &text).await;
 }
 

@@ -58,11 +58,13 @@ impl EarlyClients {
                 // The client has closed the connection.
                 continue;
             }
+
             // Bytes that haven't arrived are zero, and match no word.
             let Some(word) = Word::of_bytes(&begins) else {
                 self.waiting.push((stream, peer));
                 continue;
             };
+
             let text = four_letter::respond(word, &Report { mode: "looking", ..Report::default() });
             tokio::spawn(async move {
                 send_text(&stream.into(), &text).await;

@@ -94,6 +94,7 @@ pub(crate) async fn accept(
     let mut connections = JoinSet::new();
     let mut id = ConnectionId::default();
     let mut waiting = waiting.into_iter();
+
     loop {
         while connections.try_join_next().is_some() {}
         let accepted = match waiting.next() {
@@ -111,14 +112,19 @@ pub(crate) async fn accept(
                 continue;
             }
         };
+
         let Some(address_permit) = by_address.take(peer.ip().to_canonical(), most.per_address) else {
             limits.client_log.report(peer, &Reason::FullOfAddress { most: most.per_address });
             continue;
         };
-        let Ok(mut permit) = admission.admit().await.inspect_err(|why| limits.client_log.report(peer, why))
-        else {
-            continue;
+        let mut permit = match admission.admit().await {
+            Ok(permit) => permit,
+            Err(why) => {
+                limits.client_log.report(peer, &why);
+                continue;
+            }
         };
+
         id = id.next();
         let driver = driver.clone();
         let limits = limits.clone();
@@ -127,6 +133,7 @@ pub(crate) async fn accept(
             drop((permit, address_permit));
         });
     }
+
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_DEADLINE, all).await.is_err() {
         tracing::debug!("some clients didn't take their last replies");

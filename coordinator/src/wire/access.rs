@@ -22,6 +22,7 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
             .flat_map(|user| user.read.iter().chain(&user.write).map(String::as_str).chain([CONFIG]))
     };
     let reads = |path: &str| writes(path) || roots().any(|root| is_within(path, root));
+
     match request {
         Request::Ping
         | Request::Auth { .. }

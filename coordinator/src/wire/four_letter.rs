@@ -95,7 +95,7 @@ pub(crate) struct Report {
     pub watched_paths: usize,
     pub descriptors: (u64, u64),
     pub clients: Vec<Client>,
-    /// Each session that has any, with its ephemeral nodes.
+    /// Each session that has ephemeral nodes, with their paths.
     pub owners: Vec<(i64, Vec<String>)>,
     /// The sessions by deadline, in milliseconds since 1970. Only on a leader.
     pub expiries: Vec<(i64, Vec<i64>)>,
@@ -170,7 +170,7 @@ pub(crate) struct Client {
     pub queued: usize,
     pub received: u64,
     pub sent: u64,
-    /// 0 before it has one.
+    /// The client's session id; 0 before it has one.
     pub session: i64,
     pub timeout: Duration,
     /// When it connected, in milliseconds since 1970.
@@ -186,7 +186,7 @@ pub(crate) struct Last {
     /// The last non-negative xid, or -1.
     pub xid: i64,
     pub zxid: i64,
-    /// When, in milliseconds since 1970.
+    /// The time of the reply, in milliseconds since 1970.
     pub at_ms: i64,
     pub took: Duration,
     pub least: Duration,
@@ -403,6 +403,7 @@ fn monitor(report: &Report) -> String {
     if let Some(left) = report.lease_left {
         pairs.push(("loggos_lease_left_ms", left.as_millis().to_string()));
     }
+
     // A standalone ZooKeeper has none of these.
     if report.mode != "standalone" {
         pairs.push(("quorum_size", report.voters.to_string()));
@@ -465,6 +466,7 @@ fn dump(report: &Report) -> String {
             }
         }
     }
+
     let _ = writeln!(text, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", report.owners.len());
     for (session, paths) in &report.owners {
         let _ = writeln!(text, "0x{session:x}:");
@@ -472,6 +474,7 @@ fn dump(report: &Report) -> String {
             let _ = writeln!(text, "\t{path}");
         }
     }
+
     // A silent connection ends with its session, so each is shown as an expiry set of its own.
     let count = report.clients.len();
     let _ = writeln!(text, "Connections dump:\nConnections Sets ({count})/({count}):");

@@ -86,10 +86,12 @@ impl Outbox {
         if state.closing || state.ended {
             return;
         }
+
         let before = state.frames.len();
         write(&mut state.frames);
         let grown = state.frames.len() - before;
         let all = self.all.fetch_add(grown, Ordering::Relaxed) + grown;
+
         let exceeds_total = state.frames.len() > BYTES_THROTTLE && all > loggos_budget::fitted(BYTES_ALL, 4);
         if exceeds_total || state.frames.len() > BYTES_MAX {
             self.all.fetch_sub(state.frames.len(), Ordering::Relaxed);
@@ -116,6 +118,7 @@ impl Outbox {
             state.frames.advance(sent);
             self.all.fetch_sub(sent, Ordering::Relaxed);
         }
+
         if state.frames.is_empty() {
             // An idle connection keeps no buffer.
             state.frames = BytesMut::new();
@@ -176,6 +179,7 @@ impl Outbox {
                 let mut state = self.state.lock();
                 // The caller has sent the frames that it took before.
                 self.all.fetch_sub(std::mem::take(&mut state.sending), Ordering::Relaxed);
+
                 if state.ended {
                     return None;
                 }

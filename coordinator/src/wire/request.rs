@@ -30,7 +30,8 @@ const MODE_PERSISTENT: i32 = 0;
 const MODE_RECURSIVE: i32 = 1;
 /// The most identities of one connection.
 const IDENTITIES_MAX: usize = 64;
-/// The most bytes of them. All go into each of its writes, and a small request must not become a large entry.
+/// The most bytes of a connection's identities. All go into each of its writes, and a small request must not
+/// become a large entry.
 const IDENTITIES_BYTES_MAX: usize = 4 << 10;
 /// The most bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client
 /// never accepted more by default, and a short request can name a large node thousands of times.
@@ -120,6 +121,7 @@ pub(crate) fn classify(
         }
         Err(_) => return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false },
     };
+
     let mut shape = Shape { op: request.op(), parts: Vec::new() };
     let write = match request {
         Request::Ping => return Classified::Ping,
@@ -157,8 +159,11 @@ pub(crate) fn classify(
         }
         read => return Classified::Read(read),
     };
+
     let mut ids = with_quotas(ids, rules.quotas_bind);
-    ids.extend(rules.login_schemes.then(login_schemes_mark));
+    if rules.login_schemes {
+        ids.push(login_schemes_mark());
+    }
     let entry = Command::Write { session, stamp, ids, write }.encode();
     if entry.len() > ENTRY_BYTES_MAX {
         // The operator may allow frames that are longer than a ledger entry.
@@ -288,6 +293,7 @@ impl Reader<'_> {
             let with_data = matches!(request, Request::GetData { .. });
             return Ok(if with_data { Reply::Data(Some(data), stat) } else { Reply::Stat(stat) });
         }
+
         match request {
             Request::GetData { path, watch } => {
                 let (data, stat) = self.tree.get_data(&path, self.ids)?;

@@ -48,7 +48,7 @@ struct Rounds {
     is_complete: bool,
     /// The data of the tree's policy node.
     record: Bytes,
-    /// Whether that is still to be applied.
+    /// Whether `record` is still to be applied.
     is_record_new: bool,
 }
 
@@ -104,7 +104,8 @@ impl SecretExchange {
     }
 
     fn announcement(&self) -> Option<Announcement> {
-        let (state, policy) = (self.state.lock(), self.trust.policy());
+        let state = self.state.lock();
+        let policy = self.trust.policy();
         Some(Announcement {
             key: self.key.get()?.public().to_vec(),
             hpke_key: Some(self.trust.exchange_key().public().to_vec()),
@@ -136,6 +137,7 @@ impl SecretExchange {
                     "can't synchronise the security settings with the ensemble, and will retry: {error}"
                 );
             }
+
             let after = self.announcement();
             pause = if before == after { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
             // A witness has no tree, so it polls for the policy.
@@ -145,6 +147,7 @@ impl SecretExchange {
                     || !self.state.lock().is_complete
                     || own.peer_tls < PeerTls::Required
             };
+
             tokio::time::sleep(PAUSE_MIN).await;
             tokio::select! {
                 () = self.wake.notified() => {}
@@ -156,35 +159,49 @@ impl SecretExchange {
     /// Polls the listed servers once, and acts on their responses.
     pub async fn round(&self) -> io::Result<()> {
         self.apply_record().await?;
+
         let list = self.state.lock().list.clone();
         self.state.lock().polled = crc32fast::hash(list.addresses.join(",").as_bytes());
-        let (Some(key), Some(own)) = (self.key.get(), self.announcement()) else { return Ok(()) };
+        let Some(key) = self.key.get() else { return Ok(()) };
+        let Some(own) = self.announcement() else { return Ok(()) };
+
         let listed = poll(&list, &own).await;
         self.state.lock().is_complete =
             listed.iter().all(|other| other.as_ref().is_some_and(Announcement::has_secret));
+
         let mut grants = Vec::new();
         for action in rules::decide(&own, self.trust.origin(), &listed) {
             match action {
                 Action::Generate => self.change(Trust::generate_secret).await?,
                 Action::Accept { from, grant } => {
-                    let plain = match grant.is_hpke {
-                        true => self.trust.exchange_key().open(&grant.sealed),
-                        false => key.open(&from.key, &grant.sealed),
+                    let plain = if grant.is_hpke {
+                        self.trust.exchange_key().open(&grant.sealed)
+                    } else {
+                        key.open(&from.key, &grant.sealed)
                     };
                     self.apply(plain.and_then(|plain| Policy::decode(&plain))).await?;
                 }
                 Action::Grant { to } => {
-                    grants.extend(self.policy(to.is_witness).and_then(|policy| seal_grant(key, to, &policy)));
+                    if let Some(policy) = self.policy(to.is_witness)
+                        && let Some(grant) = seal_grant(key, to, &policy)
+                    {
+                        grants.push(grant);
+                    }
                 }
                 Action::FetchPolicy(position) => self.fetch_policy(&list.addresses[position]).await?,
                 Action::Raise(peer_tls) => self.change(move |trust| trust.raise_peer_tls(peer_tls)).await?,
             }
         }
         self.state.lock().grants = grants;
-        let mut responses = list.addresses.iter().zip(&listed);
-        let problem = responses
-            .find_map(|(address, other)| Some(format!("{address} {}", mismatch(&own, other.as_ref()?)?)));
-        problem.map_or(Ok(()), |problem| Err(io::Error::other(problem)))
+
+        for (address, other) in list.addresses.iter().zip(&listed) {
+            if let Some(other) = other
+                && let Some(problem) = mismatch(&own, other)
+            {
+                return Err(io::Error::other(format!("{address} {problem}")));
+            }
+        }
+        Ok(())
     }
 
     /// The sealed policy for another server. During a replacement only the tree's record is addressed to it.
@@ -208,10 +225,13 @@ impl SecretExchange {
             state.is_record_new.then(|| state.record.clone())
         };
         let Some(record) = record else { return Ok(()) };
+
         // A record that doesn't open is forged, or is replayed from the log and older than the secret.
         if let Some(policy) = self.open(&record).filter(|policy| policy.epoch > 0) {
             self.apply(Some(policy)).await?;
         }
+
+        // A record that has arrived meanwhile is left for the next round.
         let mut state = self.state.lock();
         state.is_record_new = state.record != record;
         Ok(())
@@ -219,7 +239,8 @@ impl SecretExchange {
 
     async fn fetch_policy(&self, address: &str) -> io::Result<()> {
         let request = PeerRequest::Policy { for_witness: self.is_witness };
-        self.apply(self.open(&request_data(&self.trust, address, &request).await?)).await
+        let record = request_data(&self.trust, address, &request).await?;
+        self.apply(self.open(&record)).await
     }
 
     fn open(&self, record: &[u8]) -> Option<Policy> {
@@ -274,6 +295,7 @@ async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>
             if is_own { Some(own) } else { announcement_of(&address, !own.has_secret()).await.ok() }
         })
     };
+
     let mut listed = Vec::new();
     for task in list.addresses.iter().enumerate().map(start).collect::<Vec<_>>() {
         listed.push(task.await.ok().flatten());

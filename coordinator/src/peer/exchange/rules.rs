@@ -81,14 +81,17 @@ pub(super) fn decide<'a>(
 ) -> Vec<Action<'a>> {
     let responses = || listed.iter().flatten();
     if !own.has_secret() {
-        let granted = responses().find_map(|from| {
-            from.grants
-                .iter()
-                .find(|grant| grant.recipient == own.key)
-                .map(|grant| Action::Accept { from, grant })
-        });
-        return Vec::from_iter(granted.or(must_generate(own, listed).then_some(Action::Generate)));
+        for from in responses() {
+            if let Some(grant) = from.grants.iter().find(|grant| grant.recipient == own.key) {
+                return vec![Action::Accept { from, grant }];
+            }
+        }
+        if must_generate(own, listed) {
+            return vec![Action::Generate];
+        }
+        return Vec::new();
     }
+
     let mut actions = Vec::new();
     let is_ahead =
         |other: &Option<Announcement>| other.as_ref().is_some_and(|other| has_newer_policy(own, other));
@@ -97,8 +100,11 @@ pub(super) fn decide<'a>(
     } else if may_grant(own, origin, listed) {
         actions.extend(responses().filter(|other| !other.has_secret()).map(|to| Action::Grant { to }));
     }
+
     let peer_tls = safe_peer_tls(own, listed);
-    actions.extend((peer_tls > own.peer_tls).then_some(Action::Raise(peer_tls)));
+    if peer_tls > own.peer_tls {
+        actions.push(Action::Raise(peer_tls));
+    }
     actions
 }
 
