@@ -30,7 +30,7 @@ pub struct Pair {
     pub in_target: Range<Offset>,
 }
 
-/// It has connections of its own, because the copier's wait for records.
+/// Compares over connections of its own, because the copier's are held by fetches that wait for records.
 #[derive(Debug)]
 pub struct Comparer {
     from: Cluster,
@@ -56,29 +56,44 @@ impl Comparer {
         if window.is_empty() || self.equal.lock().get(&pair.source) == Some(&verified) {
             return Ok(());
         }
+
         let mut originals = Vec::new();
         let mut copies = BTreeMap::new();
         let from = reader(&self.from, Isolation::ReadCommitted);
         let to = reader(&self.to, Isolation::ReadUncommitted);
-        let keep_original = |record: Record| originals.extend((!is_filler(&record)).then_some(record));
-        let keep_copy = |record: Record| drop(copies.insert(record.offset, record));
+        let keep_original = |record: Record| {
+            if !is_filler(&record) {
+                originals.push(record);
+            }
+        };
+        let keep_copy = |record: Record| {
+            copies.insert(record.offset, record);
+        };
         tokio::try_join!(
             read(&from, &pair.source, window.clone(), WINDOW_BYTES, keep_original),
             read(&to, &pair.target, window.clone(), WINDOW_BYTES, keep_copy),
         )?;
+
         let last = originals.last().map(|record| record.offset);
         for original in originals.iter().rev() {
+            // Compaction may have removed a keyless record, a tombstone, or one that others follow.
             let is_removable = original.key.is_none()
                 || original.value.is_none()
                 || Some(original.offset) != last
                 || pair.in_target.end > end;
-            let is_same = copies.get(&original.offset).map_or(is_compacted && is_removable, |copy| {
-                (&copy.key, &copy.value, &copy.headers) == (&original.key, &original.value, &original.headers)
-            });
+            let is_same = match copies.get(&original.offset) {
+                Some(copy) => {
+                    copy.key == original.key
+                        && copy.value == original.value
+                        && copy.headers == original.headers
+                }
+                None => is_compacted && is_removable,
+            };
             if !is_same {
                 return Err(Trouble::Diverged { target: pair.target.clone(), at: original.offset });
             }
         }
+
         self.equal.lock().insert(pair.source.clone(), verified);
         Ok(())
     }
@@ -95,6 +110,7 @@ impl Comparer {
         let everything = Offset::ZERO..Offset::new(i64::MAX);
         let from = reader(&self.from, Isolation::ReadCommitted);
         let to = reader(&self.to, Isolation::ReadCommitted);
+
         let note = |Record { key, value, offset, .. }| {
             let Some(key) = key.map(|key| hasher.hash_one(key)) else { return };
             match value {
@@ -103,16 +119,19 @@ impl Comparer {
             };
         };
         read(&to, target, everything.clone(), SCAN_BYTES, note).await?;
+
         let strike = |record: Record| {
             if let Some(key) = record.key {
                 live.remove(&hasher.hash_one(key));
             }
         };
         read(&from, source, everything, SCAN_BYTES, strike).await?;
+
         // Retention removes keys without a tombstone.
         let start = from.offset(source, OffsetSpec::Earliest).await;
         let start = start.map_err(|error| Trouble::Partition(source.clone(), error))?;
         live.retain(|_, offset| *offset >= start);
+
         match live.values().min() {
             Some(&first) => Err(Trouble::MissedDeletions { target: target.clone(), keys: live.len(), first }),
             None => Ok(()),

@@ -37,11 +37,11 @@ const ROUND_REQUESTS: usize = 60;
 /// How a partition is copied, and how far it has got.
 #[derive(Clone, Debug)]
 pub struct PartitionCopy {
-    /// Its name in the target.
+    /// The partition in the target.
     pub target: TopicPartition,
     pub ids: TopicIds,
     pub rules: Rules,
-    /// Absent with given offsets.
+    /// The producer that writes the copy. Absent with given offsets.
     pub identity: Option<Identity>,
     /// Where copying ends, if it does.
     pub goal: Option<Offset>,
@@ -59,7 +59,7 @@ pub struct PartitionCopy {
     pub lost: Option<Range<Offset>>,
     /// The last error since any progress.
     pub trouble: Option<Trouble>,
-    /// When it stopped because of `trouble`.
+    /// When the copy stopped, because of `trouble` or to be released.
     pub stopped: Option<Instant>,
 }
 
@@ -101,6 +101,7 @@ impl Flow {
         });
     }
 
+    /// Dropping the queue loses nothing: the next start fetches again from the target's end.
     fn stop(&mut self) {
         self.copy.stopped = Some(Instant::now());
         self.bytes = 0;
@@ -115,10 +116,16 @@ impl Flow {
                 copy.position = next;
                 copy.source_end = high_watermark;
                 copy.is_held = (readable_end..high_watermark).contains(&next);
-                copy.last_gap = if has_gaps { next } else { copy.last_gap };
+                if has_gaps {
+                    copy.last_gap = next;
+                }
+
                 self.bytes += pieces.iter().map(Piece::bytes).sum::<usize>();
                 self.queue.extend(pieces);
-                copy.trouble.take_if(|_| self.queue.is_empty());
+                // With pieces to write, only their acknowledgement counts as progress.
+                if self.queue.is_empty() {
+                    copy.trouble = None;
+                }
             }
             // Retention has overtaken the mirror, so the deleted records become a gap.
             Err(Trouble::Partition(_, ClientError::OffsetOutOfRange { offset, log_start, .. }))
@@ -151,6 +158,7 @@ impl Flow {
                 }
             }
         }
+
         if let Some(failure) = written.failure {
             self.fail(failure);
         }
@@ -167,7 +175,7 @@ struct Read {
     goal: Option<Offset>,
 }
 
-/// What it has brought.
+/// What a fetch has brought for one partition.
 struct Chunk {
     pieces: Vec<Piece>,
     next: Offset,
@@ -272,14 +280,16 @@ impl Copier {
         while self.stop(source_tps) && Instant::now() < deadline {
             sleep(SHORT_WAIT).await;
         }
+
         let mut flows = self.flows.lock();
         let released = source_tps.iter().filter_map(|source_tp| flows.by_source.remove_entry(source_tp));
         released.map(|(source_tp, flow)| (source_tp, flow.copy)).collect()
     }
 
-    /// Returns whether some of the partitions are still being written.
+    /// Stops the partitions. Returns whether some of them are still being written.
     fn stop(&self, source_tps: &[TopicPartition]) -> bool {
-        let (mut flows, mut is_writing) = (self.flows.lock(), false);
+        let mut flows = self.flows.lock();
+        let mut is_writing = false;
         for source_tp in source_tps {
             if let Some(flow) = flows.by_source.get_mut(source_tp) {
                 flow.stop();
@@ -312,10 +322,12 @@ impl Copier {
         let mut has_stopped = false;
         let mut has_arrived = false;
         let has_ended = |copy: &PartitionCopy| copy.is_done() || copy.stopped.is_some() || copy.is_held;
+
         for (source_tp, number, outcome) in outcomes {
             let Some(flow) = flows.by_source.get_mut(&source_tp).filter(|flow| flow.number == number) else {
                 continue;
             };
+
             let was_running = flow.copy.stopped.is_none();
             let was_done = flow.copy.is_done();
             let was_held = flow.copy.is_held;
@@ -331,17 +343,22 @@ impl Copier {
                     flow.written(written);
                 }
             }
+
             has_stopped |= was_running && flow.copy.stopped.is_some();
             has_arrived |=
                 flow.copy.goal.is_some() && (was_done, was_held) != (flow.copy.is_done(), flow.copy.is_held);
         }
+
         if has_stopped || (has_arrived && flows.by_source.values().all(|flow| has_ended(&flow.copy))) {
             self.attention.notify_one();
         }
     }
 
     fn start_fetches(&self, tasks: &mut Tasks) {
-        let (mut flows, metadata, now) = (self.flows.lock(), self.from.cluster().known(), Instant::now());
+        let mut flows = self.flows.lock();
+        let metadata = self.from.cluster().known();
+        let now = Instant::now();
+
         let has_room = flows.by_source.values().map(|flow| flow.bytes).sum::<usize>() < QUEUES_BYTES;
         let mut by_leader: BTreeMap<BrokerId, Vec<(&TopicPartition, &mut Flow)>> = BTreeMap::new();
         let mut stale = BTreeSet::new();
@@ -349,6 +366,7 @@ impl Copier {
             if flow.copy.stopped.is_some() || flow.copy.goal.is_some_and(|goal| flow.end() >= goal) {
                 continue;
             }
+
             let leader = metadata.leader(&source_tp.topic, source_tp.partition);
             if leader.is_none() || flow.not_before > now {
                 stale.insert(source_tp.topic.clone());
@@ -361,13 +379,15 @@ impl Copier {
                 None => flow.copy.trouble = Some(no_leader(source_tp)),
             }
         }
+
         for (leader, mut own) in by_leader {
-            let all = own.len();
+            let led_count = own.len();
             own.retain(|(_, flow)| !flow.is_fetching && flow.bytes < QUEUE_BYTES && flow.not_before <= now);
             // Only the first batch of a response may exceed the limits, so the others must stand back once.
             let has_starved = own.iter().any(|(_, flow)| flow.is_starved);
             own.retain(|(_, flow)| flow.is_starved || !has_starved);
-            let wait = if own.len() < all { SHORT_WAIT } else { FETCH_WAIT };
+
+            let wait = if own.len() < led_count { SHORT_WAIT } else { FETCH_WAIT };
             let max_bytes = self.from.config().partition_max_bytes;
             let reads = Vec::from_iter(own.into_iter().map(|(source_tp, flow)| {
                 flow.is_fetching = true;
@@ -382,6 +402,7 @@ impl Copier {
                     goal,
                 }
             }));
+
             // An empty fetch may still have to pad a copy to the source's start.
             let wait = if reads.iter().any(|read| read.goal.is_some() && read.end < read.from.offset) {
                 SHORT_WAIT
@@ -392,17 +413,22 @@ impl Copier {
                 tasks.spawn(Task::Fetch(leader), fetch(self.from.clone(), leader, reads, wait));
             }
         }
+
         tasks.refresh(Task::RefreshSource, self.from.cluster(), stale);
     }
 
     fn start_writes(&self, tasks: &mut Tasks) {
-        let (mut flows, metadata, now) = (self.flows.lock(), self.to.known(), Instant::now());
+        let mut flows = self.flows.lock();
+        let metadata = self.to.known();
+        let now = Instant::now();
+
         let mut by_leader: BTreeMap<BrokerId, Vec<(&TopicPartition, &mut Flow)>> = BTreeMap::new();
         let mut stale = BTreeSet::new();
         for (source_tp, flow) in &mut flows.by_source {
             if flow.queue.is_empty() || flow.is_writing {
                 continue;
             }
+
             let target = &flow.copy.target;
             match metadata.leader(&target.topic, target.partition) {
                 Some(leader) if flow.not_before <= now => {
@@ -418,6 +444,7 @@ impl Copier {
                 }
             }
         }
+
         for (leader, own) in by_leader {
             let share = ROUND_BYTES / own.len();
             let mut keys = Vec::new();
@@ -435,6 +462,7 @@ impl Copier {
                 keys.push((source_tp.clone(), flow.number));
                 flow.is_writing = true;
             }
+
             let cluster = self.to.clone();
             tasks.spawn(Task::Write(leader), async move {
                 let written = writer::write(&cluster, leader, &writes).await;
@@ -444,6 +472,7 @@ impl Copier {
                     .collect()
             });
         }
+
         tasks.refresh(Task::RefreshTarget, &self.to, stale);
     }
 }
@@ -472,6 +501,7 @@ async fn chunks(
 ) -> Result<Vec<Result<Chunk, Trouble>>, ClientError> {
     let request = Vec::from_iter(reads.iter().map(|read| read.from.clone()));
     let fetched = from.fetch_raw_from(leader, &request, wait).await?;
+
     let mut topics = Vec::new();
     for (read, (source_tp, outcome)) in reads.iter().zip(&fetched) {
         if !outcome.as_ref().is_ok_and(|raw| raw.next == read.from.offset) {
@@ -479,8 +509,10 @@ async fn chunks(
         }
     }
     topics.dedup();
+
     // Fetches go by name, and records of a new topic must not follow those of the old one.
     let metadata = if topics.is_empty() { None } else { Some(from.cluster().refresh_now(&topics).await?) };
+
     let mut chunks = Vec::with_capacity(reads.len());
     for (read, (source_tp, outcome)) in reads.iter().zip(fetched) {
         let topic = &source_tp.topic;
@@ -488,6 +520,7 @@ async fn chunks(
             chunks.push(Err(Trouble::Deleted(topic.clone())));
             continue;
         }
+
         chunks.push(outcome.map_err(|error| Trouble::Partition(source_tp.clone(), error)).and_then(|raw| {
             let offsets = read.from.offset..raw.next;
             let found = Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now() };

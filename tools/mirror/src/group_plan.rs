@@ -8,7 +8,8 @@ use crate::reconcile::{Changed, Copied, reconcile};
 /// The metadata of a record before the first copy.
 const ABSENT: &str = "none";
 
-/// Three commits, in this order.
+/// Three commits, in this order: the record of what is about to be copied, the group's offsets, and the
+/// record that they were copied.
 #[derive(Debug, Default)]
 pub struct GroupPlan {
     pub intents: CommittedOffsets,
@@ -24,6 +25,7 @@ impl GroupPlan {
             let record = records.get(partition);
             let offset = found.map(|found| found.offset);
             let copied = record.map(decode).unwrap_or_default();
+
             let (changed, intent) = reconcile(Some(&wanted.offset), offset.as_ref(), &copied);
             let follows = match changed {
                 Changed::Neither | Changed::Source => true,
@@ -32,6 +34,7 @@ impl GroupPlan {
                 // Consumers have run in both clusters, and the further ones have read all.
                 Changed::Both => offset < Some(wanted.offset),
             };
+
             let entry = |metadata| OffsetAndMetadata { offset: wanted.offset, metadata };
             let is_due = follows && found != Some(wanted);
             if is_due {
@@ -39,7 +42,7 @@ impl GroupPlan {
                 plan.intents.insert(partition.clone(), entry(before));
                 plan.offsets.insert(partition.clone(), wanted.clone());
             }
-            if is_due || follows && copied != Copied::settled(offset) {
+            if is_due || (follows && copied != Copied::settled(offset)) {
                 plan.settled.insert(partition.clone(), entry(String::new()));
             }
         }

@@ -20,13 +20,13 @@ const HAS_MEMBERS: [ErrorCode; 3] =
 /// The outcome of copying a group's offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupCopy {
-    /// It has none in the mirrored partitions.
+    /// The group has no offsets in the mirrored partitions.
     NoOffsets,
     /// The target already had an offset for each partition.
     Updated,
     /// The target got additional offsets, for which it may have evicted another group.
     Added,
-    /// It has members in the target, and keeps its own offsets.
+    /// The group has members in the target, and keeps its own offsets.
     HasMembers,
 }
 
@@ -66,7 +66,7 @@ impl Groups {
         self.0.group_coordinator(&group).await?.commit_offsets(&group, offsets).await
     }
 
-    /// The same, but returns `false` if the group has members, and so keeps its own offsets.
+    /// Commits a group's offsets. Returns `false` if the group has members, and so keeps its own.
     #[boxed]
     pub async fn commit_unless_active(
         &self,
@@ -95,6 +95,7 @@ impl Groups {
         if source.is_empty() {
             return Ok(GroupCopy::NoOffsets);
         }
+
         let known = known?;
         let mut offsets = CommittedOffsets::new();
         for (source_tp, OffsetAndMetadata { offset, metadata }) in source {
@@ -102,6 +103,7 @@ impl Groups {
             let end = known.get(copy).map_or(*end, |known| known.offset.max(*end));
             offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(end), metadata });
         }
+
         let plan = match target.records(group).await? {
             Some(records) => GroupPlan::new(&offsets, &known, &records),
             None => {
@@ -109,11 +111,13 @@ impl Groups {
                 GroupPlan { offsets, ..GroupPlan::default() }
             }
         };
+
         target.record(group, &plan.intents).await?;
         if !target.commit_unless_active(group, &plan.offsets).await? {
             return Ok(GroupCopy::HasMembers);
         }
         target.record(group, &plan.settled).await?;
+
         let is_known = plan.offsets.keys().all(|copy| known.contains_key(copy));
         Ok(if is_known { GroupCopy::Updated } else { GroupCopy::Added })
     }
@@ -155,6 +159,7 @@ fn unless_refused<T>(outcome: Result<T, ClientError>) -> Result<Option<T>, Clien
         Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) => "room below loggos.group.offsets.max for",
         _ => return outcome.map(Some),
     };
+
     WARNING.call_once(|| {
         tracing::warn!("resets of groups are not mirrored without {need} the groups {COPIED_PREFIX}*");
     });

@@ -19,6 +19,7 @@ pub async fn warn(source: &str, spec: &Spec) {
     let admin = Admin::new(cluster.clone());
     let groups = Groups::of(&cluster);
     let all = AclFilter::default();
+
     let lookups = async {
         // The session reports a source that can't be reached.
         cluster.refresh_all().await.ok()?;
@@ -30,6 +31,7 @@ pub async fn warn(source: &str, spec: &Spec) {
         ))
     };
     let Ok(Some((acls, users, quotas, groups))) = timeout(TIMEOUT, lookups).await else { return };
+
     let found = [
         describe("ACLs", acls.map(|acls| acls.len())),
         describe("SCRAM users", users.map(|users| users.len())),
@@ -39,6 +41,7 @@ pub async fn warn(source: &str, spec: &Spec) {
     if !found.is_empty() {
         tracing::warn!(source, "left behind: {}; `loggos migrate` moves access too", found.join(", "));
     }
+
     let groups = groups.unwrap_or_default().iter().filter(|group| !group.starts_with(ORIGINS_GROUP)).count();
     if groups > 0 && spec.groups.is_none() {
         tracing::warn!(

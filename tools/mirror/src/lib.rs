@@ -240,6 +240,7 @@ impl Options {
             to_config = to_config.or(file.to_config);
             sources = file.sources;
         }
+
         if self.route.from.is_some() || self.route.from_config.is_some() {
             sources.push(SourceConfig {
                 name: DEFAULT_SOURCE.to_owned(),
@@ -252,6 +253,7 @@ impl Options {
                 on_recreated: None,
             });
         }
+
         for (index, one) in sources.iter().enumerate() {
             let others = sources.iter().enumerate().filter(|(other, _)| *other != index);
             if let Some((_, other)) =
@@ -260,6 +262,7 @@ impl Options {
                 return Err(MirrorError::OverlappingPrefixes(one.name.clone(), other.name.clone()));
             }
         }
+
         if sources.is_empty() {
             return Err(MirrorError::NoSource);
         }
@@ -276,6 +279,7 @@ fn start(options: &Options) -> Result<ExitCode, MirrorError> {
     let (sources, to) = options.resolve()?;
     let sources =
         sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, MirrorError>>()?;
+
     let work = async {
         match mirror(options, sources, to).await.map_err(exit::Failure::failed)? {
             problems if problems.is_empty() => Ok(()),
@@ -298,10 +302,12 @@ async fn mirror(
         let shown = Arc::clone(&status);
         http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
+
     let codec = |name| Compression::from_name(name).ok_or(MirrorError::Compression);
     let codec = options.compression.as_deref().map(codec).transpose()?;
     let pattern =
         |option, pattern: &Option<String>| pattern.as_deref().map(|text| whole(option, text)).transpose();
+
     let mut running = JoinSet::new();
     for (from, one) in sources {
         let spec = Spec {
@@ -323,28 +329,31 @@ async fn mirror(
         };
         running.spawn(show(source, Arc::clone(&status), stopped.clone()));
     }
+
     tokio::spawn(async move {
         signals::wait().await;
         stop.send_replace(true);
     });
     let drawing = tokio::spawn(status.draw_progress());
+
     // One failed source doesn't stop the others.
-    let mut first = Ok(());
+    let mut first_error = None;
     let mut problems = Vec::new();
     while let Some(ended) = running.join_next().await {
         let outcome = ended.map_err(MirrorError::Task).and_then(|outcome| outcome);
-        if let Err(error) = &outcome {
-            tracing::error!(
-                %error,
-                "mirroring of a source has failed for good; the others continue"
-            );
+        match outcome {
+            Ok(report) if options.once => problems.extend(report.problems().cloned()),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::error!(%error, "mirroring of a source has failed for good; the others continue");
+                first_error = first_error.or(Some(error));
+            }
         }
-        first = first
-            .and(outcome.map(|report| problems.extend(report.problems().filter(|_| options.once).cloned())));
     }
+
     drawing.abort();
     let _ = drawing.await;
-    first.map(|()| problems)
+    first_error.map_or(Ok(problems), Err)
 }
 
 /// Mirrors a source, and shows its progress in `status`.

@@ -28,11 +28,13 @@ pub async fn list_offsets(
             by_leader.entry(leader).or_default().push(partition.clone());
         }
     }
+
     let mut requests = Vec::new();
     for (leader, led) in &by_leader {
         requests.push(admin.broker(*leader).with_timeout(timeout).list_offsets(led, at, isolation));
     }
     let responses = join_all(requests).await;
+
     for (led, response) in by_leader.into_values().zip(responses) {
         match response {
             Ok(listed) => {

@@ -1,5 +1,16 @@
 //! What a session knows about a source partition beyond one start of its copy: its goal, its losses, and
 //! whether its tombstones have all arrived.
+//!
+//! A compacted source removes a tombstone after `delete.retention.ms`. If the mirror has not fetched the
+//! tombstone by then, the copy keeps a deleted key. `checked` is the offset before which that has not
+//! happened, and it advances in rounds:
+//!
+//! 1. `pending_check` notes the source's end, with a time from before that end was read.
+//! 2. The copy reaches that end.
+//! 3. A removed tombstone leaves a gap in the offsets, and one after `checked.end` was written after
+//!    `checked.at`. So none was missed if the copier met no gap after `checked.end`, or if `checked.at` is
+//!    less than `delete.retention.ms` ago. Otherwise a scan compares the keys of the source and the copy.
+//! 4. If none was missed, `pending_check` becomes `checked`.
 
 use std::ops::Range;
 
@@ -15,29 +26,33 @@ use crate::writer::Identity;
 
 #[derive(Debug, Default)]
 pub struct Partition {
-    /// The topics that all this is about.
+    /// The ids of the source topic and its copy. If either changes, the session starts a new `Partition`.
     pub ids: TopicIds,
-    /// Whether this mirror copies it, and not another.
+    /// Whether this mirror copies the partition. Several mirrors can divide a topic.
     pub is_ours: bool,
-    /// The ends of the copy and the source at the last pass.
+    /// The end of the copy, as last seen.
     pub mirrored_to: Offset,
+    /// The source's high watermark at the last pass.
     pub source_end: Offset,
-    /// With `once`: the source's end at the first pass.
+    /// With `--once`, where copying ends: the source's end at the first pass.
     pub goal: Option<Checked>,
-    /// Why the last pass could not start, trim or check it.
+    /// Why the last pass could not start, trim or check the copy.
     pub trouble: Option<Trouble>,
-    /// Why its copy stopped last, which holds until the next one makes progress.
+    /// The copier's last error. A restarted copy inherits it until it makes progress.
     pub last_stop: Option<Trouble>,
-    /// What only a new copy cures.
+    /// Set once another producer has written to the copy. No pass restarts the partition while it is set.
     pub other_writer: Option<Trouble>,
     /// What the last scan for missed deletions has found, or why it failed.
     pub missed: Option<Trouble>,
+    /// From the first to the last offset that the source deleted before it was mirrored.
     pub lost: Option<Range<Offset>>,
-    /// The copy's offsets before this one are padding.
+    /// The copy's offsets before this one are padding, which a pass deletes. Zero if there is none to delete.
     pub padded_to: Offset,
+    /// How far the copy is known to have missed no tombstone. `None` unless the source is compacted.
     pub checked: Option<Checked>,
-    /// What `checked` becomes once the copy has got there.
-    pending: Option<Checked>,
+    /// The next value of `checked`. It stays fixed, so that the copy can reach it while the source grows.
+    pending_check: Option<Checked>,
+    /// Whether a scan for missed deletions is running.
     pub is_scanning: bool,
 }
 
@@ -46,27 +61,33 @@ impl Partition {
         Self { ids, ..Self::default() }
     }
 
-    /// Notes what its copier has found.
+    /// Takes over the copier's progress, error and losses.
     pub fn learn(&mut self, copy: &PartitionCopy) {
         self.mirrored_to = copy.acknowledged;
-        self.last_stop = copy.trouble.clone().filter(|_| !copy.is_done());
+        self.last_stop = if copy.is_done() { None } else { copy.trouble.clone() };
         self.learn_losses(copy);
     }
 
+    /// Keeps the damage that the copier has found, which a restart of the copy would forget.
     pub fn learn_losses(&mut self, copy: &PartitionCopy) {
         if matches!(copy.trouble, Some(Trouble::OtherWriter { .. })) {
             self.other_writer.clone_from(&copy.trouble);
         }
         if let Some(lost) = &copy.lost {
-            self.lose(lost.clone());
+            self.note_lost(lost.clone());
         }
     }
 
-    fn lose(&mut self, lost: Range<Offset>) {
-        self.lost = Some(self.lost.as_ref().map_or(lost.start, |earlier| earlier.start)..lost.end);
+    fn note_lost(&mut self, lost: Range<Offset>) {
+        let first_lost = self.lost.as_ref().map_or(lost.start, |earlier| earlier.start);
+        self.lost = Some(first_lost..lost.end);
     }
 
-    /// Resumes at the target's end. `stored` is what the origin says was checked.
+    /// The state with which the copier resumes at the target's end. `stored` is `checked` as the target has
+    /// stored it in the partition's origin.
+    ///
+    /// A record has the same offset in both clusters, so resuming there neither repeats nor skips one. The
+    /// caller has checked that the target is not ahead of the source, and that their last records agree.
     pub fn resume(
         &mut self,
         pair: &Pair,
@@ -75,70 +96,92 @@ impl Partition {
         stored: Option<Checked>,
         now: Timestamp,
     ) -> PartitionCopy {
-        let end = pair.in_target.end;
-        let first = pair.in_source.start;
-        let is_empty = end == Offset::ZERO;
-        if is_empty {
-            self.padded_to = first;
-        } else if end < first && first > self.padded_to {
-            self.lose(end..first);
+        let target_end = pair.in_target.end;
+        let source_start = pair.in_source.start;
+        let is_new_copy = target_end == Offset::ZERO;
+
+        if is_new_copy {
+            // What the source deleted before mirroring began is no loss.
+            self.padded_to = source_start;
+        } else if target_end < source_start && source_start > self.padded_to {
+            // Retention has overtaken the copy, and the gap is more than unfinished padding.
+            self.note_lost(target_end..source_start);
         }
-        let unread = is_empty.then_some(Checked { end, at: now });
-        self.checked = copying.tombstone_ms.map(|_| unread.or(self.checked).or(stored).unwrap_or_default());
+
+        self.checked = if copying.tombstone_ms.is_none() {
+            None
+        } else if is_new_copy {
+            // An empty copy has no key whose tombstone it could have missed.
+            Some(Checked { end: target_end, at: now })
+        } else {
+            // The default counts nothing as checked.
+            Some(self.checked.or(stored).unwrap_or_default())
+        };
+
         PartitionCopy {
             target: pair.target.clone(),
             ids: copying.origin.ids.clone(),
             rules: copying.rules,
-            identity: identity.filter(|_| !copying.rules.given_offsets),
+            identity: if copying.rules.given_offsets { None } else { identity },
             goal: self.goal.map(|goal| goal.end),
-            position: end.max(first),
-            acknowledged: end,
+            position: target_end.max(source_start),
+            acknowledged: target_end,
             source_end: pair.in_source.end,
             is_held: false,
-            last_gap: end,
+            // The gaps that earlier copiers met are unknown, so assume the latest possible one.
+            last_gap: target_end,
             lost: None,
             trouble: self.last_stop.clone(),
             stopped: None,
         }
     }
 
-    fn has_missed(&self) -> bool {
+    /// Whether a scan has found missed deletions, or has failed in a way that no retry cures.
+    fn has_failed_check(&self) -> bool {
         self.missed.as_ref().is_some_and(Trouble::is_lasting)
     }
 
-    /// Whether, with `once`, it is open if the copy has missed a tombstone.
+    /// Whether `--once` must still check this partition for missed tombstones.
     pub fn awaits_check(&self) -> bool {
-        !self.has_missed()
-            && self.checked.zip(self.goal).is_some_and(|(checked, goal)| checked.end < goal.end)
+        let Some(checked) = self.checked else { return false };
+        let Some(goal) = self.goal else { return false };
+        !self.has_failed_check() && checked.end < goal.end
     }
 
-    /// Advances `checked` if no tombstone can have expired unread. Returns whether that takes a scan.
+    /// Advances `checked` if no tombstone can have expired unread. Returns true if only a scan can tell; the
+    /// caller then runs one, and gives its outcome to `scanned`.
     pub fn needs_scan(
         &mut self,
         copy: &PartitionCopy,
         tombstone_ms: i64,
-        seen: Checked,
+        source_end: Checked,
         now: Timestamp,
     ) -> bool {
         let checked = *self.checked.get_or_insert_default();
-        if self.is_scanning || self.has_missed() || (self.goal.is_some() && !self.awaits_check()) {
+        let is_checked_to_goal = self.goal.is_some() && !self.awaits_check();
+        if self.is_scanning || self.has_failed_check() || is_checked_to_goal {
             return false;
         }
-        if copy.acknowledged < self.pending.get_or_insert(seen).end {
+
+        let pending = *self.pending_check.get_or_insert(source_end);
+        if copy.acknowledged < pending.end {
             return false;
         }
-        let may_have_missed = checked.may_have_missed(copy.last_gap, now, tombstone_ms);
-        if !may_have_missed {
-            self.checked = self.pending.take();
+
+        if checked.may_have_missed(copy.last_gap, now, tombstone_ms) {
+            return true;
         }
-        may_have_missed
+
+        self.checked = self.pending_check.take();
+        false
     }
 
+    /// Ends a scan. After a failure `checked` stays, so a later pass repeats the scan if the error can pass.
     pub fn scanned(&mut self, outcome: Result<(), Trouble>) {
         self.is_scanning = false;
         self.missed = None;
         match outcome {
-            Ok(()) => self.checked = self.pending.take().or(self.checked),
+            Ok(()) => self.checked = self.pending_check.take().or(self.checked),
             Err(trouble) => self.missed = Some(trouble),
         }
     }

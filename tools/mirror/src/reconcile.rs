@@ -27,12 +27,13 @@ pub enum Changed {
     Both,
 }
 
-/// Also returns the record to store before the target is given the source's value.
+/// Tells where a value has changed, with the record to store before the target gets the source's value.
 pub fn reconcile<T: Clone + PartialEq>(
     source: Option<&T>,
     target: Option<&T>,
     copied: &Copied<T>,
 ) -> (Changed, Copied<T>) {
+    // The recorded write counts as done only if the target has its value.
     let last = if target == copied.after.as_ref() { target } else { copied.before.as_ref() };
     let changed = match (source == last, target == last) {
         _ if source == target => Changed::Neither,

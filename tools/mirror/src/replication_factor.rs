@@ -22,7 +22,7 @@ pub struct Reassignments {
 }
 
 impl Reassignments {
-    /// None if the cluster doesn't list them, as for a user who may not describe it.
+    /// Empty if the cluster lists no reassignments, as for a user who may not describe it.
     pub async fn read(admin: &Admin, topics: &[TopicName]) -> Self {
         let reading = async {
             let listed = admin.reassignments().await.ok()?;

@@ -17,7 +17,7 @@ pub struct Report {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicReport {
-    /// Its name in the target.
+    /// The topic's name in the target.
     pub target: TopicName,
     pub state: TopicState,
     pub partitions: BTreeMap<PartitionId, PartitionReport>,

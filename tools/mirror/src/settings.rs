@@ -40,8 +40,10 @@ pub fn plan_topic(configs: &[ConfigValue], replicas: usize, brokers: usize) -> T
     if factor < replicas {
         plan.left_behind.push(format!("replication factor {replicas}: the copy has {factor}"));
     }
+
     for config in configs {
-        let (name, Some(value)) = (config.name.as_str(), config.value.as_deref()) else { continue };
+        let name = config.name.as_str();
+        let Some(value) = config.value.as_deref() else { continue };
         if name == MIN_ISR && config.is_default {
             // The target's default may be safer.
         } else if let keys @ [_, ..] = successors(name) {
@@ -101,7 +103,9 @@ impl TopicPlan {
             if planned != lenient {
                 self.left_behind.push(format!("{name}={planned}, until you set it after the cut-over"));
             }
-            self.configs.extend(is_ours.then(|| (name.to_owned(), lenient.to_owned())));
+            if is_ours {
+                self.configs.insert(name.to_owned(), lenient.to_owned());
+            }
         }
     }
 
@@ -121,7 +125,9 @@ impl TopicPlan {
     ) -> BTreeMap<String, String> {
         let mut changes = config_differences(self, target);
         for ConfigValue { name, value, is_own, .. } in target {
-            let (Some(planned), Some(value)) = (changes.get(name), value.as_deref()) else { continue };
+            let Some(planned) = changes.get(name) else { continue };
+            let Some(value) = value.as_deref() else { continue };
+
             let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
             let (changed, _) = reconcile(Some(&planned.as_str()), Some(&value), &Copied::settled(earlier));
             // A 2 that its user has set under 0.3.0 is described as the broker's.

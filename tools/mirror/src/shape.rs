@@ -120,6 +120,7 @@ pub fn shape(
         let has_neighbour = shaper.open.is_some() || found.batches.get(index + 1).is_some_and(is_small);
         shaper.add(batch, found.offsets.start, is_small(batch) && has_neighbour)?;
     }
+
     let next = found.offsets.end;
     let kind = shaper.open.as_ref().map_or(Kind::default(), |open| open.kind);
     shaper.bridge(next, found.now, kind)?;
@@ -174,6 +175,7 @@ impl Shaper<'_> {
         let codec = header.compression().map_err(unreadable)?;
         let kind = Kind { codec: rules.codec.unwrap_or(codec), append_time: rules.append_time(batch) };
         self.bridge(header.base_offset, header.max_timestamp, kind)?;
+
         let fits = header.base_offset == self.end
             && header.base_offset >= from
             && kind.codec == codec
@@ -181,33 +183,35 @@ impl Shaper<'_> {
             && (rules.takes_gaps() || !header.is_sparse())
             && (rules.gaps == Gaps::Padded
                 || (header.timestamp_type() == TimestampType::CreateTime && batch.len() <= rules.max_bytes));
-        let decode = || records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        match (merges || !fits).then(decode) {
-            Some(Ok(records)) => {
-                let first = from.max(self.end);
-                for Record { offset, timestamp, key, value, headers } in &records {
-                    if *offset >= first.max(self.end) {
-                        self.bridge(*offset, *timestamp, kind)?;
-                        let key = key.as_deref();
-                        let value = value.as_deref();
-                        self.append(
-                            *offset,
-                            &RecordView { timestamp: *timestamp, key, value, headers },
-                            kind,
-                        );
-                    }
-                }
+
+        if merges || !fits {
+            match records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+                Ok(records) => return self.add_records(&records, from, kind),
+                Err(error) if !fits => return Err(unreadable(error)),
+                // Merging is optional, so the batch goes on whole.
+                Err(_) => {}
             }
-            Some(Err(error)) if !fits => return Err(unreadable(error)),
-            _ => {
-                self.close();
-                // The target knows neither the producer nor its transaction.
-                let mut batch = batch.clone();
-                batch.header.attributes = Attributes::default()
-                    .with_compression(codec)
-                    .with_timestamp_type(header.timestamp_type());
-                batch.restamp_producer(ProducerId::NONE, ProducerEpoch::new(-1), Sequence::new(-1));
-                self.push(Piece::Batch(batch));
+        }
+
+        self.close();
+        // The target knows neither the producer nor its transaction.
+        let mut batch = batch.clone();
+        batch.header.attributes =
+            Attributes::default().with_compression(codec).with_timestamp_type(header.timestamp_type());
+        batch.restamp_producer(ProducerId::NONE, ProducerEpoch::new(-1), Sequence::new(-1));
+        self.push(Piece::Batch(batch));
+        Ok(())
+    }
+
+    /// Puts the records from the offset `from` on into rebuilt batches, unless the copy has them already.
+    fn add_records(&mut self, records: &[Record], from: Offset, kind: Kind) -> Result<(), ShapeError> {
+        let first = from.max(self.end);
+        for Record { offset, timestamp, key, value, headers } in records {
+            if *offset >= first.max(self.end) {
+                self.bridge(*offset, *timestamp, kind)?;
+                let key = key.as_deref();
+                let value = value.as_deref();
+                self.append(*offset, &RecordView { timestamp: *timestamp, key, value, headers }, kind);
             }
         }
         Ok(())
@@ -216,9 +220,13 @@ impl Shaper<'_> {
     /// Covers the offsets before `to`. With `BesideRecords`, it may leave some to the next record's batch.
     fn bridge(&mut self, to: Offset, time: Timestamp, kind: Kind) -> Result<(), ShapeError> {
         let gap = to.raw() - self.end.raw();
-        if gap <= 0 || (self.rules.takes_gaps() && self.stretch(to)) {
+        if gap <= 0 {
             return Ok(());
         }
+        if self.rules.takes_gaps() && self.stretch(to) {
+            return Ok(());
+        }
+
         let hidden = self.hidden.get(self.hidden.partition_point(|hidden| hidden.end <= self.end));
         let is_hidden = hidden.is_some_and(|hidden| hidden.start < to);
         match self.rules.gaps {
@@ -247,6 +255,7 @@ impl Shaper<'_> {
     }
 
     /// Lets the last batch end before `to`, like one that has lost its last records to compaction.
+    /// Returns false if there is no batch that can reach so far.
     fn stretch(&mut self, to: Offset) -> bool {
         let gap = (to.raw() - self.end.raw()) as i32;
         let reaches = |base: Offset| to.raw() - base.raw() < SPAN_MAX;
@@ -287,6 +296,7 @@ impl Shaper<'_> {
         if !self.open.as_ref().is_some_and(takes) {
             self.close();
         }
+
         let open = self.open.get_or_insert_with(|| {
             let options = BatchOptions { compression: kind.codec, ..BatchOptions::default() };
             Open { builder: BatchBuilder::new(options), base: self.end, kind }

@@ -25,7 +25,7 @@ pub struct Spec {
 /// A spec with the settings that only `loggos mirror` has.
 #[derive(Debug)]
 pub struct Source {
-    /// Its name in the status.
+    /// The source's name in the status.
     pub name: String,
     pub spec: Spec,
     /// Which partitions, if there are several mirrors with fixed shares.

@@ -56,25 +56,28 @@ impl Status {
                 TopicState::Opened => (problem.or_else(|| Some("the copy has been opened".to_owned())), None),
                 TopicState::Paused | TopicState::CameFromTarget => (problem, None),
             };
+
             for (number, one) in &topic.partitions {
                 let partition = format!("{name}-{number}");
                 let lag = one.lag();
                 let mirrored_to = one.mirrored_to.raw();
                 let source_end = one.source_end.raw();
-                lag_of(source, &partition, lag);
+                set_lag(source, &partition, lag);
                 let paused = paused.clone();
                 let problem = problem.clone();
                 shown.insert(partition, Progress { mirrored_to, source_end, lag, paused, problem });
             }
         }
+
         PROBLEMS.with([("source", source.to_owned())]).set(report.problems().count() as f64);
         let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
         PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
+
         let mut sources = self.sources.lock();
         let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
         let shown = &sources[source];
         for gone in before.keys().filter(|partition| !shown.contains_key(*partition)) {
-            lag_of(source, gone, 0);
+            set_lag(source, gone, 0);
         }
     }
 
@@ -94,6 +97,7 @@ impl Status {
                     lag += progress.lag.unsigned_abs();
                 }
             }
+
             bar.set_length(copied + lag);
             bar.set_position(copied);
         }
@@ -105,6 +109,6 @@ impl Status {
     }
 }
 
-fn lag_of(source: &str, partition: &str, lag: i64) {
+fn set_lag(source: &str, partition: &str, lag: i64) {
     LAG_RECORDS.with([("source", source.to_owned()), ("partition", partition.to_owned())]).set(lag as f64);
 }

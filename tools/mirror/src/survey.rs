@@ -50,13 +50,13 @@ impl Survey {
         for (partition, committed) in Groups::of(cluster).committed(ORIGINS_GROUP).await? {
             // An origin can outlast its topic.
             let topic = metadata.topics.get(&partition.topic);
-            let origin = Origin::parse(&committed.metadata);
-            if let Some(origin) =
-                origin.filter(|origin| topic.is_some_and(|topic| origin.ids.is_target(topic)))
+            if let Some(origin) = Origin::parse(&committed.metadata)
+                && topic.is_some_and(|topic| origin.ids.is_target(topic))
             {
                 origins.insert(partition, (origin, committed.offset));
             }
         }
+
         let cluster_id = metadata.cluster_id.clone().unwrap_or_default();
         Ok(Self { admin: Admin::new(cluster.clone()), cluster_id, metadata, origins, ranges: Results::new() })
     }
@@ -99,6 +99,7 @@ impl Survey {
             .with_client_software_name(StrBytes::from_static_str("loggos"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")))
             .with_unknown_tagged_field(VERBATIM_TAG, Default::default());
+
         let mut calls = Vec::new();
         for id in self.metadata.brokers.keys() {
             calls.push(self.admin.broker(*id).with_timeout(BROKER_TIMEOUT).call(&request));
@@ -108,6 +109,7 @@ impl Survey {
             responses.retain(Result::is_ok);
         }
         let responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
+
         // The first release rejects gaps, and is the only one without this API.
         let producers = ApiKey::DescribeProducers as i16;
         Ok(if responses.iter().all(|one| one.unknown_tagged_fields.contains_key(&VERBATIM_TAG)) {

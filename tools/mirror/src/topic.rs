@@ -94,6 +94,7 @@ impl Topic {
         let before = self.state;
         self.troubles.clear();
         let outcome = self.decide(pass).await;
+
         self.is_current = outcome.is_ok();
         self.state = match &outcome {
             Ok(state) => *state,
@@ -101,7 +102,10 @@ impl Topic {
             Err(_) => TopicState::Paused,
         };
         self.troubles.extend(outcome.err());
-        self.copying.take_if(|_| self.state != TopicState::Mirroring);
+        if self.state != TopicState::Mirroring {
+            self.copying = None;
+        }
+
         let topic = &self.name;
         match self.state {
             _ if self.state == before => {}
@@ -122,6 +126,8 @@ impl Topic {
         let (metadata, copy) = self.metadata(pass)?;
         let theirs = from.origin(&self.name);
         let ours = to.origin(&self.target);
+
+        // A topic that has been in the target before may only go straight back to its original.
         let returning = theirs.filter(|origin| origin.has_passed(&to.cluster_id));
         if let Some(origin) = returning
             && !(origin.came_from(&to.cluster_id) && copy.is_some_and(|copy| origin.ids.is_source(copy)))
@@ -131,15 +137,20 @@ impl Topic {
                 false => Ok(TopicState::CameFromTarget),
             };
         }
-        if let Some(origin) = ours.filter(|origin| returning.is_none() && !origin.ids.is_source(metadata)) {
+        if let Some(origin) = ours
+            && returning.is_none()
+            && !origin.ids.is_source(metadata)
+        {
             return Err(self.recreated(pass, origin).await);
         }
+
         let configs = describe(&from.admin, &self.name).await.map_err(|error| self.failed(error))?;
         let Some(copy) = copy else {
             self.copying = None;
             self.create(pass, metadata, &configs).await.map_err(|error| self.failed(error))?;
             return Err(Trouble::NotReady(self.target.clone()));
         };
+
         let in_target = describe(&to.admin, &self.target).await.map_err(|error| self.failed(error))?;
         let mode = in_target.value(APPEND_OFFSETS);
         let ids = TopicIds::of(metadata, copy);
@@ -149,6 +160,7 @@ impl Topic {
         if was_fenced && mode == Some(ASSIGNED) {
             return self.opened(pass, &ids, &in_target).await;
         }
+
         // Origins expire, so `--reverse` doesn't depend on them.
         if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
             let was_opened = configs.value(APPEND_OFFSETS) == Some(ASSIGNED)
@@ -165,6 +177,7 @@ impl Topic {
                 return Err(Trouble::NotReady(self.target.clone()));
             }
         }
+
         self.grow(pass, metadata, copy).await?;
         // A factor that a move has inflated is corrected by a later pass, so it is worth no request.
         let listed = Reassignments::default();
@@ -174,6 +187,7 @@ impl Topic {
         let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
         let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
         self.note_shortfalls(&plan, &in_target);
+
         let rules = rules(pass, &in_target);
         let origin = Origin {
             clusters: theirs.cloned().unwrap_or_default().through(&from.cluster_id, &to.cluster_id),
@@ -199,12 +213,16 @@ impl Topic {
         pass: &Pass<'a>,
     ) -> Result<(&'a TopicMetadata, Option<&'a TopicMetadata>), Trouble> {
         let Pass { source, from, to, .. } = *pass;
-        source.spec.selection.target(&self.name).ok_or_else(|| Trouble::NameTooLong(self.name.clone()))?;
+        if source.spec.selection.target(&self.name).is_none() {
+            return Err(Trouble::NameTooLong(self.name.clone()));
+        }
+
         let metadata = &from.metadata.topics[&self.name];
         let copy = to.metadata.topics.get(&self.target);
         for known in [Some(metadata), copy].into_iter().flatten() {
             known.error.ok().map_err(|code| self.failed(ClientError::refused("reading metadata", code)))?;
         }
+
         if self.name == self.target
             && from.cluster_id == to.cluster_id
             && from.metadata.brokers == to.metadata.brokers
@@ -223,7 +241,9 @@ impl Topic {
     ) -> Result<TopicState, Trouble> {
         for (pair, is_same) in self.compare(pass, ids, in_target).await? {
             let lacks_records = !is_same || pair.in_target.end < pair.in_source.end;
-            self.troubles.extend(lacks_records.then_some(Trouble::Opened(pair.source)));
+            if lacks_records {
+                self.troubles.push(Trouble::Opened(pair.source));
+            }
         }
         Ok(TopicState::Opened)
     }
@@ -247,6 +267,7 @@ impl Topic {
                 same_cluster,
             });
         }
+
         self.copying = None;
         if let Err(error) = pass.to.admin.delete_topic(&self.target).await {
             return self.failed(error);
@@ -361,10 +382,12 @@ impl Topic {
         let reassignments = Reassignments::read(&pass.from.admin, std::slice::from_ref(&self.name)).await;
         let factor = reassignments.replication_factor(&self.name, metadata);
         let plan = self.plan(pass, factor, configs, pass.to.metadata.brokers.len(), true);
+
         let mut set = plan.configs;
         set.retain(|name, _| configs.iter().any(|config| config.name == *name && !config.is_default));
         let given = BTreeMap::from([(APPEND_OFFSETS.to_owned(), GIVEN.to_owned())]);
         let both = set.clone().into_iter().chain(given.clone()).collect();
+
         let mut created = Ok(());
         // Apache Kafka doesn't know the last config. Others that are rejected are named by the next pass.
         for configs in [both, given, set, BTreeMap::new()] {
@@ -380,6 +403,7 @@ impl Topic {
                 break;
             }
         }
+
         match created {
             // Another mirror was quicker.
             Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => return Ok(()),
@@ -406,8 +430,10 @@ impl Topic {
         let mut baseline = plan.baseline();
         self.rejected.retain(|name, (value, _)| changes.get(name) == Some(&*value));
         self.left_behind.clear();
+
         for config in &mut in_target {
-            let (name, Some(planned)) = (config.name.clone(), changes.get(&config.name)) else { continue };
+            let Some(planned) = changes.get(&config.name) else { continue };
+            let name = config.name.clone();
             if !self.rejected.contains_key(&name) {
                 match admin.alter_configs(&owner, &[ConfigChange::Set(name.clone(), planned.clone())]).await {
                     Ok(()) => {
@@ -415,17 +441,19 @@ impl Topic {
                         config.value = Some(planned.clone());
                     }
                     Err(error) if is_lasting(&error) => {
-                        drop(self.rejected.insert(name.clone(), (planned.clone(), error)))
+                        self.rejected.insert(name.clone(), (planned.clone(), error));
                     }
                     Err(error) => return Err(self.failed(error)),
                 }
             }
+
             if let Some((_, error)) = self.rejected.get(&name) {
                 self.left_behind.push(format!("{name}={planned}: {error}"));
                 // So the next run tries again.
                 baseline.extend(config.value.clone().map(|value| (name, value)));
             }
         }
+
         self.is_new = false;
         Ok((in_target, baseline))
     }

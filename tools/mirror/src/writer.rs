@@ -61,7 +61,7 @@ async fn new_producer(cluster: &Cluster) -> Result<Option<BatchProducer>, Client
 pub struct Write {
     pub target: TopicPartition,
     pub pieces: Vec<Piece>,
-    /// Absent with given offsets.
+    /// The producer that writes the pieces. Absent with given offsets.
     pub identity: Option<Identity>,
 }
 
@@ -91,11 +91,14 @@ pub async fn write(cluster: &Cluster, broker: BrokerId, writes: &[Write]) -> Vec
         }
         Ok::<_, ClientError>(())
     };
+
     let targets: Vec<_> = writes.iter().map(|write| &write.target).collect();
     let outcome = tokio::select! {
         outcome = round => outcome,
         error = cluster.leader_replaced(broker, &targets, USUAL_ROUND) => Err(error),
     };
+
+    // A piece that no response has acknowledged has failed, even if the round has not.
     let error =
         outcome.err().unwrap_or_else(|| ClientError::refused("writing", ErrorCode::UNKNOWN_SERVER_ERROR));
     for (write, written) in writes.iter().zip(&mut written) {
@@ -107,9 +110,12 @@ pub async fn write(cluster: &Cluster, broker: BrokerId, writes: &[Write]) -> Vec
 }
 
 impl Written {
+    /// Counts only up to the first failure, so the acknowledged pieces are a prefix of the write.
     fn note(&mut self, outcome: Result<(), Failure>) {
+        if self.failure.is_some() {
+            return;
+        }
         match outcome {
-            _ if self.failure.is_some() => {}
             Ok(()) => self.pieces += 1,
             Err(failure) => self.failure = Some(failure),
         }
@@ -128,6 +134,7 @@ async fn produce(
     while let Some(request) = request(writes, pending.len(), timeout) {
         pending.push(connection.begin(&request, timeout).await?);
     }
+
     let positions: BTreeMap<&TopicPartition, usize> =
         writes.iter().map(|write| &write.target).zip(0..).collect();
     for (turn, pending) in pending.into_iter().enumerate() {
@@ -153,7 +160,8 @@ fn request(writes: &[Write], turn: usize, timeout: Duration) -> Option<ProduceRe
         Some(Piece::Batch(batch)) => Some((&write.target, stamped(batch.clone(), write.identity).to_bytes())),
         _ => None,
     });
-    Some(produce::request(batches, timeout)).filter(|request| !request.topic_data.is_empty())
+    let request = produce::request(batches, timeout);
+    if request.topic_data.is_empty() { None } else { Some(request) }
 }
 
 fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {
@@ -161,6 +169,7 @@ fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {
         batch.header.give_offset(batch.header.base_offset);
         return batch;
     };
+
     batch.header.base_offset = Offset::ZERO;
     batch.header.leader_epoch = LeaderEpoch::NONE;
     if let Some(BatchProducer { id, epoch, base_sequence }) = identity.producer {
@@ -169,12 +178,14 @@ fn stamped(mut batch: Batch, identity: Option<Identity>) -> Batch {
     batch
 }
 
+/// A piece counts as written only if the broker has stored it at the offset that it has in the source.
 fn acknowledged(write: &Write, piece: &Piece, response: PartitionProduceResponse) -> Result<(), Failure> {
     let expected = piece.offsets().start;
     let code = ErrorCode::new(response.error_code);
     if code.is_none() {
         return landed(write, expected, Offset::new(response.base_offset));
     }
+
     let hint = match code {
         ErrorCode::MESSAGE_TOO_LARGE => Some("raise max.message.bytes of the target's topic"),
         ErrorCode::INVALID_TIMESTAMP => Some("raise message.timestamp.*.max.ms of the target's topic"),
@@ -236,6 +247,7 @@ async fn mark(
             .with_producer_epoch(producer.epoch.raw())
             .with_topics(vec![topic]);
         let markers = vec![marker; (offsets.end.raw() - offsets.start.raw()) as usize];
+
         let response =
             admin.broker(broker).call(&WriteTxnMarkersRequest::default().with_markers(markers)).await?;
         for result in
@@ -243,6 +255,7 @@ async fn mark(
         {
             check(result.error_code, what)?;
         }
+
         // The response has no offsets.
         let mut ends =
             admin.broker(broker).list_offsets(from_ref(target), LATEST, Isolation::ReadUncommitted).await?;
@@ -250,6 +263,7 @@ async fn mark(
             ends.remove(target).ok_or_else(|| ClientError::NoLeader { partition: target.clone() })??;
         Ok::<_, ClientError>(end)
     };
+
     match end.await {
         // A response can come before the last marker is replicated.
         Ok(end) if end < offsets.end => Err(Failure::Stop(Trouble::Busy(target.clone()))),

@@ -87,6 +87,7 @@ pub async fn run(
         ..ConsumerConfig::default()
     };
     let copier = Copier::new(SimpleConsumer::with_cluster(from.clone(), reading), to.clone());
+
     let mut session = Session {
         source: &source,
         from,
@@ -106,10 +107,12 @@ pub async fn run(
         problems: BTreeMap::new(),
         copies: BTreeMap::new(),
     };
+
     let outcome = tokio::select! {
         outcome = session.run(stop) => outcome,
         never = copier.run() => match never {},
     };
+
     drop(session);
     if let Some(member) = member {
         // If this fails, the group notices by the session timeout.
@@ -134,12 +137,15 @@ impl Session<'_> {
                 report
             })
         });
+
         self.copier.release(&Vec::from_iter(self.copier.copies().into_keys())).await;
+        // Topics that were fenced only for this run go back to their producers.
         let admin = Admin::new(self.to.clone());
         let mut failures = Vec::new();
         for topic in self.topics.values().filter(|topic| topic.is_borrowed) {
             failures.extend(topic.set_offsets(&admin, ASSIGNED).await.err());
         }
+
         let mut report = outcome?;
         report.error = report.error.or(failures.first().map(ToString::to_string));
         self.progress.send_replace(report.clone());
@@ -162,22 +168,27 @@ impl Session<'_> {
                 Err(SourceError::Client(error)) if !(once && error.is_login_failure()) => Some(error),
                 outcome => outcome.map(|()| None)?,
             };
+
             let Activity { is_working, is_waiting, awaits_others } = self.activity();
             let report = self.publish();
             let progress = self.partitions.values().map(|one| i128::from(one.mirrored_to.raw())).sum();
             blocked = blocked.filter(|(_, then)| *then == progress);
             let (since, _) = *blocked.get_or_insert((Instant::now(), progress));
+
             // A member may not have got its partitions yet.
             let awaits_others = self.member.is_some() && (awaits_others || began.elapsed() < REFRESH);
             let has_failed = report.problems().next().is_some();
-            if once
-                && !is_working
-                && (!is_waiting || since.elapsed() >= ONCE_TIMEOUT)
-                && (has_failed || !awaits_others)
-            {
-                return self.error.take().map_or(Ok(Some(report)), |error| Err(error.into()));
+            let is_idle = !is_working && (!is_waiting || since.elapsed() >= ONCE_TIMEOUT);
+            if once && is_idle && (has_failed || !awaits_others) {
+                return match self.error.take() {
+                    Some(error) => Err(error.into()),
+                    None => Ok(Some(report)),
+                };
             }
-            blocked = blocked.filter(|_| is_waiting && !is_working);
+
+            if is_working || !is_waiting {
+                blocked = None;
+            }
             backoff = if is_waiting { BACKOFF.after(backoff) } else { Duration::ZERO };
             let has_padding = self.partitions.values().any(|one| one.padded_to.raw() > 0);
             let pause = match backoff {

@@ -35,21 +35,25 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Session<'_> {
     pub(super) async fn pass(&mut self) -> Result<(), SourceError> {
-        // What these two say must be older than the target's ends, and those older than the source's.
+        // The assignment and the copier's progress must be older than the target's ends, and those older
+        // than the source's.
         let assigned = self.member.map(Membership::assigned);
         let now = clock::now();
         self.learn();
+
         let (mut from, mut to) = tokio::try_join!(Survey::of(&self.from), Survey::of(&self.to))?;
         self.select(&from, &to);
         let targets = self.topics.values().flat_map(|topic| to.partitions(&topic.target)).collect();
         to.read_ranges(targets).await;
         let sources = self.topics.keys().flat_map(|topic| from.partitions(topic)).collect();
         from.read_ranges(sources).await;
+
         self.refresh_topics(&from, &to).await?;
         self.track(&from, &to, assigned.as_ref(), now);
         self.release().await;
         self.start(&from, &mut to, now).await?;
         self.learn();
+
         if let Some(member) = self.member {
             if let Some(failure) = member.failure() {
                 return Err(SourceError::Group(failure.clone()));
@@ -60,6 +64,7 @@ impl Session<'_> {
             let held = self.copies.values().map(|copy| copy.target.clone()).collect();
             member.hold(held).await?;
         }
+
         self.check_deletions(&from, now);
         self.trim(&from, &to).await;
         self.group_errors.clear();
@@ -84,6 +89,7 @@ impl Session<'_> {
                 _ => {}
             }
         }
+
         if let Some(error) = refusal {
             self.takes_markers = false;
             self.warn_once(format!(
@@ -107,11 +113,13 @@ impl Session<'_> {
                 ));
                 continue;
             }
+
             // A topic without a valid name in the target is refused later.
             let target = target_of(source, from, to, name).unwrap_or_else(|| name.clone());
             let known = before.remove(name).filter(|topic| topic.target == target);
             self.topics.insert(name.clone(), known.unwrap_or_else(|| Topic::new(name.clone(), target)));
         }
+
         for name in before.keys() {
             tracing::warn!(source = source.name, "topic {name} was deleted in the source");
         }
@@ -121,11 +129,15 @@ impl Session<'_> {
     }
 
     async fn refresh_topics(&mut self, from: &Survey, to: &Survey) -> Result<(), SourceError> {
-        let gaps = match self.gaps.filter(|(gaps, at)| *gaps == Gaps::Padded || at.elapsed() < PROBE_INTERVAL)
-        {
-            Some((gaps, _)) => gaps,
-            None => self.gaps.insert((to.gaps().await?, Instant::now())).0,
+        let gaps = match self.gaps {
+            Some((gaps, probed_at)) if gaps == Gaps::Padded || probed_at.elapsed() < PROBE_INTERVAL => gaps,
+            _ => {
+                let gaps = to.gaps().await?;
+                self.gaps = Some((gaps, Instant::now()));
+                gaps
+            }
         };
+
         let gaps = (gaps, if self.takes_markers { Gaps::Markers } else { Gaps::Fillers });
         let pass = Pass { source: self.source, from, to, comparer: &self.comparer, gaps };
         let mut refreshes = Vec::new();
@@ -133,6 +145,7 @@ impl Session<'_> {
             refreshes.push(topic.refresh(&pass));
         }
         concurrently(refreshes).await;
+
         let mut warnings = Vec::new();
         for topic in self.topics.values() {
             if let (OnRecreated::Stop, [Trouble::Recreated(why)]) =
@@ -144,7 +157,9 @@ impl Session<'_> {
                 topic.left_behind.iter().map(|what| format!("left behind: topic {}: {what}", topic.name)),
             );
         }
-        warnings.into_iter().for_each(|warning| self.warn_once(warning));
+        for warning in warnings {
+            self.warn_once(warning);
+        }
         Ok(())
     }
 
@@ -166,16 +181,20 @@ impl Session<'_> {
                 partition.is_ours =
                     self.source.share.is_none_or(|share| share.has(&topic.name, target.partition))
                         && (ids.is_none() || assigned.is_none_or(|assigned| assigned.contains(&target)));
+
                 partition.trouble = None;
                 match from.range(&source_tp) {
                     Ok(range) => {
                         partition.source_end = range.end;
-                        let goal = (self.source.spec.once && ids.is_some())
-                            .then_some(Checked { end: range.end, at: now });
-                        partition.goal = partition.goal.or(goal);
+                        if self.source.spec.once && ids.is_some() && partition.goal.is_none() {
+                            partition.goal = Some(Checked { end: range.end, at: now });
+                        }
                     }
-                    Err(trouble) => partition.trouble = Some(trouble).filter(|_| partition.goal.is_none()),
+                    Err(trouble) if partition.goal.is_none() => partition.trouble = Some(trouble),
+                    // A partition with a goal needs no newer end.
+                    Err(_) => {}
                 }
+
                 let is_whole = topic.state == TopicState::Opened && topic.troubles.is_empty();
                 partition.mirrored_to = match to.origins.get(&target) {
                     _ if is_whole => partition.source_end,
@@ -203,6 +222,7 @@ impl Session<'_> {
             }
             (stopped, _) => stopped.is_some(),
         };
+
         let mut released = Vec::new();
         for (source_tp, copy) in &self.copies {
             let is_same = |copying: &Copying| copying.origin.ids == copy.ids && copying.rules == copy.rules;
@@ -211,6 +231,7 @@ impl Session<'_> {
                 released.push(source_tp.clone());
             }
         }
+
         for (source_tp, copy) in self.copier.release(&released).await {
             let partition = self.partitions.get_mut(&source_tp);
             if let Some(partition) = partition.filter(|one| one.ids == copy.ids) {
@@ -226,7 +247,9 @@ impl Session<'_> {
         let mut checks = Vec::new();
         for (source_tp, partition) in &self.partitions {
             let topic = &self.topics[&source_tp.topic];
-            if let Some(copying) = topic.copying.as_ref().filter(|_| topic.is_current && partition.is_ours)
+            if let Some(copying) = &topic.copying
+                && topic.is_current
+                && partition.is_ours
                 && !self.copies.contains_key(source_tp)
                 && partition.other_writer.is_none()
             {
@@ -236,14 +259,20 @@ impl Session<'_> {
             }
         }
         let mut checked = concurrently(checks).await;
+
         let mut unfenced = Vec::new();
         let mut needs_identity = false;
         for (pair, (_, copying)) in checked.iter().zip(&source_tps) {
-            if let (Ok(pair), false) = (pair, copying.rules.given_offsets) {
+            if let Ok(pair) = pair
+                && !copying.rules.given_offsets
+            {
                 needs_identity = true;
-                unfenced.extend((pair.in_target.end < pair.in_source.end).then(|| pair.target.clone()));
+                if pair.in_target.end < pair.in_source.end {
+                    unfenced.push(pair.target.clone());
+                }
             }
         }
+
         if !unfenced.is_empty() {
             sleep(QUIET_PERIOD).await;
             to.read_ranges(unfenced).await;
@@ -255,6 +284,7 @@ impl Session<'_> {
                 }
             }
         }
+
         let identity = if needs_identity { Some(Identity::new(&self.to).await?) } else { None };
         let mut fresh = BTreeMap::new();
         for (outcome, (source_tp, copying)) in checked.into_iter().zip(source_tps) {
@@ -272,9 +302,11 @@ impl Session<'_> {
                 }
             }
         }
+
         // The origins are stored before the first record, so that a mirror that is killed now has left them.
         let ends = fresh.iter().map(|(source_tp, copy)| (source_tp.clone(), copy.acknowledged)).collect();
         self.store_origins(ends).await?;
+
         for (source_tp, copy) in fresh {
             if copy.trouble.is_none() {
                 tracing::info!(partition = %source_tp, target = %copy.target, offset = %copy.position, "mirroring");
@@ -308,12 +340,14 @@ impl Session<'_> {
         for (source_tp, copy) in &self.copies {
             let tombstone_ms = self.copying(source_tp).and_then(|copying| copying.tombstone_ms);
             let Some(partition) = self.partitions.get_mut(source_tp) else { continue };
-            partition.checked.take_if(|_| tombstone_ms.is_none());
-            let seen =
-                partition.goal.or(from.range(source_tp).ok().map(|range| Checked { end: range.end, at }));
-            if let Some((tombstone_ms, seen)) = tombstone_ms.zip(seen)
-                && partition.needs_scan(copy, tombstone_ms, seen, clock::now())
-            {
+            let Some(tombstone_ms) = tombstone_ms else {
+                partition.checked = None;
+                continue;
+            };
+
+            let current_end = from.range(source_tp).ok().map(|range| Checked { end: range.end, at });
+            let Some(source_end) = partition.goal.or(current_end) else { continue };
+            if partition.needs_scan(copy, tombstone_ms, source_end, clock::now()) {
                 partition.is_scanning = true;
                 let comparer = Arc::clone(&self.comparer);
                 let source = source_tp.clone();
@@ -327,6 +361,9 @@ impl Session<'_> {
     }
 
     /// Deletes the padding at the start of new copies, and what the source has deleted.
+    ///
+    /// Both bounds are log starts of the source, so no record goes that the source still has. A copy with
+    /// another retention may be meant to outlast the source, and loses only its padding.
     async fn trim(&mut self, from: &Survey, to: &Survey) {
         let mut source_tps = Vec::new();
         let mut deletions = Vec::new();
@@ -337,18 +374,25 @@ impl Session<'_> {
             };
             let Some(partition) = self.partitions.get_mut(source_tp) else { continue };
             let Ok(in_target) = to.range(&copy.target) else { continue };
-            let followed = from.range(source_tp).ok().filter(|_| copying.follows_start);
-            let start = followed.map_or(Offset::ZERO, |range| range.start).max(partition.padded_to);
+
+            let source_start = match from.range(source_tp) {
+                Ok(range) if copying.follows_start => range.start,
+                _ => Offset::ZERO,
+            };
+            let new_start = source_start.max(partition.padded_to).min(copy.acknowledged);
             if !copying.can_trim || in_target.start >= partition.padded_to {
                 partition.padded_to = Offset::ZERO;
             }
-            if copying.can_trim && start.min(copy.acknowledged) > in_target.start {
+            if copying.can_trim && new_start > in_target.start {
                 source_tps.push(source_tp);
-                deletions.push(to.admin.delete_records(&copy.target, start.min(copy.acknowledged)));
+                deletions.push(to.admin.delete_records(&copy.target, new_start));
             }
         }
+
         for (source_tp, outcome) in source_tps.into_iter().zip(concurrently(deletions).await) {
-            if let (Some(partition), Err(error)) = (self.partitions.get_mut(source_tp), outcome) {
+            if let Err(error) = outcome
+                && let Some(partition) = self.partitions.get_mut(source_tp)
+            {
                 partition.trouble = Some(Trouble::Partition(source_tp.clone(), error));
             }
         }
@@ -358,16 +402,16 @@ impl Session<'_> {
     async fn store_origins(&mut self, ends: BTreeMap<TopicPartition, Offset>) -> Result<(), ClientError> {
         let mut origins = CommittedOffsets::new();
         for (source_tp, offset) in ends {
-            let Some((copying, partition)) = self.copying(&source_tp).zip(self.partitions.get(&source_tp))
-            else {
-                continue;
-            };
+            let Some(copying) = self.copying(&source_tp) else { continue };
+            let Some(partition) = self.partitions.get(&source_tp) else { continue };
+
             let origin = Origin { checked: partition.checked, ..copying.origin.clone() };
             let metadata = serde_json::to_string(&origin).expect("an origin is plain data");
             let target =
                 TopicPartition::new(self.topics[&source_tp.topic].target.clone(), source_tp.partition);
             origins.insert(target, OffsetAndMetadata { offset, metadata });
         }
+
         if origins.is_empty() {
             return Ok(());
         }
@@ -392,6 +436,7 @@ impl Session<'_> {
                 && !group.starts_with(ORIGINS_GROUP)
                 && source.member_group.as_ref() != Some(group)
         });
+
         let mut ends = BTreeMap::new();
         for (source_tp, copy) in &self.copies {
             ends.insert(source_tp.clone(), (copy.target.clone(), copy.acknowledged));
@@ -401,6 +446,7 @@ impl Session<'_> {
             mirrors.push(from.mirror(group, &to, &ends));
         }
         let outcomes = concurrently(mirrors).await;
+
         // Only new offsets make the target evict groups, and a failed commit may have stored some.
         let may_evict = outcomes.iter().any(|outcome| matches!(outcome, Ok(GroupCopy::Added) | Err(_)));
         let mut copied = Vec::new();
@@ -415,9 +461,12 @@ impl Session<'_> {
                 Ok(GroupCopy::HasMembers) => self.warn_once(format!(
                     "left behind: the offsets of group {group}, which has members in the target"
                 )),
-                Err(error) => drop(self.group_errors.insert(group.clone(), error)),
+                Err(error) => {
+                    self.group_errors.insert(group.clone(), error);
+                }
             }
         }
+
         for (group, outcome) in copied.into_iter().zip(concurrently(checks).await) {
             if let Err(error) = outcome {
                 self.group_errors.insert(group.clone(), error);

@@ -33,6 +33,7 @@ impl Session<'_> {
         if !partition.is_ours || !is_mirrored {
             return Vec::from_iter(lost);
         }
+
         let held = self.copies.get(source_tp).filter(|copy| copy.is_held).and_then(|copy| {
             let to = copy.goal.filter(|goal| copy.position < *goal)?;
             Some(Trouble::OpenTransaction { partition: source_tp.clone(), from: copy.position, to })
@@ -50,6 +51,7 @@ impl Session<'_> {
         activity.is_waiting = self.error.is_some()
             || self.group_errors.values().any(|error| !is_lasting(error))
             || self.topics.values().flat_map(|topic| &topic.troubles).any(passes);
+
         for (source_tp, partition) in &self.partitions {
             let troubles = self.troubles(source_tp, partition);
             let is_blocked = troubles.iter().any(passes);
@@ -60,6 +62,7 @@ impl Session<'_> {
                 }
                 false => copy.trouble.is_none() && !is_blocked,
             });
+
             let is_mirrored = self.topics.get(&source_tp.topic).is_some_and(|topic| topic.copying.is_some());
             activity.awaits_others |= is_mirrored
                 && !partition.is_ours
@@ -76,10 +79,12 @@ impl Session<'_> {
             problems.insert(text.clone(), is_lasting);
             text
         };
+
         report.error = self.error.as_ref().map(|error| note(error.to_string(), is_lasting(error)));
         for (group, error) in &self.group_errors {
             report.groups.insert(group.clone(), note(format!("group {group}: {error}"), is_lasting(error)));
         }
+
         for (name, topic) in &self.topics {
             let problems = topic.troubles.iter().map(|one| note(one.to_string(), one.is_lasting())).collect();
             let target = topic.target.clone();
@@ -89,12 +94,16 @@ impl Session<'_> {
                 TopicReport { target, state, partitions: BTreeMap::new(), problems, losses: Vec::new() },
             );
         }
+
         for (source_tp, partition) in &self.partitions {
             let Some(topic) = report.topics.get_mut(&source_tp.topic) else { continue };
             for trouble in self.troubles(source_tp, partition) {
-                topic.losses.extend(matches!(trouble, Trouble::Lost { .. }).then(|| trouble.to_string()));
+                if matches!(trouble, Trouble::Lost { .. }) {
+                    topic.losses.push(trouble.to_string());
+                }
                 topic.problems.push(note(trouble.to_string(), trouble.is_lasting()));
             }
+
             let fetched = self.copies.get(source_tp).map(|copy| copy.source_end);
             let source_end = partition.source_end.max(fetched.unwrap_or_default());
             if partition.is_ours {
@@ -104,6 +113,7 @@ impl Session<'_> {
                 );
             }
         }
+
         for (name, topic) in &mut report.topics {
             let runs = |number: &_| {
                 self.copies
@@ -130,12 +140,19 @@ impl Session<'_> {
         self.problems.retain(|text, _| problems.contains_key(text));
         for (text, is_lasting) in problems {
             let since = self.problems.entry(text.clone()).or_insert_with(|| Some(Instant::now()));
-            match (since.take_if(|since| is_lasting || since.elapsed() >= PASSING), is_lasting) {
-                (None, _) => {}
-                (Some(_), true) => tracing::error!(source = self.source.name, "{text}"),
-                (Some(_), false) => tracing::warn!(source = self.source.name, "{text}; retrying"),
+            let is_due = since.is_some_and(|since| is_lasting || since.elapsed() >= PASSING);
+            if !is_due {
+                continue;
+            }
+
+            *since = None;
+            if is_lasting {
+                tracing::error!(source = self.source.name, "{text}");
+            } else {
+                tracing::warn!(source = self.source.name, "{text}; retrying");
             }
         }
+
         self.progress.send_replace(report.clone());
         report
     }
