@@ -38,6 +38,7 @@ pub fn check(data_dir: &Path, configured: &[PathBuf], is_first: bool) -> Result<
         Err(error) if !is_first => return Ok(vec![StartRefusal::Unreadable(file, error).to_string()]),
         read => read.map_err(|error| StartRefusal::Unreadable(file.clone(), error))?,
     };
+
     let mut warnings = Vec::new();
     for dir in BTreeSet::from_iter(then.dirs.iter().chain(configured)) {
         match ends(dir).map(|now| now.into_iter().find(|end| !then.ends.contains(end))) {
@@ -62,6 +63,7 @@ fn ends(dir: &Path) -> io::Result<Vec<(String, u64)>> {
     let all = names(dir)?;
     let mut ends =
         Vec::from_iter(all.iter().filter(|name| name.starts_with("log.")).map(|name| (name.clone(), 0)));
+
     let is_partition = |name: &&String| {
         name.rsplit_once('-').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
             && dir.join(name).is_dir()

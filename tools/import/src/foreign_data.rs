@@ -42,6 +42,7 @@ pub fn check(dir: &Path) -> Result<(), ForeignData> {
     if logs.join(KAFKAS_FILES[0]).exists() && !logs.join("broker.json").exists() {
         return Err(ForeignData::Kafka(logs));
     }
+
     match (recognise(dir), is_ours(dir)) {
         (Some(foreign), false) => return Err(foreign),
         (Some(_), true) if crate::kafka::is_imported(dir) => {}
@@ -79,11 +80,13 @@ pub fn recognise(dir: &Path) -> Option<ForeignData> {
         let zxid = name(&file).strip_prefix("snapshot.").or(name(&file).strip_prefix("log."));
         zxid.is_some_and(|zxid| u64::from_str_radix(zxid.split('.').next().unwrap_or_default(), 16).is_ok())
     };
+
     if KAFKAS_FILES.iter().any(|file| dir.join(file).exists())
         || !dir.join("broker.json").exists() && entries(dir).any(has_segments)
     {
         return Some(ForeignData::Kafka(dir.to_owned()));
     }
+
     let version = if dir.ends_with("version-2") { dir.to_owned() } else { dir.join("version-2") };
     entries(&version).any(is_zookeepers).then(|| ForeignData::ZooKeeper(dir.to_owned()))
 }

@@ -39,10 +39,13 @@ pub fn write_nodes(
         let version = versions.iter().find(|(known, _)| *known == path).map_or(0, |(_, version)| *version);
         all.insert(path, ImportedNode { version, ..ImportedNode::persistent(&data, FIRST) });
     }
+
     for path in all.keys().cloned().collect::<Vec<_>>() {
         let mut child = path.as_str();
         // A parent counts each child once, for its next sequence number.
-        while let Some((parent, _)) = child.rsplit_once('/').filter(|_| child != "/") {
+        while child != "/"
+            && let Some((parent, _)) = child.rsplit_once('/')
+        {
             child = if parent.is_empty() { "/" } else { parent };
             let is_known = all.contains_key(child);
             all.entry(child.to_owned()).or_insert_with(|| ImportedNode::persistent(b"", FIRST)).creates += 1;
@@ -51,6 +54,7 @@ pub fn write_nodes(
             }
         }
     }
+
     Ok(write_tree(data_dir, &Tree::import(FIRST, [], all)?)?)
 }
 

@@ -63,6 +63,7 @@ impl Staging {
         } else if let Some(original) = originals.into_iter().find(|original| dir.starts_with(original)) {
             return Err(StagingError::InsideOriginal { dir, original });
         }
+
         if dir.exists() {
             check_empty(&FsDisk, &dir)?;
         }
@@ -77,6 +78,7 @@ impl Staging {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
             target.with_file_name(format!(".{name}.{IMPORT_IN_PROGRESS}"))
         };
+
         disk.create_dir_all(&root).map_err(failed)?;
         let lock = disk.lock(&root.join(LOCK)).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => StagingError::InUse(target.clone()),
@@ -85,6 +87,7 @@ impl Staging {
         if root == target {
             check_empty(&*disk, &target)?;
         }
+
         let work = root.join(IMPORT_IN_PROGRESS);
         let staging = Self { disk, target: target.clone(), root, work, is_committed: false, _lock: lock };
         staging.clear().map_err(failed)?;
@@ -111,19 +114,27 @@ impl Staging {
         }
         self.disk.sync_dir(&self.work)?;
         self.disk.sync_dir(&self.root)?;
+
         self.disk.remove_dir_all(&self.work)?;
         // From here on a server may start on the target, so nothing may be removed from it.
         self.is_committed = self.root == self.target;
         self.disk.sync_dir(&self.root)?;
+
         if self.root != self.target {
             self.disk.rename(&self.root, &self.target)?;
             self.is_committed = true;
-            self.target.parent().map_or(Ok(()), |parent| self.disk.sync_dir(parent))?;
+            if let Some(parent) = self.target.parent() {
+                self.disk.sync_dir(parent)?;
+            }
         }
         Ok(())
     }
 
-    /// Removes what an import has written. The marker goes last.
+    /// Removes what an import has written.
+    ///
+    /// No server's data is among it. `root` is either the import's own sibling directory, or has passed
+    /// `check_empty` under the lock. That accepts `PARTS` only beside the marker, on which no server starts.
+    /// The marker goes last, so that the next import recognises what a crash leaves here.
     fn clear(&self) -> io::Result<()> {
         for name in PARTS.into_iter().chain([IMPORT_IN_PROGRESS]) {
             if self.disk.exists(&self.root.join(name))? {
@@ -137,8 +148,12 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
+        if self.is_committed {
+            return;
+        }
+
         // If this fails, the marker stays and the next import tries again.
-        if !self.is_committed && self.clear().is_ok() {
+        if self.clear().is_ok() {
             let _ = match self.root == self.target {
                 true => self.disk.remove_file(&self.root.join(LOCK)),
                 false => self.disk.remove_dir_all(&self.root),
@@ -154,6 +169,7 @@ fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), StagingError> {
     let is_leftover = |name: &str| is_unfinished && (name == IMPORT_IN_PROGRESS || PARTS.contains(&name));
     let is_kafkas = entries.iter().any(|entry| entry.name == KAFKAS_FILE);
     let is_ours = |name: &str| name == ADDRESSES_FILE || PARTS.contains(&name);
+
     let mut names = entries.into_iter().map(|entry| entry.name).filter(|name| !is_kafkas || is_ours(name));
     match names.find(|name| !IGNORED.contains(&name.as_str()) && !is_leftover(name)) {
         Some(name) => Err(StagingError::NotEmpty { dir: dir.to_owned(), name }),

@@ -27,7 +27,7 @@ struct DryRun {
     notes: BTreeSet<String>,
 }
 
-/// `obstacles` are those in the settings.
+/// Prints what an import would meet. `obstacles` are those already found in the settings.
 pub fn run(options: &Options, paths: &[PathBuf], obstacles: Vec<String>) -> Result<(), Failure> {
     let mut found = DryRun { obstacles, ..DryRun::default() };
     let partitions = found.partitions(options, paths);
@@ -35,6 +35,7 @@ pub fn run(options: &Options, paths: &[PathBuf], obstacles: Vec<String>) -> Resu
         let space = found.space(options, &partitions);
         found.unless_failed(space);
     }
+
     let mut out = terminal::stdout();
     found.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;
     if !found.obstacles.is_empty() {
@@ -45,13 +46,20 @@ pub fn run(options: &Options, paths: &[PathBuf], obstacles: Vec<String>) -> Resu
 
 impl DryRun {
     fn unless_failed<T>(&mut self, outcome: Result<T, impl ToString>) -> Option<T> {
-        outcome.map_err(|error| self.obstacles.push(error.to_string())).ok()
+        match outcome {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.obstacles.push(error.to_string());
+                None
+            }
+        }
     }
 
     fn partitions(&mut self, options: &Options, paths: &[PathBuf]) -> Result<Vec<KafkaPartition>, Error> {
         self.unless_failed(Staging::check(&options.data_dir, paths));
         let sources = retrying(|| Sources::read(paths, options.zookeeper_log_dir.as_deref(), true))?;
         let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
+
         match Plan::new(&sources.summary, &options.gone()) {
             Ok(plan) => {
                 let mut left = self
@@ -85,21 +93,28 @@ impl DryRun {
     fn space(&mut self, options: &Options, partitions: &[KafkaPartition]) -> Result<(), Error> {
         let whole = std::path::absolute(&options.data_dir).map_err(Error::io(&options.data_dir))?;
         let dir = whole.ancestors().find(|dir| dir.exists()).unwrap_or(&whole);
+
         let mut linked = 0;
         let mut copied = 0;
         for partition in partitions {
             let estimate = retrying(|| import::estimate(&FsDisk, partition, now()));
             let (linkable, rest) = self.unless_failed(estimate).unwrap_or_default();
             let hindrance =
-                options.copy.then_some("--copy is given").or_else(|| link_hindrance(&partition.dir, dir));
-            self.notes.extend(hindrance.map(|why| format!("No hard links: {why}")));
-            *(if hindrance.is_some() { &mut copied } else { &mut linked }) += linkable;
+                if options.copy { Some("--copy is given") } else { link_hindrance(&partition.dir, dir) };
+            if let Some(why) = hindrance {
+                self.notes.insert(format!("No hard links: {why}"));
+                copied += linkable;
+            } else {
+                linked += linkable;
+            }
             copied += rest;
         }
+
         let free = disk_space(dir).map_err(Error::io(dir))?.available;
         if copied > free {
             self.obstacles.push(format!("{} has too little free space", dir.display()));
         }
+
         let [linked, copied, free] = [linked, copied, free].map(|bytes| bytes.div_ceil(1 << 20));
         self.notes
             .insert(format!("Space needed: {copied} MiB of {free} MiB free; {linked} MiB are hard-linked"));
@@ -107,7 +122,7 @@ impl DryRun {
     }
 }
 
-/// A running Kafka deletes and replaces files.
+/// Tries three times, because a running Kafka deletes and replaces files.
 fn retrying<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
     read().or_else(|_| read()).or_else(|_| read())
 }

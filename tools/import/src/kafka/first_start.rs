@@ -33,7 +33,7 @@ pub(super) struct Findings {
 
 /// How a server is being started.
 pub struct Start<'a> {
-    /// Its static broker configs.
+    /// The server's static broker configs.
     pub configs: &'a mut Configs,
     /// Whether its cluster requires security.
     pub is_secure: bool,
@@ -58,6 +58,7 @@ impl Start<'_> {
         {
             return false;
         }
+
         let general = loggos_config::scope::split(key).map_or(key, |(_, general)| general.name);
         let set = self.configs.get_key_value(key).or(self.configs.get_key_value(general));
         set.is_none_or(|(name, set)| set != value && self.translated.contains(name))
@@ -108,14 +109,19 @@ pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, Sta
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         read => read.map_err(|error| StartRefusal::Unreadable(file.clone(), error))?,
     };
-    if let Some(first) = findings.first_broker.filter(|_| start.is_founding_alone) {
+
+    if start.is_founding_alone
+        && let Some(first) = findings.first_broker
+    {
         return Err(StartRefusal::Alone(first));
     }
+
     let dropped = findings.restrictions.iter().filter(|(key, value)| start.drops(key, value));
     let dropped: Vec<_> = dropped.map(|(key, value)| format!("{key}={value}")).collect();
     if !dropped.is_empty() {
         return Err(StartRefusal::Restrictions { settings: listed(&dropped), file });
     }
+
     let has_authorizer = start.configs.get(authorizer_class_name.name).is_some_and(|name| !name.is_empty());
     let unenforced = [
         (findings.acls, has_authorizer, "ACLs", "--set authorizer.class.name=… as in Kafka"),
@@ -132,6 +138,7 @@ pub fn check_start(data_dir: &Path, start: Start<'_>) -> Result<Vec<String>, Sta
             warnings.push(refusal.to_string());
         }
     }
+
     let has_retention = start.has_kafkas_file && findings.trusts_kafkas_file
         || retention_ms.synonyms.iter().any(|key| start.configs.contains_key(key.name));
     if !findings.old_topics.is_empty() && !has_retention {

@@ -102,6 +102,7 @@ impl Replay {
         if header.base_offset > from {
             return Err(DecodeError::Gap(from));
         }
+
         for record in records(batch)? {
             let record = record?;
             if record.offset >= from {
@@ -122,6 +123,7 @@ impl Replay {
         if self.migration_state == PRE_MIGRATION {
             return Err(DecodeError::PreMigration);
         }
+
         let mut metadata = self.metadata;
         for (pattern, entry) in self.acls.into_values() {
             metadata.acls.entry(access::acl_path(&pattern)).or_default().insert(entry);
@@ -139,6 +141,7 @@ impl Replay {
             1 => {}
             other => return Err(DecodeError::UnknownVersion("metadata frame", other.into())),
         }
+
         let kind = reader.varint()?;
         let version = reader.varint()?;
         let known = RECORDS.iter().find(|record| record.0 == kind);
@@ -147,11 +150,14 @@ impl Replay {
         if version > highest {
             return Err(DecodeError::UnknownVersion(name, version.into()));
         }
+
         match kind {
             BEGIN_TRANSACTION => self.pending = Some(Vec::new()),
             ABORT_TRANSACTION => self.pending = None,
             END_TRANSACTION => {
-                self.pending.take().into_iter().flatten().try_for_each(|value| self.record(value))?
+                for value in self.pending.take().unwrap_or_default() {
+                    self.record(value)?;
+                }
             }
             _ => match &mut self.pending {
                 Some(pending) => pending.push(value.clone()),
@@ -196,6 +202,7 @@ impl Replay {
         if version >= 1 {
             let _directories = reader.list(Reader::topic_id)?;
         }
+
         let leader_epoch = LeaderEpoch::new(epoch);
         let mut partition =
             Partition { replicas, isr, removing, adding, leader_epoch, ..Partition::default() };
@@ -214,6 +221,7 @@ impl Replay {
         let id = PartitionId::new(reader.i32()?);
         let topic = reader.topic_id()?;
         let partition = self.partitions(topic)?.get_mut(&id).ok_or(DecodeError::NoTopic(topic))?;
+
         for (tag, mut field) in reader.tags()? {
             let list = match tag {
                 0 => &mut partition.isr,
@@ -282,18 +290,24 @@ impl Replay {
     fn quota(&mut self, _: u32, reader: &mut Reader<'_>) -> Decoded<()> {
         let parts = reader.list(|reader| {
             let part = (reader.string()?, reader.nullable_string()?);
-            reader.tags().map(|_| part)
+            reader.tags()?;
+            Ok(part)
         })?;
         let parts: Vec<_> = parts.iter().map(|(kind, name)| (kind.as_str(), name.as_deref())).collect();
         let key = reader.string()?;
         let limit = f64::from_be_bytes(reader.array()?);
-        let limit = (reader.i8()? == 0).then(|| limit.to_string());
+        let is_removed = reader.i8()? != 0;
+        let limit = if is_removed { None } else { Some(limit.to_string()) };
+
         match ClientEntity::decode(&parts) {
             Ok(entity) => set(&mut self.metadata.client_configs, access::entity_path(&entity), key, limit),
             Err(error) => {
                 let note = format!("the quota {key} of {parts:?}: {error}");
-                self.metadata.left_behind.remove(&note);
-                self.metadata.left_behind.extend(limit.map(|_| note));
+                if is_removed {
+                    self.metadata.left_behind.remove(&note);
+                } else {
+                    self.metadata.left_behind.insert(note);
+                }
             }
         }
         Ok(())
@@ -379,8 +393,10 @@ fn scram_key(reader: &mut Reader<'_>) -> Decoded<(String, String)> {
 
 fn set(all: &mut BTreeMap<String, Configs>, owner: String, key: String, value: Option<String>) {
     let configs = all.entry(owner.clone()).or_default();
-    configs.remove(&key);
-    configs.extend(value.map(|value| (key, value)));
+    match value {
+        Some(value) => configs.insert(key, value),
+        None => configs.remove(&key),
+    };
     if configs.is_empty() {
         all.remove(&owner);
     }

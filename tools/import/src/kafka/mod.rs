@@ -120,6 +120,7 @@ pub fn run(options: &Options, read_settings: ReadSettings) -> Result<(), Failure
     for error in &settings.errors {
         loggos_runtime::telemetry::complain(&format!("warning: before the first start: {error}"));
     }
+
     let sources = Sources::read(&paths, options.zookeeper_log_dir.as_deref(), false)?;
     if let Some(file) = &options.summarize {
         write_summary(&sources, file)?;
@@ -127,11 +128,13 @@ pub fn run(options: &Options, read_settings: ReadSettings) -> Result<(), Failure
             "Copy it to every broker and controller. It holds SCRAM credentials, so keep it private.";
         return Ok(writeln!(terminal::stdout(), "Wrote {}. {advice}", file.display())?);
     }
+
     let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
     let gone = options.gone();
     if gone.contains(&me) {
         return Err(Error::WithoutItself(me).into());
     }
+
     let plan = Plan::new(&sources.summary, &gone).map_err(Error::Problems)?;
     let written = target::write(&options.data_dir, options.copy, &sources, &plan, me)?;
     Ok(report::print(&options.data_dir, &plan, me, &written)?)
@@ -142,6 +145,7 @@ fn own_id(sources: &Sources, requested: Option<BrokerId>) -> Result<BrokerId, Er
     if let Some(id) = requested {
         return if sources.local.contains_key(&id) { Ok(id) } else { Err(Error::OtherBroker(id)) };
     }
+
     let has_brokers = sources.local.values().any(|node| !node.partitions.is_empty());
     let brokers = sources.local.iter().filter(|(_, node)| !has_brokers || !node.partitions.is_empty());
     match brokers.map(|(id, _)| *id).collect::<Vec<_>>().as_slice() {
@@ -162,9 +166,11 @@ fn write_summary(sources: &Sources, path: &Path) -> Result<(), Error> {
     {
         return Err(Error::InsideOriginal(dir.clone()));
     }
+
     let mut file =
         File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::io(path))?;
     file.write_all(&sources.summary.to_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
+        // `create_new` has made sure that the file is this call's own.
         let _ = std::fs::remove_file(path);
         Error::Io(path.to_owned(), error)
     })
@@ -178,10 +184,12 @@ pub fn fuzz(bytes: &[u8]) {
         let length = usize::from(*rest.split_off_first()?);
         rest.split_off(..length)
     };
+
     let mut kraft = kraft::Replay::default();
     let mut offsets = offsets::Replay::default();
     let mut transactions = transactions::Transactions::new();
-    while let (Some(key), value) = (field(), field()) {
+    while let Some(key) = field() {
+        let value = field();
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.push(&RecordView { timestamp: Timestamp::new(0), key: Some(key), value, headers: &[] });
         let batch = builder.build();
@@ -189,6 +197,7 @@ pub fn fuzz(bytes: &[u8]) {
         let _ = offsets.batch(&batch);
         let _ = transactions::replay(&mut transactions, &batch);
     }
+
     let metadata = kraft.finish().unwrap_or_default();
     registry::Registry::new(&Plan { metadata, groups: offsets.finish(), transactions, ..Plan::default() });
 }

@@ -58,9 +58,12 @@ pub struct Replay {
 impl Replay {
     pub fn batch(&mut self, batch: &Batch) -> Decoded<()> {
         if batch.header.is_control() {
-            Marker::of(batch).into_iter().for_each(|marker| self.end_transaction(marker));
+            if let Some(marker) = Marker::of(batch) {
+                self.end_transaction(marker);
+            }
             return Ok(());
         }
+
         let producer = batch.header.is_transactional().then_some(batch.header.producer_id);
         for record in records(batch)? {
             let record = record?;
@@ -70,6 +73,7 @@ impl Replay {
             if !(0..=TYPE_MAX).contains(&kind) {
                 return Err(DecodeError::Unknown("group record type", kind.into()));
             }
+
             let group = GroupId::new(key.string()?);
             if kind < GROUP_METADATA {
                 let key = (group, TopicName::new(key.string()?), PartitionId::new(key.i32()?));
@@ -164,6 +168,7 @@ fn commit(value: &[u8]) -> Decoded<Commit> {
         timestamp: Timestamp::new(reader.i64()?),
         topic_id: None,
     };
+
     for (_, mut field) in reader.tags()?.into_iter().filter(|(tag, _)| *tag == 0) {
         commit.topic_id = Some(field.topic_id()?).filter(|id| *id != TopicId::NONE).map(|id| id.to_string());
     }

@@ -102,22 +102,24 @@ impl Plan {
         let missing =
             metadata.controllers.iter().copied().filter(|id| !gone.contains(id) && lacks_metadata(id));
         let mut problems: Vec<Problem> = missing.map(Problem::NoController).collect();
+
         let mut plan = Self { cluster_id, metadata: metadata.clone(), ..Self::default() };
         plan.choose_replicas(summary, gone, &mut problems);
         plan.drop_internal_topics();
         plan.filter_configs(&mut problems);
+
         for entry in plan.metadata.acls.values().flatten().filter(|entry| entry.host.contains('/')) {
             let principal = entry.principal.clone();
             let host = entry.host.clone();
             match entry.permission {
                 Permission::Deny => problems.push(Problem::DeniedNetwork(principal, host)),
-                _ => drop(
-                    plan.metadata
-                        .left_behind
-                        .insert(format!("the access of {principal} from the network {host}")),
-                ),
+                _ => {
+                    let note = format!("the access of {principal} from the network {host}");
+                    plan.metadata.left_behind.insert(note);
+                }
             }
         }
+
         if problems.is_empty() { Ok(plan) } else { Err(problems) }
     }
 
@@ -127,6 +129,11 @@ impl Plan {
         partitions.flat_map(|partition| partition.replicas.iter().copied()).collect()
     }
 
+    /// Sets each partition's ISR, from which the controller will elect its first leader.
+    ///
+    /// Only replicas that Kafka's metadata counts as complete get in, and one without its directory is a
+    /// problem that stops the import. If all of them are gone, the ISR still names them, so the partition
+    /// stays offline and no incomplete replica passes for one in sync.
     fn choose_replicas(&mut self, summary: &Summary, gone: &[BrokerId], problems: &mut Vec<Problem>) {
         let mut absent = BTreeMap::<BrokerId, Vec<String>>::new();
         let mut lost = Vec::new();
@@ -145,10 +152,12 @@ impl Plan {
                         None => absent.entry(*broker).or_default().push(format!("{name}-{id}")),
                     }
                 }
+
                 if let Some(newest) = states.into_iter().max_by_key(|state| state.last_batch) {
                     self.groups.extend(newest.groups.clone());
                     self.transactions.extend(newest.transactions.clone());
                 }
+
                 if remaining.is_empty() {
                     let names = if is_coordinators(name.as_str()) { &mut lost } else { &mut offline };
                     names.push(format!("{name}-{id}"));
@@ -158,6 +167,7 @@ impl Plan {
                 }
             }
         }
+
         problems.extend(absent.into_iter().map(
             |(broker, names)| match summary.nodes.contains_key(&broker) {
                 true => Problem::NoDirectories(broker, listed(&names)),
@@ -179,6 +189,7 @@ impl Plan {
         let epochs =
             coordinators.flat_map(|topic| topic.partitions.values()).map(|one| one.leader_epoch.raw());
         self.transaction_number = epochs.max().unwrap_or(0).saturating_add(1);
+
         let unused = topics.keys().filter(|name| UNUSED_TOPICS.contains(&name.as_str()));
         left_behind.extend(unused.map(|name| format!("the internal topic {name}")));
         topics.retain(|name, _| !is_internal(name.as_str()));
@@ -195,6 +206,7 @@ impl Plan {
                     configs.entry(successor.to_owned()).or_insert_with(|| value.clone());
                 }
             }
+
             for (key, value) in std::mem::take(configs) {
                 if let Verdict::LeftBehind(why) = Verdict::of_topic_key(&key) {
                     left_behind.insert(format!("the config {key}={value} of topic {topic}: {why}"));
@@ -212,6 +224,7 @@ impl Plan {
                 }
             }
         }
+
         for (broker, configs) in broker_configs {
             for (key, value) in std::mem::take(configs) {
                 let valid = checked(ConfigResourceType::Broker, &key, &value);
@@ -268,6 +281,7 @@ fn newest_metadata(summary: &Summary) -> Result<(String, &Metadata), Problem> {
         [id] => id,
         _ => return Err(Problem::SeveralClusters(listed(&ids))),
     };
+
     let mut copies: Vec<&Metadata> =
         summary.nodes.values().filter_map(|node| node.metadata.as_ref()).collect();
     if !summary.nodes.values().any(|node| node.is_kraft) {
@@ -277,6 +291,7 @@ fn newest_metadata(summary: &Summary) -> Result<(String, &Metadata), Problem> {
             return Err(Problem::NoMajority { given: copies.len(), voters });
         }
     }
+
     let newest = copies.into_iter().max_by_key(|metadata| metadata.position).ok_or(Problem::NoMetadata)?;
     Ok((id.clone(), newest))
 }

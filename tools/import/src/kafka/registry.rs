@@ -33,8 +33,10 @@ impl Registry {
         registry.nodes.extend(path::ROOTS.map(|root| (root.to_owned(), Vec::new())));
         registry.nodes.insert(path::CONTROLLER_EPOCH.to_owned(), b"0".to_vec());
         registry.put(path::CLUSTER_ID.to_owned(), &ClusterIdRecord::new(plan.cluster_id.clone()));
+
         registry.topics(&plan.metadata);
         registry.configs_and_acls(&plan.metadata);
+
         let mut transactions = registry.numbered_transactions(plan);
         for (id, group) in &plan.groups {
             registry.group(plan, id, group, &mut transactions);
@@ -46,6 +48,7 @@ impl Registry {
             let finalized = json!({"version": 1, "transaction.version": 2});
             registry.nodes.insert(path::TRANSACTIONS.to_owned(), finalized.to_string().into_bytes());
         }
+
         let block = ProducerIdBlock::new(BrokerId::NONE, 0, plan.metadata.next_producer_id.max(1) - 1);
         registry.put(path::PRODUCER_IDS.to_owned(), &block);
         registry
@@ -67,9 +70,11 @@ impl Registry {
             record.removing_replicas = lists(|partition| &partition.removing);
             self.put(path::topic(name), &record);
             self.nodes.insert(path::identity(name, topic.id()), Vec::new());
+
             let mut configs = metadata.topic_configs.get(name.as_str()).cloned().unwrap_or_default();
             loggos_config::layers::mark_overrides(&mut configs, |_| true);
             self.put(path::topic_config(name), &ConfigRecord::new(configs));
+
             for (id, partition) in &topic.partitions {
                 let state =
                     PartitionState::new(BrokerId::NONE, partition.leader_epoch, 0, partition.isr.clone());
@@ -116,6 +121,7 @@ impl Registry {
             self.left_behind.insert("the offsets of the group with an empty id".to_owned());
             return;
         }
+
         let nodes_before = self.nodes.len();
         for (name, partitions) in &group.offsets {
             let Some(topic) = plan.metadata.topics.get(name) else {
@@ -129,6 +135,7 @@ impl Registry {
                 }
             }
         }
+
         if self.nodes.len() > nodes_before {
             self.groups += 1;
             let head = json!({
@@ -152,6 +159,7 @@ impl Registry {
             let position = (commit.offset, commit.leader_epoch);
             is_current.then(|| OffsetRecord::new(topic, position, commit.metadata.clone(), commit.timestamp))
         };
+
         let mut record = commits.committed.as_ref().and_then(convert);
         for (producer, commit) in &commits.pending {
             let Some((id, transaction)) =
@@ -161,6 +169,7 @@ impl Registry {
                     .insert(format!("pending offsets of group {group}, whose transaction is unknown"));
                 continue;
             };
+
             if let Some(offset) = convert(commit) {
                 transaction.participants.insert(Participant::Group(group.clone()));
                 let key = TransactionKey { producer: *producer, number: transaction.number };

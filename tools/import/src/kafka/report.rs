@@ -23,6 +23,7 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     let controllers = &plan.metadata.controllers;
     let is_controller = controllers.contains(&me) && !brokers.contains(&me) && !brokers.is_empty();
     let role = if is_controller { "controller" } else { "broker" };
+
     let mut out = terminal::stdout();
     writeln!(out, "Imported {role} {me} of cluster {} into {}:", plan.cluster_id, data_dir.display())?;
     writeln!(out, "  topics:            {}", plan.metadata.topics.len())?;
@@ -41,6 +42,7 @@ pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> i
     writeln!(out, "  ACLs:              {}", findings.acls)?;
     writeln!(out, "  SCRAM users:       {}", findings.users)?;
     writeln!(out, "  quotas:            {quotas}")?;
+
     if !registry.left_behind.is_empty() {
         writeln!(out, "Left behind:")?;
         registry.left_behind.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
@@ -60,6 +62,7 @@ fn print_next_steps(
     let is_cluster = plan.brokers().iter().chain(controllers).any(|node| *node != me);
     // KRaft's file names the ensemble's servers.
     let servers = if is_cluster && controllers.is_empty() { " --servers HOST,HOST,HOST" } else { "" };
+
     writeln!(
         out,
         "Kafka's directories don't hold its listeners, authorizer or default retention. Start with its file:"
@@ -71,6 +74,7 @@ fn print_next_steps(
             "Import every broker and controller before you start one. All need the same --servers or voters."
         )?;
     }
+
     if data_dir.join("meta.properties").exists() {
         writeln!(out, "Kafka starts here again only after you have moved the directories of Loggos away.")?;
     }

@@ -73,6 +73,7 @@ impl Sources {
             }
             sources.dirs.push(path.clone());
         }
+
         if zookeeper_log_dir.is_some() && zookeepers.len() != 1 {
             return Err(Error::ZooKeeperLogDir);
         }
@@ -80,6 +81,7 @@ impl Sources {
         if !is_dry_run {
             sources.check_stopped()?;
         }
+
         sources.log_dirs = kafka.iter().copied().cloned().collect();
         for dir in kafka {
             sources.add_log_dir(dir)?;
@@ -87,10 +89,10 @@ impl Sources {
         for dir in zookeepers {
             sources.add_zookeeper(dir, zookeeper_log_dir)?;
             let logs = zookeeper_log_dir.unwrap_or(dir);
-            sources
-                .log_dirs
-                .push(Some(logs.join("version-2")).filter(|below| below.is_dir()).unwrap_or(logs.to_owned()));
+            let versioned = logs.join("version-2");
+            sources.log_dirs.push(if versioned.is_dir() { versioned } else { logs.to_owned() });
         }
+
         for file in summaries {
             let bytes = fs::read(file).map_err(Error::io(file))?;
             sources.summary.merge(&bytes).map_err(|error| Error::Summary(file.clone(), error))?;
@@ -106,6 +108,7 @@ impl Sources {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened.map_err(Error::io(&path))?,
             };
+
             let holder = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock));
             if let Some(lock) = holder.map_err(|error| Error::Io(path.clone(), error.into()))? {
                 let process = lock.pid.map_or("unknown".to_owned(), |pid| pid.as_raw_nonzero().to_string());
@@ -123,6 +126,7 @@ impl Sources {
         if node.cluster_id != described.cluster_id {
             return Err(Error::OtherCluster(dir.to_owned()));
         }
+
         let listed = import::list(&FsDisk, dir)?;
         local.skipped.extend(listed.skipped);
         let states = coordinator_states(&listed.partitions)?;
@@ -139,6 +143,7 @@ impl Sources {
                 }
                 continue;
             }
+
             let replica = Replica { topic_id: partition.topic_id.map(|id| id.to_string()), state };
             node.replicas.entry(partition.topic.clone()).or_default().insert(partition.partition, replica);
             local.partitions.push(partition);
@@ -182,9 +187,11 @@ fn kraft_metadata(dir: &Path) -> Result<Metadata, Error> {
             replay.snapshot_batch(&batch?).map_err(Error::decode(&file))?;
         }
     }
+
     for batch in Batches::of_dir(&FsDisk, dir, replay.end())? {
         replay.log_batch(&batch?).map_err(Error::decode(dir))?;
     }
+
     let mut metadata = replay.finish().map_err(Error::decode(dir))?;
     metadata.controllers.extend(static_voters(dir));
     Ok(metadata)
@@ -214,6 +221,7 @@ fn coordinator_states(partitions: &[KafkaPartition]) -> Result<Vec<Option<Coordi
     let mut states = vec![None; partitions.len()];
     let mut due: Vec<_> =
         partitions.iter().zip(&mut states).filter(|(one, _)| is_coordinators(one.topic.as_str())).collect();
+
     let share = due.len().div_ceil(REPLAY_THREADS).max(1);
     let replay = |chunk: &mut [(&KafkaPartition, &mut Option<CoordinatorState>)]| -> Result<(), Error> {
         for (partition, state) in chunk {

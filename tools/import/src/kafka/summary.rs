@@ -38,14 +38,14 @@ pub struct Node {
     /// Kafka stores it since 2.4.
     pub cluster_id: Option<String>,
     pub is_kraft: bool,
-    /// Its copy of KRaft's metadata.
+    /// The node's copy of KRaft's metadata.
     pub metadata: Option<Metadata>,
     pub replicas: BTreeMap<TopicName, BTreeMap<PartitionId, Replica>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Kafka stores it since 2.8.
+    /// The id in the replica's directory. Kafka stores it since 2.8.
     pub topic_id: Option<String>,
     /// Only in a coordinator's topic.
     pub state: Option<CoordinatorState>,
@@ -62,7 +62,7 @@ pub struct CoordinatorState {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZooKeeper {
-    /// How many its ensemble has.
+    /// How many voters the server's ensemble has.
     pub voters: usize,
     /// By cluster id.
     pub clusters: BTreeMap<String, Metadata>,
@@ -87,10 +87,12 @@ impl Summary {
             VERSION => {}
             other => return Err(SummaryError::UnknownVersion(other)),
         }
+
         let other =
             serde_json::from_slice::<Stored<Self>>(bytes).map_err(|_| SummaryError::Malformed)?.summary;
         for (id, node) in other.nodes {
-            if *self.nodes.entry(id).or_insert_with(|| node.clone()) != node {
+            let known = self.nodes.entry(id).or_insert_with(|| node.clone());
+            if *known != node {
                 return Err(SummaryError::Outdated(id));
             }
         }

@@ -53,6 +53,7 @@ pub fn write(
     let mut registry = registry(plan)?;
     let fingerprint = Fingerprint::of(&sources.log_dirs).map_err(Error::io(data_dir))?;
     let staging = Staging::begin(data_dir, &sources.dirs)?;
+
     let import = Import {
         broker_id: me,
         cluster_id: plan.cluster_id.clone(),
@@ -64,6 +65,7 @@ pub fn write(
     let logs = import::import(&FsDisk, &staging.path().join("broker"), &import, &|done| {
         bar.set_position(done as u64)
     })?;
+
     for ((_, source), log) in import.partitions.iter().zip(&logs) {
         let name = format!("{}-{}", source.topic, source.partition);
         let known = plan.metadata.topics[&source.topic].partitions[&source.partition].leader_epoch;
@@ -76,6 +78,7 @@ pub fn write(
                 .insert(format!("{} bytes of a torn write at the end of {name}", log.torn_bytes));
         }
     }
+
     let brokers = plan.brokers();
     let metadata = &plan.metadata;
     let has_password = |configs: &&Configs| configs.keys().any(|key| key.starts_with("SCRAM-"));
@@ -92,9 +95,12 @@ pub fn write(
             .collect(),
     };
     findings.write(staging.path()).map_err(Error::io(data_dir))?;
+
     let generated = brokers.last().map_or(0, |last| last.raw().saturating_sub(RESERVED_BROKER_IDS).max(0));
     seed::write_nodes(staging.path(), std::mem::take(&mut registry.nodes), &[(path::SEQID, generated)])?;
     fingerprint.write(staging.path()).map_err(Error::io(data_dir))?;
+
+    // Kafka may have been started while its files were being read.
     sources.check_stopped()?;
     staging.commit()?;
     Ok(Written { logs, registry, findings })
@@ -111,6 +117,7 @@ pub fn own_partitions(
     let broker = dynamic_configs(plan, me);
     let mut own = Vec::new();
     left_behind.extend(local.skipped.iter().map(|dir| format!("{}, which is no replica", dir.display())));
+
     for source in local.partitions.iter().filter(|source| !is_internal(source.topic.as_str())) {
         let topic = plan.metadata.topics.get(&source.topic).filter(|topic| {
             let is_assigned =
@@ -122,6 +129,7 @@ pub fn own_partitions(
             left_behind.insert(format!("{dir}, which the metadata does not assign to broker {me}"));
             continue;
         };
+
         let is_compacted = source.is_compacted || topic_config(plan, source, &broker).cleanup_policy.compact;
         own.push((topic.id(), KafkaPartition { is_compacted, ..source.clone() }));
     }
@@ -149,14 +157,17 @@ fn old_topics(plan: &Plan, import: &Import) -> Vec<String> {
     if retention_ms.synonyms.iter().any(|key| broker.sources().is_set(key)) {
         return Vec::new();
     }
+
     for (_, source) in &import.partitions {
         let name = source.topic.as_str();
         let config = topic_config(plan, source, &broker);
         let has_own =
             plan.metadata.topic_configs.get(name).is_some_and(|own| own.contains_key(retention_ms.name));
-        let Some(retention) = config.retention_ms.filter(|_| config.cleanup_policy.delete && !has_own) else {
+        let Some(retention) = config.retention_ms else { continue };
+        if has_own || !config.cleanup_policy.delete {
             continue;
-        };
+        }
+
         let expired = 0..import.now.raw().saturating_sub(retention);
         if !old.contains(name) && oldest_segment_time(source).is_some_and(|time| expired.contains(&time)) {
             old.insert(name);

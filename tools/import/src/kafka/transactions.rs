@@ -39,11 +39,14 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
     let status = reader.i8()?;
     let topics = reader.list(|reader| {
         let topic = (TopicName::new(reader.string()?), reader.list(Reader::i32)?);
-        reader.tags().map(|_| topic)
+        reader.tags()?;
+        Ok(topic)
     })?;
+
     let producer = Producer::new(id, epoch);
     let mut record = TransactionRecord::new(producer, timeout_ms, Timestamp::new(reader.i64()?));
     record.started = Timestamp::new(reader.i64()?);
+
     let mut previous_id = -1;
     let mut next_id = -1;
     let mut protocol_version = 0;
@@ -55,6 +58,7 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
             _ => {}
         }
     }
+
     let prepare = |outcome| TransactionState::Prepare(Marker { producer, number: 0, outcome });
     record.state = match status {
         0 => TransactionState::Empty,
@@ -66,6 +70,7 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
         6 => return Ok(None),
         other => return Err(DecodeError::Unknown("transaction state", other.into())),
     };
+
     // In protocol version 2 a decision bumps the epoch, and a repeated EndTxn has the one before.
     if protocol_version >= 2 && record.state.outcome().is_some() {
         record.previous = match epoch {
@@ -76,10 +81,11 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
             record.producer = Producer::new(next_id, 0);
         }
     }
-    let is_unfinished = record.state.is_unfinished();
-    for (topic, partitions) in
-        topics.iter().filter(|(topic, _)| is_unfinished && topic.as_str() != OFFSETS_TOPIC)
-    {
+
+    if !record.state.is_unfinished() {
+        return Ok(Some(record));
+    }
+    for (topic, partitions) in topics.iter().filter(|(topic, _)| topic.as_str() != OFFSETS_TOPIC) {
         for partition in partitions {
             record.participants.insert(Participant::Partition(topic.clone(), PartitionId::new(*partition)));
         }

@@ -44,6 +44,7 @@ pub struct NodeError {
 pub fn clusters(tree: &Database, only: Option<&str>) -> Result<BTreeMap<String, Metadata>, NodeError> {
     let changes = tree.paths().filter_map(|path| tree.node(path)).map(|node| node.mzxid.max(node.pzxid));
     let position = (0, changes.max().unwrap_or_default().raw());
+
     let mut clusters = BTreeMap::new();
     for root in tree.paths().filter_map(|path| path.strip_suffix(path::CLUSTER_ID)) {
         let chroot = Chroot { tree, root };
@@ -98,10 +99,12 @@ impl Chroot<'_> {
             metadata.topic_configs.insert(name.to_owned(), self.configs(&path::topic_config(&topic))?);
             metadata.topics.insert(topic.clone(), self.topic(cluster_id, &topic)?);
         }
+
         for name in self.children(path::BROKER_CONFIGS) {
             let configs = self.configs(&format!("{}/{name}", path::BROKER_CONFIGS))?;
             metadata.broker_configs.insert(name.to_owned(), configs);
         }
+
         let paths = self.tree.paths().filter_map(|path| path.strip_prefix(self.root));
         for path in paths.filter(|path| self.data(path).is_some()) {
             if let Some(entity) = access::entity_at(path) {
@@ -113,6 +116,7 @@ impl Chroot<'_> {
                 metadata.acls.insert(access::acl_path(&pattern), entries.collect());
             }
         }
+
         let block = self.record::<ProducerIdBlock>(path::PRODUCER_IDS)?.and_then(|block| block.range());
         metadata.next_producer_id = block.map_or(0, |(_, end)| end.saturating_add(1));
         Ok(metadata)
@@ -123,6 +127,7 @@ impl Chroot<'_> {
         let record =
             self.record::<TopicRecord>(&node)?.ok_or_else(|| self.unreadable(&node, TopicRecord::WHAT))?;
         let id = record.id().map_or_else(|| derived_id(cluster_id, name), |id| id.to_bytes());
+
         let mut partitions = BTreeMap::<PartitionId, Partition>::new();
         for (partition, replicas) in &record.partitions {
             let state = self.record::<PartitionState>(&path::state(name, *partition))?;
@@ -151,6 +156,7 @@ impl Chroot<'_> {
         if self.data("/admin/reassign_partitions").is_some() {
             notes.insert("the reassignment that /admin/reassign_partitions requests".to_owned());
         }
+
         let is_kafka = |name: &str| match self.root.split('/').nth(1) {
             Some(top) => name == top,
             None => KAFKA_ROOTS.iter().any(|root| name.starts_with(root)),

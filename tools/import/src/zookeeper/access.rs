@@ -22,8 +22,12 @@ pub(super) fn warnings(database: &Database) -> Vec<String> {
         }
         problems.sort();
         problems.dedup();
-        problems.into_iter().for_each(|problem| found.entry(problem).or_insert((0, path)).0 += 1);
+        for problem in problems {
+            let (count, _) = found.entry(problem).or_insert((0, path));
+            *count += 1;
+        }
     }
+
     found
         .into_iter()
         .map(|(problem, (count, path))| format!("{problem} (nodes: {count}, first: {path})"))

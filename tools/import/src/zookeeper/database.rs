@@ -119,6 +119,7 @@ impl Database {
                         parent.creates = creates;
                         parent.pzxid = zxid;
                     }
+
                     let node = ImportedNode {
                         data: data.map(|data| Arc::from(&data[..])),
                         acl: self.share(acl),
@@ -151,7 +152,9 @@ impl Database {
                     let own = self.ephemerals.range((session, String::new())..);
                     paths
                         .extend(own.take_while(|(owner, _)| *owner == session).map(|(_, path)| path.clone()));
-                    paths.iter().for_each(|path| self.delete(path));
+                    for path in &paths {
+                        self.delete(path);
+                    }
                 }
             }
         }
@@ -195,7 +198,9 @@ impl Database {
     pub(super) fn delete_orphans(&mut self) -> Vec<String> {
         let orphans = self.ephemerals.iter().filter(|(session, _)| !self.sessions.contains_key(session));
         let paths: Vec<String> = orphans.map(|(_, path)| path.clone()).collect();
-        paths.iter().for_each(|path| self.delete(path));
+        for path in &paths {
+            self.delete(path);
+        }
         paths
     }
 

@@ -75,9 +75,11 @@ pub fn run(options: &Options) -> Result<(), Failure> {
             "can't tell whether ZooKeeper is still running: {error}; if it is, stop it and import again, or its later changes are lost"
         )),
     }
+
     let originals = [source.snapshots.clone(), source.logs.clone()];
     let staging = Staging::begin(&options.data_dir, &originals).map_err(Failure::failed)?;
     let fingerprint = Fingerprint::of(&originals).map_err(Failure::failed)?;
+
     let mut warnings = Vec::new();
     let restored = source.restore(options.without_logs, &mut warnings);
     warnings.iter().for_each(warn);
@@ -85,6 +87,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         ReadError::NoLogs(_) => Failure::Failed(format!("{error} (--data-log-dir), or give --without-logs")),
         other => Failure::failed(other),
     })?;
+
     for path in database.delete_orphans() {
         warn(format!("the ephemeral node {path} has no session, and is left out as ZooKeeper would"));
     }
@@ -96,12 +99,14 @@ pub fn run(options: &Options) -> Result<(), Failure> {
             "{path} has {bytes} bytes; writing it needs jute.maxbuffer or --jute-maxbuffer, at most {most}"
         ));
     }
+
     let zxid = database.zxid.raw();
     let epoch = source.current_epoch().map_err(Failure::failed)?;
     let tree = database.into_tree(epoch).map_err(Failure::failed)?;
     seed::write_tree(staging.path(), &tree).map_err(Failure::failed)?;
     fingerprint.write(staging.path()).map_err(Failure::failed)?;
     staging.commit().map_err(Failure::failed)?;
+
     let nodes = tree.node_count();
     let sessions = tree.session_count();
     let dir = options.data_dir.display();

@@ -77,6 +77,7 @@ pub(super) fn restore(
     let read = |path: &Path| read(path).map_err(|error| ReadError::Io(path.to_owned(), error));
     let mut replay = Replay::new(newest_snapshot(files, &read, warnings)?);
     let start = replay.database.zxid;
+
     let first = files.logs.iter().rposition(|(zxid, _)| *zxid <= start).unwrap_or(0);
     let mut logged = None;
     for (_, path) in &files.logs[first..] {
@@ -88,6 +89,7 @@ pub(super) fn restore(
         }
         warnings.extend(log.torn_at.map(|position| Warning::TornTail(path.clone(), position)));
     }
+
     let last = replay.database.zxid;
     // An unreadable snapshot still proves that the transaction in its name was applied.
     let named = files.snapshots.iter().map(|(zxid, _)| *zxid).filter(|zxid| counter(*zxid) > 0).max();
@@ -95,6 +97,7 @@ pub(super) fn restore(
     if last < needed {
         return Err(ReadError::LogsEndEarly { last: last.raw(), needed: needed.raw() });
     }
+
     let matches = replay.matches_digest();
     if logged.is_none_or(|logged| logged < needed) {
         // A server keeps several snapshots from its first one on, so a single later one is a backup.
@@ -104,7 +107,10 @@ pub(super) fn restore(
         }
         warnings.push(Warning::SnapshotOnly(last.raw()));
     }
-    warnings.extend((matches == Some(false)).then_some(Warning::Digest));
+
+    if matches == Some(false) {
+        warnings.push(Warning::Digest);
+    }
     Ok(replay.database)
 }
 
@@ -160,27 +166,36 @@ impl Replay {
         if next <= last {
             return Ok(());
         }
+
         let gap = || ReadError::Gap { last: last.raw(), next: next.raw(), log: log.to_owned() };
         let is_next = next.raw() - 1 == last.raw();
         if !is_next && (counter(next) != 1 || epoch(next) == epoch(last)) {
             return Err(gap());
         }
+
         // Zxids don't show whether an epoch's last transactions or whole epochs are missing. Digests do.
         let is_initial = last.raw() == 0;
-        let matched = !is_next && (is_initial || self.matches_digest() == Some(true));
+        let checks_digest = !is_next && (is_initial || self.matches_digest() == Some(true));
         self.digest = transaction.digest;
         self.database.apply(transaction);
-        match matched.then(|| self.matches_digest()) {
-            Some(Some(false)) => Err(gap()),
-            Some(None) if is_initial && epoch(next) > 1 => Err(gap()),
+        if !checks_digest {
+            return Ok(());
+        }
+
+        // The tree was right before this transaction, so a wrong one now means that others are missing.
+        match self.matches_digest() {
+            Some(false) => Err(gap()),
+            None if is_initial && epoch(next) > 1 => Err(gap()),
             _ => Ok(()),
         }
     }
 
     /// Whether the tree is the one that ZooKeeper had; `None` if that can't be known.
     fn matches_digest(&self) -> Option<bool> {
-        let digest = self.digest.filter(|_| self.database.zxid >= self.fuzzy_until)?;
-        Some(self.database.has_digest(digest))
+        if self.database.zxid < self.fuzzy_until {
+            return None;
+        }
+        Some(self.database.has_digest(self.digest?))
     }
 }
 

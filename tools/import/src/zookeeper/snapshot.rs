@@ -38,6 +38,7 @@ pub(super) struct Snapshot {
 pub(super) fn decode(bytes: &Bytes) -> Result<Snapshot, FormatError> {
     let mut reader = Reader::new(bytes.clone());
     check_header(&mut reader, MAGIC)?;
+
     let mut checksum = Adler32::new();
     let mut summed = 0;
     let mut check_seal = |reader: &mut Reader| {
@@ -49,22 +50,33 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Snapshot, FormatError> {
             false => Err(FormatError::Corrupt { position }),
         }
     };
+
     let mut snapshot = Snapshot { database: decode_database(&mut reader)?, end: None, digest: None };
     check_seal(&mut reader)?;
+
     if ![0, LAST_ZXID_LEN].contains(&reader.remaining()) {
         let zxid = Zxid::new(reader.long()?);
         snapshot.end = Some(zxid);
         snapshot.digest = match reader.int()? {
             // The first version is text.
-            ..DIGEST_VERSION => reader.string().map(|_| None)?,
-            version => Some((zxid, reader.long()?)).filter(|_| version == DIGEST_VERSION),
+            ..DIGEST_VERSION => {
+                reader.string()?;
+                None
+            }
+            DIGEST_VERSION => Some((zxid, reader.long()?)),
+            _ => {
+                reader.long()?;
+                None
+            }
         };
         check_seal(&mut reader)?;
     }
+
     if reader.remaining() > 0 {
         snapshot.end = snapshot.end.max(Some(Zxid::new(reader.long()?)));
         check_seal(&mut reader)?;
     }
+
     match reader.remaining() {
         0 => Ok(snapshot),
         rest => Err(FormatError::Corrupt { position: bytes.len() - rest }),
@@ -76,11 +88,13 @@ fn decode_database(reader: &mut Reader) -> Result<Database, JuteError> {
     database
         .sessions
         .extend(reader.vector(12, |reader| Ok((SessionId::new(reader.long()?), reader.int()?)))?);
+
     let mut acls = BTreeMap::from([(OPEN_ACL, Arc::new(Acl::open()))]);
     acls.extend(reader.vector(12, |reader| Ok((reader.long()?, Arc::new(reader.acl()?))))?);
     // The ACLs are written before the nodes, so a new one may be missing. The log then sets it.
     let locked: Arc<Vec<Acl>> =
         Arc::new(Acl::open().into_iter().map(|acl| Acl { perms: 0, ..acl }).collect());
+
     loop {
         let path = reader.present_string()?;
         if path == "/" {

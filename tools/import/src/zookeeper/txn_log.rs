@@ -43,11 +43,10 @@ impl<'a> Entry<'a> {
         let (checksum, rest) = bytes.split_first_chunk::<8>()?;
         let (len, rest) = rest.split_first_chunk::<4>()?;
         let (body, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
-        (!body.is_empty()).then_some(Self {
-            checksum: u64::from_be_bytes(*checksum),
-            body,
-            end: *rest.first()?,
-        })
+        if body.is_empty() {
+            return None;
+        }
+        Some(Self { checksum: u64::from_be_bytes(*checksum), body, end: *rest.first()? })
     }
 
     fn has_checksum(&self) -> bool {
@@ -76,6 +75,7 @@ impl Log {
             self.position += PREFIX_LEN + entry.body.len() + 1;
             return decode(self.bytes.slice_ref(entry.body)).map(Some);
         }
+
         // An interrupted write lacks its end, and nothing follows it.
         let written = written_len(rest);
         let was_complete =
@@ -85,6 +85,7 @@ impl Log {
         {
             return Err(FormatError::Corrupt { position: self.position });
         }
+
         self.torn_at = (written > 0).then_some(self.position);
         Ok(None)
     }
@@ -105,6 +106,7 @@ pub(super) fn decode(body: Bytes) -> Result<Transaction, FormatError> {
     let zxid = Zxid::new(reader.long()?);
     let time_ms = reader.long()?;
     let kind = reader.int()?;
+
     let mut changes = Vec::new();
     if kind == op::MULTI {
         let parts = reader.vector(8, |reader| Ok((reader.int()?, reader.buffer()?.unwrap_or_default())))?;
@@ -116,6 +118,7 @@ pub(super) fn decode(body: Bytes) -> Result<Transaction, FormatError> {
     } else {
         changes.extend(decode_change(kind, session, &mut reader)?);
     }
+
     let has_digest = reader.remaining() == DIGEST_LEN && reader.int()? == DIGEST_VERSION;
     let digest = if has_digest { Some(reader.long()?) } else { None };
     Ok(Transaction { session, zxid, time_ms, changes, digest })
@@ -149,13 +152,18 @@ fn decode_change(kind: i32, session: SessionId, reader: &mut Reader) -> Result<O
         op::CLOSE_SESSION => {
             // The paths are optional, and so is the digest after them.
             let mut after = reader.clone();
-            let paths = after.strings().ok().filter(|_| [0, DIGEST_LEN].contains(&after.remaining()));
-            if paths.is_some() {
-                *reader = after;
+            match after.strings() {
+                Ok(paths) if [0, DIGEST_LEN].contains(&after.remaining()) => {
+                    *reader = after;
+                    Change::CloseSession { paths }
+                }
+                _ => Change::CloseSession { paths: Vec::new() },
             }
-            Change::CloseSession { paths: paths.unwrap_or_default() }
         }
-        ERROR => return Ok(reader.int().map(|_| None)?),
+        ERROR => {
+            let _error_code = reader.int()?;
+            return Ok(None);
+        }
         op::CHECK => return Ok(None),
         other => return Err(FormatError::TransactionType(other)),
     }))
