@@ -34,6 +34,7 @@ pub async fn convert(
     let history = Arc::clone(history);
     let decisions = Arc::clone(&plan.decisions);
     let converter = Converter { history, decisions, is_read_only };
+
     let mut conversions = Vec::new();
     let mut keys = Vec::new();
     for (name, topic) in plan.topics.iter().filter(|(_, topic)| topic.old.is_tiered) {
@@ -58,13 +59,16 @@ pub async fn convert(
             });
         }
     }
+
     let heads = converter.convert_all(conversions, MEMORY_BYTES).await;
     let heads = heads.map_err(|(partition, source)| RestoreError::Tail { partition, source })?;
+
     let mut all = Heads::default();
     for ((topic_id, partition), Converted { head, losses, tail }) in keys.into_iter().zip(heads) {
         all.nodes.insert(heads::path(topic_id, partition.partition), head.to_bytes());
-        all.nodes
-            .extend(tail.map(|tail| (PendingTail::path(topic_id, partition.partition), tail.to_bytes())));
+        if let Some(tail) = tail {
+            all.nodes.insert(PendingTail::path(topic_id, partition.partition), tail.to_bytes());
+        }
         all.missing.extend(losses.into_iter().map(|loss| Missing::Records(partition.clone(), loss)));
         all.ends.insert(partition, head.tail_end.unwrap_or(head.end));
     }

@@ -5,7 +5,7 @@
 //! | `mod` | the sequence |
 //! | `target` | the new cluster, and whether it can take a restore |
 //! | `plan` | what a snapshot becomes there (pure) |
-//! | `shares` | the same for the states of share groups (pure) |
+//! | `shares` | what the states of share groups become there (pure) |
 //! | `heads` | checks the objects, and turns tails into parts |
 //! | `writer` | writes the plan to the registry |
 
@@ -181,6 +181,7 @@ fn confirm_takeover() -> bool {
     if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         return true;
     }
+
     say("Has that cluster stopped? Type yes to take its store:");
     let mut line = String::new();
     io::stdin().read_line(&mut line).is_ok() && line.trim() == "yes"
@@ -195,6 +196,7 @@ impl Restore {
         let brokers = target.brokers(&options.url).await?;
         let begun = self.progress().await?;
         let (catalog, _) = catalog::read(&target.registry).await?;
+
         let is_done = (catalog.newest.number > 0 || catalog.is_read_only) && !catalog.is_restoring;
         let (ends, missing) = match begun {
             None if is_done => return Err(RestoreError::OwnsStore),
@@ -213,6 +215,7 @@ impl Restore {
             say("Nothing was changed.");
             return Ok(missing);
         }
+
         let served = target.await_leaders(&ends, options.wait).await;
         if served.is_err()
             && is_read_only
@@ -221,11 +224,13 @@ impl Restore {
             self.check_is_kept(begun.snapshot).await?;
         }
         served?;
+
         if let Some(greatest) = target.skip_schema_ids().await? {
             say(&format!(
                 "Schema ids up to {greatest} are skipped, since the old cluster may have given them."
             ));
         }
+
         let relation = if is_read_only { "never writes to" } else { "owns" };
         say(&format!("All partitions are served, and the cluster {relation} the store."));
         Ok(missing)
@@ -244,7 +249,7 @@ impl Restore {
         newest.ok_or_else(|| RestoreError::NoSnapshot(store::redacted(&self.options.url)))
     }
 
-    /// That of an earlier attempt.
+    /// The progress that an earlier or a concurrent attempt has stored.
     async fn progress(&self) -> Result<Option<Progress>, RegistryError> {
         let node = self.target.registry.session().get_latest(PROGRESS).await?;
         Ok(node.map(|node| Progress::from_bytes(&node.data)).transpose()?)
@@ -260,6 +265,8 @@ impl Restore {
         let begun = earlier.as_ref().map(|earlier| earlier.snapshot);
         let mut missing = earlier.map(|earlier| earlier.missing).unwrap_or_default();
         missing.extend(self.unreadable_after(newest).await?.map(|one| one.to_string()));
+
+        // Check the snapshot and its objects before the store is taken from its owner.
         let has_claimed =
             newest.cluster_id == target.cluster_id && newest.claims.last() == Some(&newest.number);
         let mut generation = newest.generation.saturating_add(u32::from(!has_claimed));
@@ -275,6 +282,7 @@ impl Restore {
         } else if !self.writes() && begun.is_none() {
             prepared = self.catch_up(prepared, newest.number, brokers, generation).await?;
         }
+
         let mut catalog = Catalog { is_read_only: true, ..Catalog::default() };
         target.check_empty(&prepared.plan, begun.is_some()).await?;
         if self.writes() {
@@ -290,11 +298,14 @@ impl Restore {
             }
             catalog = Catalog::of(claim);
         }
+
         let Prepared { chosen, plan, heads } = prepared;
         say(&format!("Snapshot {} of {}", chosen.number, date(chosen.time)));
         say(&plan.summary());
         let (offsets, lowered) = plan.offsets(&heads.ends);
-        plan.notes.iter().chain(&lowered).for_each(|note| say(note));
+        for note in plan.notes.iter().chain(&lowered) {
+            say(note);
+        }
         if options.quick {
             say("The history was not read; `loggos tier verify` finds corrupt parts");
         }
@@ -303,13 +314,16 @@ impl Restore {
             let age = humanize::elapsed(newest.time, clock::now());
             say(&format!("Cluster {owner} wrote its last snapshot {age} ago, and would lose the store"));
         }
+
         missing.extend(heads.missing.iter().map(ToString::to_string));
         let mut seen = BTreeSet::new();
         missing.retain(|one| seen.insert(one.clone()));
+
         if !options.dry_run {
             let stored = missing.iter().take(STORED_MISSING_MAX).cloned().collect();
             self.begin(Progress { snapshot: chosen.number, scope: options.scope.clone(), missing: stored })
                 .await?;
+            // Until the second hand-over the cluster deletes no object, as its registry lacks some heads.
             self.hand_over(&catalog, true).await?;
             writer::write(&target.registry, &plan, heads.nodes, offsets, generation).await?;
             let owner = self.newest().await?.cluster_id;
@@ -321,7 +335,7 @@ impl Restore {
         Ok((heads.ends, missing))
     }
 
-    /// Whether it writes to the store.
+    /// Whether this restore writes to the store.
     const fn writes(&self) -> bool {
         !self.options.dry_run && !self.options.scope.read_only
     }
@@ -343,10 +357,13 @@ impl Restore {
         say(&format!("Waiting {} s to see whether cluster {owner} still runs", timeout.as_secs()));
         let probe = self.on_store(Probe::send).await?;
         self.check_is_silent(newest, probe.clone(), timeout).await?;
+
         let age = humanize::elapsed(newest.time, clock::now());
-        let doubt = newest
-            .owner
-            .map_or("an idle cluster of release 0.2.0", |_| "a cluster that can't reach the store");
+        let doubt = if newest.owner.is_some() {
+            "a cluster that can't reach the store"
+        } else {
+            "an idle cluster of release 0.2.0"
+        };
         say(&format!("Its last snapshot is {age} old. It doesn't respond, but neither does {doubt}"));
         if blocking(confirm_takeover).await { Ok(probe) } else { Err(RestoreError::Unconfirmed) }
     }
@@ -371,11 +388,13 @@ impl Restore {
     ) -> Result<Prepared, RestoreError> {
         for _ in 0..CATCH_UPS_MAX {
             let newest = self.newest().await?;
-            if std::mem::replace(&mut number, newest.number) == newest.number {
+            if newest.number == number {
                 return Ok(prepared);
             }
+            number = newest.number;
             prepared = self.prepare(self.plan(&newest.kept, brokers, None).await?, generation).await?;
         }
+
         if !prepared.heads.missing.is_empty() {
             self.check_is_kept(prepared.chosen.number).await?;
         }
@@ -418,6 +437,7 @@ impl Restore {
         let chosen = self.on_store(move |store| {
             choice::choose(store, &all, wanted, &|topic| scope.selects(topic), secret.as_ref())
         });
+
         match (chosen.await, begun) {
             (Ok(choice), Some(number)) if choice.summary.number != number => {
                 Err(RestoreError::OtherSnapshot(number))
@@ -450,17 +470,20 @@ impl Restore {
         if let Some(pattern) = options.scope.topic.iter().find(is_unknown) {
             return Err(RestoreError::NoTopic(pattern.clone()));
         }
+
         let claim = snapshot.header.claims.last().copied().unwrap_or_default();
         // Only a secured cluster seals its snapshots.
         if !target.is_secured && kept.iter().any(|one| one.is_sealed && one.number >= chosen.number) {
             return Err(RestoreError::WouldBeOpen);
         }
+
         let mut plan = Plan::new(snapshot, &nodes, brokers, target.secret.as_ref())?;
         if !target.is_secured && nodes.keys().any(|path| access::pattern_at(path).is_some()) {
             plan.notes.push("This cluster enforces the ACLs only with --secure or an authorizer".to_owned());
         } else if target.is_secured && !chosen.is_sealed {
             plan.notes.push("The snapshot isn't sealed, so review its users and ACLs".to_owned());
         }
+
         let defaults = futures::future::try_join_all(brokers.keys().map(|id| target.defaults(*id))).await?;
         plan.keep_retention(&defaults, chosen.time);
         plan.note("These topics are skipped, and expire with the old snapshots", skipped);
@@ -470,6 +493,7 @@ impl Restore {
             "The last snapshot of the owner before is still kept",
             inherited.map(|one| format!("{}, --at @{}", date(one.time), one.time)),
         );
+
         target.check_empty(&plan, begun.is_some()).await?;
         Ok(Planned { chosen, plan, missing })
     }

@@ -61,7 +61,7 @@ pub struct Topic {
 pub struct Plan {
     /// The generation of the snapshot's cluster.
     generation: u32,
-    /// By their old names.
+    /// The topics to create, by their old names.
     pub topics: BTreeMap<TopicName, Topic>,
     pub decisions: Arc<Decisions>,
     /// ACLs, users, quotas and the configs of groups and of all brokers.
@@ -70,7 +70,7 @@ pub struct Plan {
     pub groups: Nodes,
     offsets: BTreeMap<String, (TopicPartition, OffsetRecord)>,
     shares: Shares,
-    /// Of streams groups.
+    /// The topologies of streams groups.
     topologies: Nodes,
     pub first_producer_id: i64,
     /// What differs from the old cluster.
@@ -83,7 +83,7 @@ fn decode<R: Record>(nodes: &Nodes, path: &str) -> Result<Option<R>, RestoreErro
 }
 
 impl Plan {
-    /// `secret` is the new cluster's.
+    /// Plans the restore of `snapshot` onto `brokers`. `secret` is the new cluster's secret.
     pub fn new(
         snapshot: Snapshot,
         nodes: &Nodes,
@@ -109,6 +109,7 @@ impl Plan {
         plan.add_settings(nodes, brokers.len(), secret)?;
         plan.add_topics(snapshot.topics, nodes, brokers)?;
         plan.add_groups(nodes);
+
         let kept = plan.topics.iter().filter(|(name, topic)| **name == topic.new.name);
         let (shares, unreadable) =
             Shares::new(nodes, &kept.map(|(name, topic)| (topic.new.id, name)).collect())?;
@@ -122,7 +123,9 @@ impl Plan {
 
     pub fn note(&mut self, what: &str, items: impl IntoIterator<Item = impl ToString>) {
         let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
-        self.notes.extend((!items.is_empty()).then(|| format!("{what}: {}", items.join(", "))));
+        if !items.is_empty() {
+            self.notes.push(format!("{what}: {}", items.join(", ")));
+        }
     }
 
     fn add_settings(
@@ -140,14 +143,19 @@ impl Plan {
             {
                 locked.push(name);
             } else if access::ROOTS.iter().chain(&COPIED).any(|root| is_within(path, root)) {
-                self.settings.extend((!data.is_empty()).then(|| (path.clone(), data.clone())));
+                if !data.is_empty() {
+                    self.settings.insert(path.clone(), data.clone());
+                }
             } else if parent == path::BROKER_CONFIGS && name != path::ALL_BROKERS {
                 let record = decode::<ConfigRecord>(nodes, path)?;
-                broker_configs.extend(record.filter(|record| !record.config.is_empty()).map(|_| name));
+                if record.is_some_and(|record| !record.config.is_empty()) {
+                    broker_configs.push(name);
+                }
             }
         }
         self.note("Registry users are left out, since they need the old secret", locked);
         self.note("The configs of single brokers are left out", broker_configs);
+
         let path = path::broker_config(None);
         let key = keys::broker::default_replication_factor.name;
         if let Some(mut record) = decode::<ConfigRecord>(nodes, &path)? {
@@ -171,12 +179,14 @@ impl Plan {
         let mut loads = BTreeMap::new();
         let mut empty = Vec::new();
         let mut fitted = BTreeMap::<_, Vec<_>>::new();
+
         // The offsets topic is a copy of the registry, which its next reader makes again.
         for (old_name, mut old) in topics.into_iter().filter(|(_, topic)| topic.id != offsets_topic::ID) {
             let configs = decode::<ConfigRecord>(nodes, &path::topic_config(&old_name))?;
             let mut configs = configs.map(|record| record.config).unwrap_or_default();
             configs.retain(|key, _| !key.ends_with(".replication.throttled.replicas"));
             old.is_tiered &= keys::topic::remote_storage_enable.is_enabled(&configs);
+
             let mut name = old_name.clone();
             if name.as_str() == audit::TOPIC {
                 if !old.is_tiered {
@@ -185,13 +195,17 @@ impl Plan {
                 }
                 name = self.protect_old_audit_topic();
             }
-            empty.extend((!old.is_tiered).then(|| name.clone()));
+            if !old.is_tiered {
+                empty.push(name.clone());
+            }
+
             let record = decode::<TopicRecord>(nodes, &path::topic(&old_name))?;
             let wanted = record.as_ref().map_or(1, replication_factor);
             let factor = wanted.min(brokers.len());
             if factor < wanted {
                 fitted.entry(fit(&mut configs, wanted, factor)).or_default().push(name.clone());
             }
+
             let replicas =
                 loggos_planner::place(&targets, &mut loads, &[], old.partitions.len() as i32, factor);
             let new =
@@ -200,8 +214,11 @@ impl Plan {
             let last_epoch = epochs.max().unwrap_or_default();
             self.topics.insert(old_name, Topic { new, old, last_epoch });
         }
+
         self.note("These topics weren't tiered, and come back empty", empty);
-        fitted.into_iter().for_each(|(change, topics)| self.note(&change, [some_of(topics)]));
+        for (change, topics) in fitted {
+            self.note(&change, [some_of(topics)]);
+        }
         Ok(())
     }
 
@@ -216,11 +233,11 @@ impl Plan {
                 if retention.is_empty() && old.is_tiered && !new.configs.contains_key(key) {
                     // Release 0.2.0 didn't record it, but older records show that it was longer.
                     let config = TopicConfig::new(&new.configs, broker);
-                    let limit = config.retention_ms.filter(|_| config.cleanup_policy.delete);
                     let mut heads =
                         old.partitions.values().map(|one| one.head).filter(|head| head.root.is_some());
-                    if limit
-                        .is_some_and(|ms| heads.any(|head| head.oldest.raw() < time.raw().saturating_sub(ms)))
+                    if config.cleanup_policy.delete
+                        && let Some(ms) = config.retention_ms
+                        && heads.any(|head| head.oldest.raw() < time.raw().saturating_sub(ms))
                     {
                         retention.insert(key.to_owned(), "-1".to_owned());
                     }
@@ -231,6 +248,7 @@ impl Plan {
                 }
             }
         }
+
         self.note("The snapshot lacks the old brokers' default retention, so check that of", unknown);
         for ((key, value), topics) in changes {
             self.note(&format!("To keep their retention, these topics get {key}={value}"), [some_of(topics)]);
@@ -261,7 +279,9 @@ impl Plan {
                     });
                     self.groups.insert(path.clone(), emptied.unwrap_or_else(|_| data.clone()));
                 }
-                ["", "consumers", _, "topology"] => drop(self.topologies.insert(path.clone(), data.clone())),
+                ["", "consumers", _, "topology"] => {
+                    self.topologies.insert(path.clone(), data.clone());
+                }
                 ["", "consumers", _, "offsets", topic, partition] => {
                     self.offsets
                         .extend(self.offset(topic, partition, data).map(|offset| (path.clone(), offset)));
@@ -298,12 +318,14 @@ impl Plan {
                 );
                 record.offset = end;
             }
+
             // A consumer would take the epoch of a record that is lost for a truncation.
             if record.offset == end {
                 record.leader_epoch = LeaderEpoch::NONE;
             }
             nodes.insert(path.clone(), record.to_bytes());
         }
+
         (
             nodes,
             (!lowered.is_empty())
@@ -350,18 +372,21 @@ pub fn held_group() -> Vec<u8> {
 /// the new cluster's stay.
 pub fn merge(path: &str, old: &[u8], new: &[u8]) -> Vec<u8> {
     if access::pattern_at(path).is_some()
-        && let (Ok(old), Ok(new)) = (AclRecord::from_bytes(old), AclRecord::from_bytes(new))
+        && let Ok(old) = AclRecord::from_bytes(old)
+        && let Ok(new) = AclRecord::from_bytes(new)
     {
         let entries: BTreeSet<_> = old.acls.into_iter().chain(new.acls).collect();
         AclRecord::new(entries.into_iter().collect()).to_bytes()
-    } else if let (Ok(old), Ok(new)) = (ConfigRecord::from_bytes(old), ConfigRecord::from_bytes(new)) {
+    } else if let Ok(old) = ConfigRecord::from_bytes(old)
+        && let Ok(new) = ConfigRecord::from_bytes(new)
+    {
         ConfigRecord::new(old.config.into_iter().chain(new.config).collect()).to_bytes()
     } else {
         new.to_vec()
     }
 }
 
-/// That of its widest partition, once its reassignments are done.
+/// The replicas of the topic's widest partition, once its reassignments are done.
 fn replication_factor(record: &TopicRecord) -> usize {
     let removed = |partition| record.removing_replicas.get(partition).map_or(0, Vec::len);
     let factors = record.partitions.iter().map(|(id, replicas)| replicas.len().saturating_sub(removed(id)));

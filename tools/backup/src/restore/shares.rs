@@ -33,9 +33,12 @@ impl Shares {
                 shares.unchanged.insert(path.clone(), data.clone());
                 continue;
             }
+
             let [index] = rest else { continue };
-            let Some((group, index)) = path::group_of(group).zip(index.parse().ok()) else { continue };
+            let Some(group) = path::group_of(group) else { continue };
+            let Ok(index) = index.parse() else { continue };
             let partition = TopicPartition::new((*topic).clone(), PartitionId::new(index));
+
             let base = nodes.get(&path::share_base(path)).map(Vec::as_slice);
             let stored = match Stored::decode(data, base) {
                 Err(StoredError::Format(_)) => return Err(RestoreError::NewerNode(path.clone())),

@@ -64,6 +64,7 @@ impl Target {
         let file = options.coordinator_config.as_deref();
         let secret = access.server.as_ref().map(|server| server.secret().clone());
         let is_user = secret.is_none() && access.file.security.settings().tls.is_some();
+
         let described = admin.cluster().refresh_all().await?;
         let cluster_id = described.cluster_id.clone().unwrap_or_default();
         let address = match options.coordinator.clone().or_else(|| access.local_address("coordinator")) {
@@ -76,6 +77,7 @@ impl Target {
                 address.ok_or_else(|| Failure::usage("name the --coordinator"))?.to_owned()
             }
         };
+
         let registry = registry_access::connect(&address, SESSION_TIMEOUT, file, &access).await?;
         let node = match registry.session().get_latest(path::CLUSTER_ID).await {
             Err(error) if is_user && !error.retriable() => return Err(RestoreError::NotAdministrator.into()),
@@ -85,6 +87,7 @@ impl Target {
         if record.is_none_or(|record| record.id != cluster_id) {
             return Err(RestoreError::OtherCoordinator(address).into());
         }
+
         let policy = registry.policy().await.map_err(Failure::failed)?;
         let is_secured = policy.and_then(|policy| Policy::claimed_mode(&policy)) == Some(Mode::Required);
         if is_secured && secret.is_none() {
@@ -100,6 +103,7 @@ impl Target {
             if !stored.record.features().any(|feature| feature == TIER_RESTORE) {
                 return Err(RestoreError::OldBroker(broker));
             }
+
             let found = if stored.record.features().any(|feature| feature == TIER_STORE) {
                 let other = self.store_url(broker).await?.filter(|own| normalized(own) != normalized(url));
                 other.map(|other| format!("--tier {other}"))
@@ -129,6 +133,7 @@ impl Target {
         if !self.admin.cluster().known().brokers.contains_key(&broker) {
             self.admin.cluster().refresh_all().await?;
         }
+
         let query = TierQuery::default().to_bytes();
         let request = DescribeClusterRequest::default().with_unknown_tagged_field(tiering::TAG, query);
         let response = self.admin.broker(broker).call(&request).await?;
@@ -142,19 +147,22 @@ impl Target {
         self.registry.session().sync().await?;
         let mut topics = self.registry.topic_names().await?;
         topics.retain(|name| ![audit::TOPIC, offsets_topic::TOPIC].contains(&name.as_str()));
-        for name in topics.iter().filter(|_| has_begun) {
-            let id = self.registry.topic_partitions(name).await?.map(|(id, _)| id);
-            if plan
-                .topics
-                .values()
-                .any(|topic| topic.new.name == *name && id.is_none_or(|id| id == topic.new.id))
-            {
-                return Ok(());
+        if has_begun {
+            for name in &topics {
+                let id = self.registry.topic_partitions(name).await?.map(|(id, _)| id);
+                let is_restored = plan
+                    .topics
+                    .values()
+                    .any(|topic| topic.new.name == *name && id.is_none_or(|id| id == topic.new.id));
+                if is_restored {
+                    return Ok(());
+                }
             }
         }
         if !topics.is_empty() {
             return Err(RestoreError::NotEmpty(format!("topics ({})", some_of(topics))));
         }
+
         let groups = self.registry.group_ids().await?;
         let nodes = self.registry.nodes(groups.iter().map(path::group).collect()).await?;
         let used = groups.iter().zip(nodes).filter_map(|(group, (_, node))| {
@@ -188,11 +196,13 @@ impl Target {
                 self.registry.topic_partitions(&name).await?.into_iter().flat_map(|(_, ids)| ids);
             waiting.extend(partitions.map(|id| TopicPartition::new(name.clone(), id)));
         }
+
         while !waiting.is_empty() {
             if began.elapsed() >= timeout {
                 return Err(RestoreError::NotServed(some_of(waiting)));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+
             let Ok(metadata) = self.admin.cluster().refresh_all().await else { continue };
             for broker in metadata.brokers.keys() {
                 let led =
@@ -202,8 +212,11 @@ impl Target {
                     self.admin.broker(*broker).list_offsets(&led, LATEST, Isolation::ReadUncommitted).await;
                 for (partition, end) in ends.into_iter().flatten() {
                     // The old audit log has another name here.
-                    let expected =
-                        restored.get(&partition).filter(|_| partition.topic.as_str() != audit::TOPIC);
+                    let expected = if partition.topic.as_str() == audit::TOPIC {
+                        None
+                    } else {
+                        restored.get(&partition)
+                    };
                     if end.is_ok_and(|(end, _)| Some(&end) >= expected) {
                         waiting.remove(&partition);
                     }

@@ -10,7 +10,8 @@ use loggos_tier::snapshot::Nodes;
 use super::plan::{self, Plan};
 
 /// The operations and the bytes of one request; a larger node goes alone.
-const BATCH: (usize, usize) = (1000, 512 << 10);
+const BATCH_OPS_MAX: usize = 1000;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 const TOPICS_AT_ONCE: usize = 32;
 const ATTEMPTS: usize = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -28,6 +29,7 @@ pub async fn write(
     let groups = plan.groups.keys().map(|path| (path.clone(), held.clone()));
     write_nodes(registry, groups.chain(offsets).chain(heads).collect(), keep).await?;
     write_nodes(registry, plan.settings.clone(), plan::merge).await?;
+
     let count = plan.decisions.records().len() as i64;
     let first = retry(async || {
         let next = registry.take_producer_ids(BrokerId::NONE, 1).await?;
@@ -39,10 +41,12 @@ pub async fn write(
         retry(async || registry.enable_transactions().await).await?;
     }
     write_nodes(registry, transactions, keep).await?;
+
     let topics = futures::stream::iter(plan.topics.values()).map(|topic| {
         retry(async move || create_topic(registry, &topic.new, plan.epoch(topic, generation).next()).await)
     });
     topics.buffer_unordered(TOPICS_AT_ONCE).try_collect::<()>().await?;
+
     let release = |_: &str, head: &[u8], found: &[u8]| if found == held { head } else { found }.to_vec();
     write_nodes(registry, plan.groups.clone(), release).await
 }
@@ -69,6 +73,7 @@ pub async fn write_nodes(
     let parents = nodes.keys().flat_map(|path| path.match_indices('/').skip(1).map(|(end, _)| &path[..end]));
     let parents: Nodes = parents.map(|parent| (parent.to_owned(), Vec::new())).collect();
     nodes = parents.into_iter().chain(nodes).collect();
+
     let mut nodes = nodes.into_iter().peekable();
     while nodes.peek().is_some() {
         let mut paths = Vec::new();
@@ -76,11 +81,12 @@ pub async fn write_nodes(
         let mut bytes = 0;
         while let Some((path, data)) = nodes.next_if(|(path, data)| {
             bytes += path.len() + data.len();
-            paths.is_empty() || (paths.len() < BATCH.0 && bytes <= BATCH.1)
+            paths.is_empty() || (paths.len() < BATCH_OPS_MAX && bytes <= BATCH_BYTES_MAX)
         }) {
             paths.push(path);
             values.push(data);
         }
+
         retry(async || {
             registry.session().sync().await?;
             let found = registry.session().get_many(&paths).await?;
@@ -117,7 +123,11 @@ async fn create_topic(
                 );
                 Err(RegistryError::Other { reason })
             }
-            None => registry.delete_unfinished(&topic.name, &fence).await.and(Err(RegistryError::Conflict)),
+            None => {
+                registry.delete_unfinished(&topic.name, &fence).await?;
+                // The caller retries after a conflict.
+                Err(RegistryError::Conflict)
+            }
         },
         created => created,
     }

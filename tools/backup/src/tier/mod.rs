@@ -87,12 +87,14 @@ async fn snapshot(cluster: &Cluster) -> Result<(), Failure> {
     if !last.is_exact {
         return Err(Failure::Listed(format!("{} is inexact", named(last)), store.snapshot_problems));
     }
+
     let collect = async |inspector: &Inspector| Ok(inspector.tiering(&TierQuery::default()).await);
     let brokers = Inspector::collect(cluster, collect).await?.brokers.into_values();
     let lost = Vec::from_iter(brokers.flat_map(|store| store.lost_objects));
     if !lost.is_empty() {
         return Err(Failure::Listed(format!("{} lacks records that the store has lost", named(last)), lost));
     }
+
     let mut out = terminal::stdout();
     writeln!(out, "{} is exact and current", named(last))?;
     Ok(store.snapshot_problems.iter().try_for_each(|problem| writeln!(out, "note: {problem}"))?)
@@ -109,6 +111,7 @@ async fn reset(options: &Reset) -> Result<(), Failure> {
             store.url
         )));
     }
+
     let mut out = terminal::stdout();
     for (topic, partitions) in &tiering.topics {
         for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {
@@ -123,6 +126,7 @@ async fn reset(options: &Reset) -> Result<(), Failure> {
     if !options.execute {
         return Ok(writeln!(out, "Nothing was changed. With --execute, the cluster begins anew in {url}.")?);
     }
+
     let registry = target::Target::connect(&options.cluster).await?.registry;
     let status = catalog::request_snapshot(&registry, Purpose::Reset, SNAPSHOT_TIMEOUT).await;
     match status.map_err(Failure::failed)?.obstacle {
@@ -141,6 +145,7 @@ async fn store_facts(cluster: &Cluster, query: &TierQuery) -> Result<StoreFacts,
         let message = response.error_message.map(|text| text.to_string());
         return Err(ClientError::Refused { what: "taking a snapshot".to_owned(), code, message }.into());
     }
+
     let facts = response.unknown_tagged_fields.get(&tiering::TAG).and_then(TierFacts::from_bytes);
     let facts = facts
         .ok_or_else(|| Failure::failed("this broker has no tier: it is Apache Kafka, or an older Loggos"))?;

@@ -44,6 +44,7 @@ impl Status {
         let owners: Vec<_> = topics.clone().map(|(name, _)| ConfigOwner::Topic(name.clone())).collect();
         let configs = inspector.configs(&owners, &[ENABLE]).await;
         let tiering = inspector.tiering(&TierQuery::partitions_of(None)).await;
+
         let mut tiered = BTreeMap::new();
         let mut untiered = Vec::new();
         for (name, topic) in topics {

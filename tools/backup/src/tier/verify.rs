@@ -60,6 +60,7 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
     } else if snapshots.is_empty() {
         return Err(Failure::Failed(format!("{url} has no snapshot")));
     }
+
     let mut out = terminal::stdout();
     for Summary { number, time, is_exact, pin, .. } in snapshots {
         let kind = if is_exact { "exact" } else { "inexact" };
@@ -71,6 +72,7 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
         });
         writeln!(out, "snapshot {number} of {}, {kind}{pin}", humanize::time(time, "%F %T UTC"))?;
     }
+
     let pieces = survey.reached.values().flat_map(|(pieces, _)| pieces);
     let bytes =
         humanize::bytes(pieces.map(|(start, end, _)| (end - start) as f64).fold(0.0, |sum, one| sum + one));
@@ -90,6 +92,7 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         let exact = kept.iter().rfind(|one| one.is_exact).copied();
         let chosen =
             Vec::from_iter(kept.into_iter().filter(|one| is_all || [last, exact].contains(&Some(*one))));
+
         let survey = Mutex::new(Survey::default());
         // The list is that of the newest intact header, so it doesn't name a lost one after it.
         if let Some(number) = highest {
@@ -98,6 +101,7 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         for summary in &chosen {
             reach_snapshot(history, summary.number, &survey)?;
         }
+
         let reached = std::mem::take(&mut survey.lock().reached);
         let unchecked = reached.iter().filter(|(name, _)| !intact.contains(*name));
         let lengths = if is_quick { Some(lengths(store)?) } else { None };
@@ -108,10 +112,12 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
             };
             note(&survey, name, checked).map(drop)
         })?;
+
         let mut lost = survey.into_inner().lost;
         for (name, message) in &mut lost {
             message.extend(reached.get(name).map(|(_, partition)| format!(" ({partition})")));
         }
+
         passes += 1;
         let kept = if lost.is_empty() { chosen.clone() } else { snapshot::list(store)? };
         if passes == PASSES_MAX
@@ -141,6 +147,7 @@ fn reach_snapshot(history: &History, number: u64, survey: &Mutex<Survey>) -> Res
     if let Err(SnapshotError::Tier(error)) = snapshot::load_nodes(store, number, None) {
         note::<()>(survey, &name, Err(error))?;
     }
+
     let Some(snapshot) = note(survey, &name, snapshot::load(store, number))? else { return Ok(()) };
     let partitions = snapshot.topics.iter().flat_map(|(topic, known)| {
         known.partitions.iter().map(move |(id, partition)| (format!("{topic}-{id}"), partition))
@@ -160,6 +167,7 @@ fn reach_partition(
         pieces.insert((position, position.saturating_add(len), crc));
     };
     let reach_part = |at: &Location| reach(at.part.to_string(), at.position, at.len, at.crc);
+
     for range in &partition.tail.packs {
         reach(range.pack.to_string(), range.position, range.len, range.crc);
     }
@@ -208,6 +216,7 @@ fn check_content(store: &dyn Store, name: &str, pieces: &BTreeSet<Piece>) -> Res
         len += chunk.len() as u64;
         ControlFlow::Continue(())
     })?;
+
     check_length(name, pieces, Some(&len))?;
     let is_intact = pieces.iter().zip(hashers).all(|((_, _, crc), hasher)| hasher.finalize() == *crc);
     if is_intact { Ok(()) } else { Err(TierError::Corrupt(name.to_owned())) }
