@@ -90,6 +90,7 @@ impl AccessPlan {
         let there = target.values();
         let mut plan = Self::default();
         let acls: BTreeMap<_, _> = source.acls.union(&target.acls).map(|acl| (acl_name(acl), acl)).collect();
+
         // A grant must not reach promoted topics without the denial that limits it in the source.
         let denied: BTreeSet<&str> = source
             .acls
@@ -99,12 +100,14 @@ impl AccessPlan {
             .collect();
         let is_limited =
             |user: &str| denied.iter().any(|other| [user, ANY_USER].contains(other) || user == ANY_USER);
+
         for name in BTreeSet::from_iter(here.keys().chain(there.keys()).chain(records.keys())) {
             let acl = acls.get(name).copied();
             let wanted = here.get(name);
             if acl.is_some_and(|acl| !is_selected(acl)) {
                 continue;
             }
+
             let copied = records.get(name).cloned().unwrap_or_default();
             let settled = Copied::settled(wanted.cloned());
             let serves = |topics| acl.is_some_and(|acl| serves(acl, topics, target));
@@ -112,9 +115,12 @@ impl AccessPlan {
                 (acl.entry.permission == Permission::Allow) == wanted.is_some()
                     && !is_limited(&acl.entry.principal)
             });
+
             match reconcile(wanted, there.get(name), &copied) {
                 (Changed::Neither, _) if copied == settled => {}
-                (Changed::Neither, _) => drop(plan.settled.insert(name.clone(), settled)),
+                (Changed::Neither, _) => {
+                    plan.settled.insert(name.clone(), settled);
+                }
                 (Changed::Target, _) if wanted.is_none() => {}
                 (Changed::Target | Changed::Both, _) => plan.kept.push(name.clone()),
                 (Changed::Source, intent) => match (serves(&progress.promoted), serves(&progress.awaiting)) {
@@ -127,6 +133,7 @@ impl AccessPlan {
                 },
             }
         }
+
         plan.added = source.only(|name| plan.intents.contains_key(name));
         plan.deleted = target.only(|name| plan.intents.contains_key(name) && !here.contains_key(name));
         plan

@@ -19,6 +19,7 @@ pub async fn read(new: &Side, cluster: &str) -> Result<Records, ClientError> {
     if !new.admin.cluster().refresh_all().await?.topics.contains_key(&partition.topic) {
         return Ok(records);
     }
+
     let consumer = new.consumer(Isolation::ReadUncommitted);
     let start = consumer.offset(&partition, OffsetSpec::Earliest).await?;
     let end = consumer.offset(&partition, OffsetSpec::Latest).await?;
@@ -29,6 +30,7 @@ pub async fn read(new: &Side, cluster: &str) -> Result<Records, ClientError> {
             Some((name.to_owned(), serde_json::from_slice(record.value.as_ref()?).ok()?))
         }));
     }
+
     if range.position() < end { Err(ClientError::NoLeader { partition }) } else { Ok(records) }
 }
 
@@ -36,6 +38,7 @@ pub async fn append(new: &Side, cluster: &str, records: &Records) -> Result<(), 
     if records.is_empty() {
         return Ok(());
     }
+
     let configs = [("cleanup.policy".to_owned(), "compact".to_owned())].into();
     let topic =
         NewTopic { name: TopicName::from(TOPIC), partitions: Some(1), replication_factor: None, configs };
@@ -43,6 +46,7 @@ pub async fn append(new: &Side, cluster: &str, records: &Records) -> Result<(), 
         Err(error) if error.code() != Some(ErrorCode::TOPIC_ALREADY_EXISTS) => return Err(error),
         _ => {}
     }
+
     let config = ProducerConfig { cluster: new.target.cluster.clone(), ..ProducerConfig::default() };
     let producer = Producer::with_security(config, new.target.security.clone());
     let mut deliveries = Vec::new();

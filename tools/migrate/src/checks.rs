@@ -52,6 +52,7 @@ fn shape(name: &TopicName, original: &Topic, copy: &Topic) -> Vec<Finding> {
     if here != there {
         return vec![Finding::PartitionCount { topic: name.clone(), original: here, copy: there }];
     }
+
     let pairs = original.partitions.iter().zip(copy.partitions.values());
     let unequal = pairs.filter(|((_, original), copy)| original.end != copy.end);
     unequal
@@ -79,6 +80,7 @@ pub fn in_use(snapshot: &Snapshot, ignore_members: bool) -> Vec<Finding> {
         .filter(|(_, offsets)| offsets.stable < offsets.end)
         .map(|(partition, offsets)| Finding::OpenTransaction(partition.clone(), offsets.stable))
         .collect();
+
     for (id, group) in &snapshot.groups {
         if group.has_pending_offsets {
             findings.push(Finding::PendingOffsets(id.clone()));
@@ -118,6 +120,7 @@ pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
     for (name, original) in &source.topics {
         let Some(copy) = target.topics.get(name) else { continue };
         findings.extend(shape(name, original, copy));
+
         let plan = plan_topic(&original.configs, original.replicas, copy.replicas);
         let mut configs = config_differences(&plan, &copy.configs);
         // A return from a smaller cluster must not weaken the original.
@@ -128,6 +131,7 @@ pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
             value,
         }));
     }
+
     for (id, group) in &source.groups {
         let copy = target.groups.get(id);
         if !group

@@ -45,6 +45,11 @@ pub struct Verified {
     pub target: Snapshot,
 }
 
+/// Opens the copies for producers.
+///
+/// A copy opens only after `settle` has seen its original quiet, with the same ends and samples, and has
+/// copied the group offsets. The ends are stored first, so that a later write to the old cluster is reported
+/// as stranded.
 pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Result<(), MigrateError> {
     const NOT_PROMOTED: &str = "no topic was promoted";
     let survey = migration.survey(Direction::Forward).await?;
@@ -53,6 +58,7 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
     // A failover is waited out below.
     conflicts.retain(|finding| !finding.is_transient());
     require_none(NOT_PROMOTED, conflicts)?;
+
     let mut topics = survey.old_topics(Phase::awaits_promotion);
     topics.extend(survey.old.unreadable.keys().cloned());
     if topics.is_empty() {
@@ -62,6 +68,7 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
         output::line("all topics were promoted before");
         return Ok(());
     }
+
     // A copy that can't be described may be open already, and must not be written.
     require_none(NOT_PROMOTED, checks::unreadable(&survey.new).collect())?;
     let copy_access = async || {
@@ -70,22 +77,26 @@ pub async fn promote(migration: &Migration<'_>, options: &CutoverOptions) -> Res
     copy_access().await?;
     migration.close_declared(&survey).await?;
     migration.move_in_again(&survey).await?;
+
     let (verified, left_behind) = tokio::try_join!(
         settle(migration, Direction::Forward, &topics, options, NOT_PROMOTED),
         plan::left_behind(migration, &survey)
     )?;
     // A right may have been revoked during the wait.
     copy_access().await?;
+
     state::store(&migration.new, &migration.old_cluster_id, Stage::Promoted, &verified.target).await?;
     migration.new.set_config(&topics, APPEND_OFFSETS, OPEN).await?;
     output::line(format_args!("opened {} in the new cluster", count(topics.len(), "topic")));
     left_behind.print();
+
     // Nothing fences the old cluster, so a producer may have returned meanwhile.
     let after = migration.survey(Direction::Forward).await?;
     let mut findings = checks::conflicts(&after);
     let unopened = after.old_topics(Phase::awaits_promotion).into_iter();
     findings.extend(unopened.map(Finding::Late));
     require_none("the topics are open, but", findings)?;
+
     if topics.contains(&TopicName::from(SCHEMAS)) {
         output::line(
             "the schemas came along with their ids; stop the old schema registry, and run `loggos schema adopt` on \
@@ -119,6 +130,7 @@ pub async fn settle(
         if waited >= options.timeout || !findings.iter().all(Finding::is_transient) {
             return Err(MigrateError::Findings { outcome, findings });
         }
+
         if findings != shown {
             output::section("waiting", &findings);
             shown = findings;
@@ -139,6 +151,7 @@ async fn attempt(
         let in_use = checks::in_use(now, options.ignore_members);
         [checks::absent(topics, now, from.name), checks::changes(before, now), in_use].concat()
     };
+
     let before = migration.snapshot(from, topics).await?;
     check(unsettled(&before, &before))?;
     let copied = migration.mirror(direction, selection_of(topics)?, Until::RecordsCopied);
@@ -152,6 +165,7 @@ async fn attempt(
     let (records, differing) = migration.compare(direction, &source, &target).await;
     check(differing)?;
     check(offsets::copy(from, to, &source, &target).await?)?;
+
     let (last, target) = tokio::try_join!(migration.snapshot(from, topics), migration.snapshot(to, topics))?;
     let absent = checks::absent(topics, &target, to.name);
     let is_config = |finding: &Finding| matches!(finding, Finding::Config { .. });
@@ -189,10 +203,12 @@ async fn align_configs(
             other => chosen.push(other),
         }
     }
+
     if !options.ignore_configs {
         require_none("", std::mem::take(&mut chosen))?;
     }
     output::section("ignored", chosen);
+
     for (topic, change) in &withheld {
         to.retrying(|| to.admin.alter_configs(topic, change)).await?;
     }

@@ -1,6 +1,6 @@
 //! `failover`: opens the copies of topics that the old cluster no longer serves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{MigrateError, require_none};
 use crate::migration::{Migration, cluster_id};
@@ -13,6 +13,7 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
     let new = &migration.new;
     let selected = new.topics(&|topic| migration.is_selected(topic)).await?;
     require_none("no topic was opened", checks::unreadable(&selected).collect())?;
+
     let mut origins = state::origins(new, &selected).await?;
     let old_id = cluster_id(old).await;
     origins.retain(|_, origin| old_id.as_ref().ok().is_none_or(|id| origin.came_from(id)));
@@ -21,18 +22,25 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
     if !clusters.is_empty() {
         return Err(MigrateError::SeveralSources);
     }
+
     let mut topics: Names = origins.keys().cloned().collect();
     let served = match old_id {
         Ok(_) => old.topics(&|topic| origins.contains_key(topic)).await,
         Err(error) => Err(error),
     };
-    let served =
-        served.inspect_err(|error| output::section("unreachable", [error])).unwrap_or_default().topics;
+    let served = match served {
+        Ok(snapshot) => snapshot.topics,
+        Err(error) => {
+            output::section("unreachable", [error]);
+            BTreeMap::new()
+        }
+    };
     output::section("left for promote", served.keys());
     topics.retain(|topic| !served.contains_key(topic));
     if topics.is_empty() {
         return Err(MigrateError::SourceIsUp);
     }
+
     let copies = migration.snapshot(new, &topics).await?;
     require_none("no topic was opened", checks::absent(&topics, &copies, new.name))?;
     let ends = copies.topics.values().flat_map(Topic::ends);
@@ -45,6 +53,7 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
     if !is_confirmed {
         return Err(MigrateError::Unconfirmed);
     }
+
     state::store(new, cluster, Stage::Promoted, &copies).await?;
     new.set_config(&topics, APPEND_OFFSETS, OPEN).await?;
     output::line(format_args!(

@@ -29,6 +29,7 @@ pub async fn list(side: &Side) -> Result<Vec<GroupListing>, MigrateError> {
 pub async fn read(side: &Side, pattern: &Regex, topics: &Names) -> Result<Groups, MigrateError> {
     let mut listed = list(side).await?;
     listed.retain(|group| pattern.is_match(group.id.as_str()) && !group.kind.eq_ignore_ascii_case(SHARE));
+
     let each = stream::iter(&listed).map(|listing| async move {
         side.retrying(|| describe(side, listing, topics)).await.map(|group| (listing.id.clone(), group))
     });
@@ -43,6 +44,7 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
     let has_pending_offsets = has_pending_offsets(side, id, topics).await?;
     let mut offsets = side.groups.committed(id.as_str()).await?;
     offsets.retain(|partition, _| topics.contains(&partition.topic));
+
     let has_members = match listing.state.as_str() {
         "Empty" | "Dead" => false,
         state => match side.admin.describe_group(id).await {
@@ -64,11 +66,13 @@ async fn has_pending_offsets(side: &Side, id: &GroupId, topics: &Names) -> Resul
     if side.admin.cluster().any().await?.version_of(ApiKey::OffsetFetch) < Some(BATCHED_VERSION) {
         return Ok(false);
     }
+
     let group = OffsetFetchRequestGroup::default()
         .with_group_id(StrBytes::from_string(id.as_str().to_owned()).into())
         .with_topics(None);
     let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
     let response = side.admin.group_coordinator(id).await?.call(&request).await?;
+
     let mut found = response.groups.iter().flat_map(|group| &group.topics);
     Ok(found.any(|topic| {
         topics.contains(&TopicName::from(topic.name.as_str()))

@@ -26,7 +26,7 @@ use crate::{access_log, checks, groups, output, state};
 
 /// A broker config that only Loggos has.
 const LOGGOS_CONFIG: &str = "loggos.expose";
-const BOTH: &str = "acls,quotas";
+const ACLS_AND_QUOTAS: &str = "acls,quotas";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
@@ -72,6 +72,7 @@ impl<'a> Migration<'a> {
             return Err(MigrateError::NoSourceAddress);
         }
         let to = client_config::read(options.route.to_config.as_deref())?;
+
         let selection = Selection::new(&options.route.topics, options.route.exclude.as_deref(), "")?;
         let groups = whole("groups", &options.groups)?;
         let old = Side::new("the old cluster", Target::new(&from, options.route.from.as_deref()));
@@ -84,6 +85,7 @@ impl<'a> Migration<'a> {
         let new = &self.new;
         let old_id = async { cluster_id(old).await.map_err(|error| MigrateError::SourceDown(error.into())) };
         let (old_cluster_id, new_cluster_id) = tokio::try_join!(old_id, cluster_id(new))?;
+
         if old_cluster_id == new_cluster_id && shares_brokers(old, new) {
             return Err(MigrateError::SameCluster);
         }
@@ -130,6 +132,7 @@ impl<'a> Migration<'a> {
         if direction == Direction::Forward {
             new.unreadable.retain(|topic, _| old.topics.contains_key(topic));
         }
+
         let mut origins = state::origins(&self.new, &new).await?;
         origins.retain(|_, origin| origin.came_from(&self.old_cluster_id));
         Ok(Survey { old, new, cutovers, origins })
@@ -155,10 +158,11 @@ impl<'a> Migration<'a> {
             from: source.target.clone(),
             to: target.target.clone(),
             selection,
-            groups: Some(self.groups.clone()).filter(|_| !matches!(until, Until::RecordsCopied)),
+            groups: if matches!(until, Until::RecordsCopied) { None } else { Some(self.groups.clone()) },
             once: !matches!(until, Until::Signal(_)),
             reverse: direction == Direction::Back || matches!(until, Until::RolesChanged),
         };
+
         let (stop, stopped) = watch::channel(false);
         let (reports, latest) = watch::channel(Report::default());
         let watcher = async {
@@ -178,6 +182,7 @@ impl<'a> Migration<'a> {
                 }
             }
         };
+
         let stopper = async {
             tokio::select! {
                 () = watcher => {}
@@ -186,6 +191,7 @@ impl<'a> Migration<'a> {
             stop.send_replace(true);
             std::future::pending().await
         };
+
         tokio::select! {
             report = loggos_mirror::copy(spec, stopped, reports) => Ok(report?),
             never = stopper => never,
@@ -272,6 +278,7 @@ impl<'a> Migration<'a> {
                 }));
             }
         }
+
         let outcomes: Vec<_> = stream::iter(comparisons).buffered(IN_FLIGHT).collect().await;
         let records = outcomes.iter().map(|(records, _)| records).sum();
         (records, outcomes.into_iter().filter_map(|(_, finding)| finding).collect())
@@ -307,16 +314,18 @@ impl<'a> Migration<'a> {
     /// The changes that the old cluster's ACLs and quotas have had since they were copied.
     pub async fn plan_access(&self) -> Result<AccessPlan, Finding> {
         let read = self.new.retrying(|| access_log::read(&self.new, &self.old_cluster_id));
-        let mut records = read.await.map_err(access_finding(BOTH))?;
+        let mut records = read.await.map_err(access_finding(ACLS_AND_QUOTAS))?;
         records.retain(|name, _| {
             !self.options.skip.contains(if name.starts_with("ACL") { &Skip::Acls } else { &Skip::Quotas })
         });
+
         // The source is read last, so that another step's newer copy is not undone.
         let target = self.all_access(&self.new).await;
         let source = self.all_access(&self.old).await?;
         if source == Access::default() && records.is_empty() {
             return Ok(AccessPlan::default());
         }
+
         let denies_network = |acl: &&Acl| {
             acl.entry.permission == Permission::Deny && acl.entry.host.contains('/') && self.concerns(acl)
         };
@@ -326,6 +335,7 @@ impl<'a> Migration<'a> {
                 error: format!("'{acl}' names a network, and Loggos matches only single addresses"),
             });
         }
+
         let target = target?;
         let plan = |progress: &Progress| {
             AccessPlan::new(&source, &target, &records, progress, &|acl| self.concerns(acl))
@@ -340,6 +350,7 @@ impl<'a> Migration<'a> {
         let old = self.old.retrying(|| self.old.admin.cluster().refresh_all()).await?;
         let new = self.new.topics(&|_| true).await?;
         let cutovers = state::read(&self.new, &self.old_cluster_id).await?;
+
         // A stored promotion expires, and the original may have been deleted since.
         let moved = new.topics.iter().filter(|(name, copy)| {
             !Phase::of(Some(copy), cutovers.get(*name)).awaits_promotion()
@@ -351,15 +362,22 @@ impl<'a> Migration<'a> {
         Ok(Progress { awaiting: awaiting.map(|(name, _)| name.clone()).collect(), promoted })
     }
 
-    /// Makes those changes in the new cluster, and returns the ones that somebody must decide.
+    /// Makes the changes of `plan_access` in the new cluster, and returns those that somebody must decide.
     pub async fn copy_access(&self) -> Result<Vec<Finding>, Finding> {
         let AccessPlan { intents, settled, added, deleted, ambiguous, .. } = self.plan_access().await?;
         let new = &self.new;
         let cluster = self.old_cluster_id.as_str();
-        new.retrying(|| access_log::append(new, cluster, &intents)).await.map_err(access_finding(BOTH))?;
+
+        // The intents come first, so that the next run doesn't take a half-made change for an operator's.
+        new.retrying(|| access_log::append(new, cluster, &intents))
+            .await
+            .map_err(access_finding(ACLS_AND_QUOTAS))?;
         new.change_acls(&added, &deleted).await.map_err(access_finding("acls"))?;
         new.change_quotas(&added, &deleted).await.map_err(access_finding("quotas"))?;
-        new.retrying(|| access_log::append(new, cluster, &settled)).await.map_err(access_finding(BOTH))?;
+        new.retrying(|| access_log::append(new, cluster, &settled))
+            .await
+            .map_err(access_finding(ACLS_AND_QUOTAS))?;
+
         output::section("copied", added.lines());
         output::section("deleted, as in the old cluster", deleted.lines());
         Ok(ambiguous.into_iter().map(Finding::Ambiguous).collect())
@@ -371,8 +389,9 @@ impl<'a> Migration<'a> {
 pub enum Until<'a> {
     /// At the source's ends, without group offsets.
     RecordsCopied,
+    /// At the source's ends, with group offsets.
     AllCopied,
-    /// The same, for topics that move in again after they have returned.
+    /// Like `AllCopied`, but turns topics that have returned into copies again.
     RolesChanged,
     /// At a signal, or when a report passes this test.
     Signal(&'a dyn Fn(&Report) -> bool),
@@ -417,7 +436,10 @@ fn progress(report: &Report, copied: &mut Option<i64>) -> String {
     let partitions = || mirrored.iter().flat_map(|topic| topic.partitions.values());
     let lag: i64 = partitions().map(|partition| partition.lag()).sum();
     let now: i64 = partitions().map(|partition| partition.mirrored_to.raw()).sum();
-    let rate = (now - copied.replace(now).unwrap_or(now)) / PROGRESS_INTERVAL.as_secs().cast_signed();
+    let before = copied.unwrap_or(now);
+    *copied = Some(now);
+    let rate = (now - before) / PROGRESS_INTERVAL.as_secs().cast_signed();
+
     let mut text = format!("copying {}: lag {lag}", output::count(mirrored.len(), "topic"));
     if lag > 0 && rate > 0 {
         text += &format!(", {rate} records/s, about {} s left", lag / rate + 1);

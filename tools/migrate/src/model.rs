@@ -155,7 +155,7 @@ pub struct Survey {
     pub old: Snapshot,
     pub new: Snapshot,
     pub cutovers: BTreeMap<TopicName, Cutover>,
-    /// Of the closed copies that have come from the old cluster.
+    /// The origins of the closed copies that have come from the old cluster.
     pub origins: BTreeMap<TopicName, Origin>,
 }
 

@@ -30,30 +30,34 @@ pub async fn copy(
         outcome.map(|copy| (copy == GroupCopy::HasMembers).then(|| Finding::GroupActive(id.clone())))
     });
     let active: Vec<_> = commits.buffered(IN_FLIGHT).try_collect().await?;
+
     for (id, copy) in &target.groups {
         let original = source.groups.get(id);
-        if !copy.has_members
-            && !copy
-                .offsets
-                .keys()
-                .all(|partition| original.is_some_and(|group| group.offsets.contains_key(partition)))
-        {
+        let source_has_all = copy
+            .offsets
+            .keys()
+            .all(|partition| original.is_some_and(|group| group.offsets.contains_key(partition)));
+        if !copy.has_members && !source_has_all {
             to.retrying(|| follow_deletions(from, to, id, copy)).await?;
         }
     }
     Ok(active.into_iter().flatten().collect())
 }
 
-/// Deletes the offsets that the source has deleted, unless the group has committed in the target.
+/// Deletes a group's offsets in the target where the source has deleted them.
+///
+/// No consumer loses progress that it made in the target: the caller has seen no members there, and nothing
+/// is deleted unless each of the group's offsets is still the one that the mirror copied.
 async fn follow_deletions(from: &Side, to: &Side, id: &GroupId, copy: &Group) -> Result<(), ClientError> {
     let copied = to.groups.copied(id.as_str()).await?;
-    if !copy
+    let is_untouched = copy
         .offsets
         .iter()
-        .all(|(partition, now)| copied.get(partition).is_some_and(|then| then.offset == now.offset))
-    {
+        .all(|(partition, now)| copied.get(partition).is_some_and(|then| then.offset == now.offset));
+    if !is_untouched {
         return Ok(());
     }
+
     // Unlike a listing, this fails for a group that the login may not see.
     let original = from.groups.committed(id.as_str()).await?;
     for partition in copy.offsets.keys().filter(|partition| !original.contains_key(*partition)) {
@@ -64,6 +68,7 @@ async fn follow_deletions(from: &Side, to: &Side, id: &GroupId, copy: &Group) ->
         let request = OffsetDeleteRequest::default()
             .with_group_id(StrBytes::from_string(id.as_str().to_owned()).into())
             .with_topics(vec![topic]);
+
         let response = to.admin.group_coordinator(id).await?.call(&request).await?;
         let codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code);
         for code in codes.chain([response.error_code]) {

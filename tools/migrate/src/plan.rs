@@ -25,6 +25,7 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
     if survey.old.topics.is_empty() && survey.old.unreadable.is_empty() {
         return Err(MigrateError::NoTopic("is selected"));
     }
+
     let rows = survey.old.topics.iter().map(|(name, topic)| {
         let copy = survey.new.topics.get(name);
         let replicas = match copy {
@@ -38,8 +39,10 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
         [name.to_string(), topic.partitions.len().to_string(), replicas, lag, phase.name().to_owned()]
     });
     output::rows(["TOPIC", "PARTITIONS", "REPLICAS", "OFFSETS TO COPY", "PHASE"], rows);
+
     let mut blockers = checks::conflicts(&survey);
     blockers.extend(validate_creation(migration, &survey).await?);
+
     let source = migration.snapshot(&migration.old, &survey.old_topics(Phase::awaits_promotion)).await?;
     let mut comes = Vec::new();
     if source.topics.contains_key(&TopicName::from(SCHEMAS)) {
@@ -62,6 +65,7 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
         }
         outcome => blockers.extend(outcome.err()),
     }
+
     output::section("comes along", comes);
     left_behind(migration, &survey).await?.print();
     output::section("must end before promote", checks::in_use(&source, false));
@@ -85,6 +89,7 @@ pub async fn status(migration: &Migration<'_>) -> Result<(), MigrateError> {
     });
     output::rows(["TOPIC", "PHASE", "LAG", "LAG BACK"], rows);
     print_orphans(&survey);
+
     let awaiting = survey.old_topics(Phase::awaits_promotion);
     let (source, target) = tokio::try_join!(
         migration.snapshot(&migration.old, &awaiting),
@@ -107,13 +112,14 @@ pub async fn status(migration: &Migration<'_>) -> Result<(), MigrateError> {
         }
         output::rows(["GROUP", "MEMBERS", "PARTITIONS BEHIND"], rows.into_iter());
     }
+
     output::section("must end before promote", checks::in_use(&source, false));
     let mut findings = checks::conflicts(&survey);
     findings.retain(|finding| !matches!(finding, Finding::Returning(_)));
     require_none("the move needs attention", findings)
 }
 
-/// They are not deleted, because each may be the last copy of its records.
+/// Names the copies whose originals were deleted. They stay, because no other copy may be left.
 pub fn print_orphans(survey: &Survey) {
     let heading =
         "deleted in the old cluster; delete the copy too, or open it with `loggos migrate failover`";
@@ -144,6 +150,7 @@ async fn validate_creation(migration: &Migration<'_>, survey: &Survey) -> Result
     if request.topics.is_empty() {
         return Ok(Vec::new());
     }
+
     let new = &migration.new;
     let response = new.retrying(|| async { new.controller().await?.call(&request).await }).await?;
     let refused = response.topics.iter().filter(|topic| topic.error_code != 0).map(|topic| {
@@ -176,9 +183,11 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
             lines.push(format!("{what}: {}", joined(items)));
         }
     };
+
     let known = old.admin.cluster().known();
     let others = known.topics.iter().filter(|(name, topic)| !topic.internal && !migration.is_selected(name));
     name("topics that are not selected", others.map(|(name, _)| name.to_string()).collect());
+
     let (shared, mut others): (Vec<_>, Vec<_>) = groups::list(old)
         .await?
         .into_iter()
@@ -189,6 +198,7 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
         "share groups, whose positions and unfinished records are not moved",
         shared.iter().map(|group| group.id.to_string()).collect(),
     );
+
     let (users, existing, ids, configs) = tokio::join!(
         briefly(old.admin.list_users()),
         briefly(new.admin.list_users()),
@@ -205,11 +215,13 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
     }
     let ids = ids.unwrap_or_default().iter().map(|listed| listed.id.to_string()).collect();
     name("the state of transactional ids, whose producers must be restarted", ids);
+
     let dynamic = configs.unwrap_or_default().into_iter().filter(|(_, is_dynamic)| *is_dynamic);
     let (restrictions, others): (Vec<_>, _) =
         dynamic.map(|(key, _)| key).partition(|key| loggos_translate::is_restriction(key, ""));
     name("restrictions of logins that were set at run time; give the new brokers --set for", restrictions);
     name("broker configs that were set at run time, which new topics don't inherit", others);
+
     let kept = migration.plan_access().await.unwrap_or_default().kept.into_iter();
     let mut warnings = Vec::from_iter(kept.map(|name| format!("{name} differs, and no longer follows")));
     if let (Ok(source), Ok(target)) = tokio::join!(migration.access(old), migration.access(new)) {

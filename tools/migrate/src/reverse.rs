@@ -27,6 +27,7 @@ pub async fn reverse(
         NOT_RETURNED,
         checks::unreadable(&survey.old).chain(checks::unreadable(&survey.new)).collect(),
     )?;
+
     let topics: Names = survey.new.topics.keys().filter(|topic| returns(&survey, topic)).cloned().collect();
     if topics.is_empty() {
         if survey.old_topics(|phase| phase == Phase::Returned).is_empty() {
@@ -35,6 +36,7 @@ pub async fn reverse(
         output::line("all topics have returned before");
         return Ok(());
     }
+
     let lease = Lease::acquire(&migration.new, &topics).await?;
     lease
         .hold(async {
@@ -42,6 +44,7 @@ pub async fn reverse(
             if !follow {
                 return finish(migration, &topics, options).await;
             }
+
             output::line(format_args!(
                 "keeping {} up to date in the old cluster",
                 count(topics.len(), "topic")
@@ -78,10 +81,12 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     }
     require_none(NOT_RETURNED, findings)?;
     require_none(NOT_RETURNED, migration.compare(Direction::Back, &new, &survey.old).await.1)?;
+
     let turning =
         migration.snapshot(&migration.old, &survey.old_topics(|phase| phase == Phase::Promoted)).await?;
     offsets::turn_around(&migration.new, &migration.old, &turning).await?;
     state::store(&migration.new, &migration.old_cluster_id, Stage::Returning, &new).await?;
+
     // Apache Kafka would replace or reject the records' times. The cutover restores these configs.
     for (name, value) in KEEPS_TIMES {
         migration.old.set_config(&to_change(&survey.old, topics, name, value), name, value).await?;
@@ -97,11 +102,14 @@ async fn finish(
     let old = &migration.old;
     let new = &migration.new;
     let mut verified = settle(migration, Direction::Back, topics, options, NOT_RETURNED).await?;
+
     let adopted = verified.source.topics.iter().filter(|(_, topic)| topic.is_adopted());
     let adopted: Names = adopted.map(|(name, _)| name.clone()).collect();
     new.set_config(&adopted, SCHEMAS_WRITABLE, "false").await?;
     new.set_config(topics, APPEND_OFFSETS, CLOSED).await?;
     output::line(format_args!("closed {} in the new cluster", count(topics.len(), "topic")));
+
+    // A producer may have written between the verification and the closing.
     let closed = migration.snapshot(new, topics).await?;
     let late: Vec<Finding> =
         [checks::absent(topics, &closed, new.name), checks::changes(&verified.source, &closed)].concat();
@@ -109,10 +117,12 @@ async fn finish(
         let outcome = "the topics are closed in the new cluster; repeat reverse to complete the old one";
         verified = settle(migration, Direction::Back, topics, options, outcome).await?;
     }
+
     // The mirror has closed them if the old cluster is Loggos too.
     old.set_config(&to_change(&verified.target, topics, APPEND_OFFSETS, OPEN), APPEND_OFFSETS, OPEN).await?;
     offsets::turn_around(old, new, &verified.source).await?;
     state::store(new, &migration.old_cluster_id, Stage::Returned, &verified.source).await?;
+
     let has_fillers = |topic: &Topic| topic.config(APPEND_OFFSETS).is_none() && topic.is_compacted();
     output::section(
         &format!("where compaction came before the copy, these have tombstones with the key {GAP_HEADER}"),

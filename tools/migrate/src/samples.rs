@@ -29,6 +29,7 @@ pub fn digest(record: &Record) -> Option<Digest> {
     if record.headers.iter().any(|header| header.key == GAP_HEADER) {
         return None;
     }
+
     let headers = record.headers.iter().flat_map(|header| [Some(&header.key), header.value.as_ref()]);
     let mut hasher = crc32fast::Hasher::new();
     for field in [record.key.as_ref(), record.value.as_ref()].into_iter().chain(headers) {
@@ -44,6 +45,7 @@ pub fn ranges(original: Offsets, copy: Offsets) -> Vec<Range<Offset>> {
     let end = original.stable.min(copy.stable);
     let start = original.start.max(copy.start).min(end);
     let middle = start.plus((end.raw() - start.raw()) / 2);
+
     let mut ranges = vec![start.plus(-LENGTH).max(original.start)..start];
     let mut covered = start;
     for first in [start, middle, end.plus(-LENGTH)] {
@@ -85,7 +87,7 @@ pub fn first_difference(
     is_last: bool,
     tolerance: Tolerance,
 ) -> Option<Offset> {
-    let newest = original.keys().next_back().filter(|_| is_last);
+    let newest = if is_last { original.keys().next_back() } else { None };
     let differs = |offset: &&Offset| match (original.get(*offset), copy.get(*offset)) {
         (Some(here), Some(there)) => {
             here.checksum != there.checksum || (here.timestamp != there.timestamp && !tolerance.has_own_times)

@@ -35,7 +35,7 @@ const SOURCES_DYNAMIC: [i8; 2] = [2, 3];
 
 #[derive(Debug)]
 pub struct Side {
-    /// Its name in messages.
+    /// The cluster's name in messages.
     pub name: &'static str,
     pub target: Target,
     pub admin: Admin,
@@ -91,6 +91,7 @@ impl Side {
             .collect();
         let names: Names = chosen.iter().map(|(name, _)| (*name).clone()).collect();
         let reassignments = Reassignments::read(&self.admin, &Vec::from_iter(names.iter().cloned())).await;
+
         let partitions_of = |name: &TopicName| -> Vec<TopicPartition> {
             metadata.topics[name].partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect()
         };
@@ -105,6 +106,7 @@ impl Side {
         let ((ends, stable), starts, configs) =
             tokio::join!(ends, list(OffsetSpec::Earliest, Isolation::ReadUncommitted), configs);
         let configs = configs?;
+
         let mut snapshot = Snapshot { brokers: metadata.brokers.len(), ..Snapshot::default() };
         for (name, found) in chosen {
             let describe = || -> Result<Topic, ClientError> {
@@ -125,8 +127,12 @@ impl Side {
                 })
             };
             match describe() {
-                Ok(topic) => drop(snapshot.topics.insert(name.clone(), topic)),
-                Err(error) => drop(snapshot.unreadable.insert(name.clone(), error.to_string())),
+                Ok(topic) => {
+                    snapshot.topics.insert(name.clone(), topic);
+                }
+                Err(error) => {
+                    snapshot.unreadable.insert(name.clone(), error.to_string());
+                }
             }
         }
         Ok(snapshot)
@@ -176,6 +182,7 @@ impl Side {
             Ok::<_, MigrateError>(())
         }))
         .await?;
+
         let has_value = |configs: Vec<ConfigValue>| configs.value(name) == Some(value);
         self.retrying(|| async {
             for described in
@@ -206,7 +213,7 @@ impl Side {
         )
     }
 
-    /// A cluster without an authorizer has none.
+    /// All ACLs. A cluster without an authorizer has none.
     pub async fn acls(&self) -> Result<Vec<Acl>, MigrateError> {
         self.retrying(|| async {
             match self.admin.describe_acls(&AclFilter::default()).await {

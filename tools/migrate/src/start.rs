@@ -17,6 +17,7 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
     if survey.old.topics.is_empty() && survey.old.unreadable.is_empty() {
         return Err(MigrateError::NoTopic("is selected"));
     }
+
     let conflicts = checks::conflicts(&survey);
     let awaiting = survey.old_topics(Phase::awaits_promotion);
     if awaiting.is_empty() && survey.old.unreadable.is_empty() {
@@ -24,18 +25,22 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
         output::line("all topics are promoted");
         return Ok(());
     }
+
     plan::left_behind(migration, &survey).await?.print();
     output::section("needs attention; the other topics are copied", conflicts);
     plan::print_orphans(&survey);
+
     let failed = |finding| MigrateError::Findings { outcome: "nothing was copied", findings: vec![finding] };
     let mut failure = migration.copy_access().await.map_err(failed)?;
     output::section("needs attention", &failure);
+
     output::line(format_args!("copying {}", output::count(awaiting.len(), "topic")));
     migration.close_declared(&survey).await?;
     migration.move_in_again(&survey).await?;
     let mut excluded = survey.old_topics(|phase| !phase.awaits_promotion());
     excluded.extend(awaiting.into_iter().filter(|topic| survey.is_recreated(topic)));
     let selection = migration.selection_without(&excluded)?;
+
     let all_promoted = |report: &Report| {
         !report.topics.is_empty() && report.topics.values().all(|topic| topic.state == TopicState::Opened)
     };
@@ -54,6 +59,7 @@ pub async fn start(migration: &Migration<'_>, once: bool) -> Result<(), MigrateE
         report = migration.mirror(Direction::Forward, selection, until) => report?,
         never = follow_access => never,
     };
+
     let mut findings = problems(&report);
     findings.extend(failure);
     findings.extend(checks::conflicts(&migration.survey(Direction::Forward).await?));

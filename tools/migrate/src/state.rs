@@ -88,6 +88,7 @@ impl<'a> Lease<'a> {
                 return Err(MigrateError::LeaseTaken);
             }
         }
+
         lease.write(&lease.holder, 0).await?;
         Ok(lease)
     }
@@ -101,6 +102,7 @@ impl<'a> Lease<'a> {
             outcome = work => outcome,
             error = self.renew() => return Err(error),
         };
+
         // If this fails, the next holder waits for the timeout.
         let _ = self.write("", 0).await;
         outcome
