@@ -14,13 +14,14 @@ use crate::store::Root;
 
 const SCHEMA_DIR: &str = "_schema";
 /// How long a run waits for another one that writes there, and how often it polls.
-const SCHEMA_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(20));
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(60);
+const SCHEMA_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     #[serde(flatten)]
     text: TextColumns,
-    /// With `--decode`.
+    /// The typed columns, with `--decode`.
     #[serde(skip_serializing_if = "Option::is_none")]
     columns: Option<Tree>,
 }
@@ -42,13 +43,19 @@ pub async fn grow(root: &Root, subject: &Subject, needed: &column_tree::Root) ->
     let mut added = Vec::new();
     let change = |stored: &mut Stored| {
         let tree = stored.columns.get_or_insert_default();
-        let grown = tree.grown(needed).filter(|grown| grown.parts != tree.parts);
+        // An earlier attempt may have lost its compare-and-set.
+        added = Vec::new();
+        let Some(grown) = tree.grown(needed).filter(|grown| grown.parts != tree.parts) else { return false };
+
         // A part's first column comes before the first file, as a rule.
-        added =
-            grown.as_ref().filter(|_| !tree.parts[needed.part].is_empty()).map_or_else(Vec::new, Tree::added);
-        grown.map(|grown| *tree = grown).is_some()
+        if !tree.parts[needed.part].is_empty() {
+            added = grown.added();
+        }
+        *tree = grown;
+        true
     };
     let stored = update(root, &subject.topic, subject.layout.text.unwrap_or_default(), change).await?;
+
     if !added.is_empty() {
         telemetry::complain(&format!(
             "new columns: {}; readers drop them unless DuckDB gets union_by_name=true, or pyarrow the newest schema",
@@ -71,7 +78,7 @@ async fn update(
     mut change: impl FnMut(&mut Stored) -> bool,
 ) -> Result<Stored, LoadError> {
     let dir = format!("{topic}/{SCHEMA_DIR}");
-    let deadline = Instant::now() + SCHEMA_WAIT.0;
+    let deadline = Instant::now() + SCHEMA_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(mut store) = root.claim(&dir)? {
             let found = store.manifest().await?.map(|bytes| parse(&dir, &bytes)).transpose()?;
@@ -82,7 +89,7 @@ async fn update(
                 return Ok(stored);
             }
         }
-        sleep(SCHEMA_WAIT.1).await;
+        sleep(SCHEMA_POLL_INTERVAL).await;
     }
     Err(LoadError::SchemaLocked { dir })
 }

@@ -106,7 +106,7 @@ pub struct Root {
 pub const PARTS: [&str; 2] = ["key", "value"];
 
 impl Tree {
-    /// The tree as it was.
+    /// The tree as it was at `version`.
     pub fn at(&self, version: u64) -> Self {
         let mut parts = self.parts.clone();
         parts.iter_mut().for_each(|columns| forget_after(columns, version));
@@ -122,8 +122,8 @@ impl Tree {
     /// The next version, with all that `root` needs; `None` if that would be too many columns.
     pub fn grown(&self, root: &Root) -> Option<Self> {
         let (tree, _) = self.merged(root);
-        (tree.parts.iter().flatten().map(|column| column.kind.leaves()).sum::<usize>() <= MAX_LEAVES)
-            .then_some(tree)
+        let leaves: usize = tree.parts.iter().flatten().map(|column| column.kind.leaves()).sum();
+        (leaves <= MAX_LEAVES).then_some(tree)
     }
 
     fn merged(&self, root: &Root) -> (Self, Vec<Plan>) {
@@ -281,6 +281,7 @@ fn merge(
     let kinds: Vec<_> = wanted.iter().map(|field| Kind::of(field.shape, depth)).collect();
     let mut chosen = vec![None; wanted.len()];
     let mut taken = vec![false; columns.len()];
+
     // A column goes first to the field that created it, then to one that it has held, then to an alias.
     for (of_column, of_field) in [(1, 1), (usize::MAX, 1), (usize::MAX, usize::MAX)] {
         for (at, field) in wanted.iter().enumerate() {
@@ -290,10 +291,15 @@ fn merge(
                     && known.any(|(known, _)| field.sources.iter().take(of_field).any(|own| own == known))
                     && columns[index].kind.is_like(&kinds[at])
             };
-            chosen[at] = chosen[at].or_else(|| (0..columns.len()).find(fits));
-            chosen[at].inspect(|&index| taken[index] = true);
+            if chosen[at].is_none() {
+                chosen[at] = (0..columns.len()).find(fits);
+            }
+            if let Some(index) = chosen[at] {
+                taken[index] = true;
+            }
         }
     }
+
     // Spark and DuckDB ignore case.
     let mut names: BTreeSet<_> = columns.iter().map(|column| column.name.to_lowercase()).collect();
     let mut plans: Vec<_> =
@@ -309,6 +315,7 @@ fn merge(
             plans.push(Plan { leaves: 0, step: Step::Absent });
             columns.len() - 1
         });
+
         let column = &mut columns[index];
         for source in &field.sources {
             if column.sources.iter().all(|(known, _)| known != source) {

@@ -26,7 +26,7 @@ use crate::typed::Typed;
 
 /// Records in a row group: what is held in memory, and what a reader takes at once.
 const ROW_GROUP: usize = 200_000;
-/// The same in bytes of keys, values and headers.
+/// The bytes of keys, values and headers at which a row group ends.
 const ROW_GROUP_BYTES: u64 = 16 * 1024 * 1024;
 /// parquet-java ignores the statistics of a file whose creator isn't `NAME version VERSION`.
 const CREATED_BY: &str = concat!("loggos version ", env!("CARGO_PKG_VERSION"));
@@ -48,6 +48,7 @@ fn schema(layout: Option<TextColumns>) -> String {
             pair(text)
         )
     };
+
     let columns = [
         Some("REQUIRED INT64 offset; REQUIRED INT64 timestamp (TIMESTAMP(MILLIS, true));".to_owned()),
         Some(cell("key", text.key)),
@@ -80,6 +81,7 @@ impl Columns {
             .map(|(part, columns)| Typed::new(part, columns))
             .collect::<Result<_, _>>()
             .map_err(io::Error::other)?;
+
         if tree.is_some() {
             text = text.map(|text| TextColumns { key: false, value: false, ..text });
         }
@@ -90,6 +92,7 @@ impl Columns {
         let schema = Arc::new(
             Type::group_type_builder("record").with_fields(fields).build().map_err(io::Error::other)?,
         );
+
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)
             .set_created_by(CREATED_BY.to_owned())
@@ -106,6 +109,7 @@ impl Columns {
             self.bytes += size as u64;
             has_failed |= failed;
         }
+
         self.bytes += weight(&record);
         self.rows.push(record);
         if self.rows.len() >= ROW_GROUP || self.bytes >= ROW_GROUP_BYTES {
@@ -126,6 +130,7 @@ impl Columns {
         if rows.is_empty() {
             return Ok(());
         }
+
         let mut group = self.file.next_row_group().map_err(io::Error::other)?;
         put(&mut group, &rows, self.text, &mut self.typed)
             .and_then(|()| group.close())
@@ -147,17 +152,20 @@ fn put(
         column.typed::<Int64Type>().write_batch(&numbers, None, None)?;
         column.close()?;
     }
+
     let text = layout.unwrap_or_default();
     if typed.is_empty() {
         put_cells(group, rows.iter().map(|row| cell(row.key.as_ref(), text.key)))?;
         put_cells(group, rows.iter().map(|row| cell(row.value.as_ref(), text.value)))?;
     }
     typed.iter_mut().try_for_each(|part| part.write(group))?;
+
     put_lists(group, rows.iter().map(|row| pairs(&row.headers, text.headers)))?;
     if layout.is_some() {
         // A map has each name once; the last value wins, as with Kafka's `lastHeader`.
         put_lists(group, rows.iter().map(|row| pairs(&row.headers, true).collect::<BTreeMap<_, _>>()))?;
     }
+
     if text.key {
         put_cells(group, rows.iter().map(|row| row.key.clone().filter(is_binary)))?;
     }
@@ -228,6 +236,7 @@ fn put_lists(
             values.extend(value.map(ByteArray::from));
         }
     }
+
     put_bytes(group, &keys, &key_levels, Some(&repetitions))?;
     put_bytes(group, &values, &value_levels, Some(&repetitions))
 }

@@ -37,8 +37,11 @@ pub async fn describe(
         },
         initial_partitions: i32::try_from(partitions.len()).ok(),
     };
+
     let is_parquet = options.format == Format::Parquet;
-    let fixed = options.column_type.fixed().filter(|_| is_parquet);
+    let fixed = if is_parquet { options.column_type.fixed() } else { None };
+
+    // The first manifest that exists has the dataset's layout.
     for tp in &partitions {
         let Some(bytes) = root.peek(&dir_of(tp)).await? else { continue };
         let manifest = parse(tp, &bytes)?;
@@ -53,6 +56,7 @@ pub async fn describe(
         manifest.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
         return Ok(subject);
     }
+
     subject.layout.text = match fixed {
         None if is_parquet => {
             Some(agree(root, &options.topic, sample(consumer, &partitions, options.since).await?).await?)
@@ -76,7 +80,9 @@ async fn sample(
             Err(ClientError::OffsetOutOfRange { .. }) => continue,
             fetched => fetched?.0.records,
         };
-        records.iter().for_each(|record| text.narrow(record));
+        for record in &records {
+            text.narrow(record);
+        }
         sampled += usize::from(!records.is_empty());
         if sampled == SAMPLED_PARTITIONS {
             break;

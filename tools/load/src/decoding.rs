@@ -66,6 +66,7 @@ impl Decoder {
             Err(DecodeError::Denied(reason)) => return Err(Obstacle::Denied(reason)),
             Err(DecodeError::Unreachable(reason)) => return Err(Obstacle::Unreachable(reason)),
         };
+
         let schema = &resolved.schema;
         let id = part.frame(record).and_then(Result::ok).map(|frame| frame.id);
         let indexes = match resolved.payload(record, part) {
@@ -73,7 +74,8 @@ impl Decoder {
             Err(error) => return Ok(Found::Failed(error.to_string())),
         };
         let root = || {
-            let message = schema.record_name(&indexes).filter(|_| schema.format() == Format::Protobuf);
+            let message =
+                if schema.format() == Format::Protobuf { schema.record_name(&indexes) } else { None };
             Ok(Root { part: index, message: message.unwrap_or_default(), shape: schema.shape(&indexes)? })
         };
         Ok(match self.plans((index, id, indexes.clone()), root, may_grow)? {
@@ -93,6 +95,7 @@ impl Decoder {
         if let Some(known) = self.plans.get(&key) {
             return Ok(known.clone().ok_or_else(no_columns));
         }
+
         let root = match root() {
             Ok(root) => root,
             Err(error) => return Ok(Err(error)),
@@ -101,6 +104,7 @@ impl Decoder {
         if plans.is_none() && may_grow && tree.grown(&root).is_some() {
             return Err(Obstacle::NeedsColumns(Box::new(root)));
         }
+
         if self.plans.len() == KNOWN_SCHEMAS {
             self.plans.clear();
         }

@@ -44,7 +44,7 @@ pub struct Loaded {
     pub undecoded: u64,
     /// New files.
     pub files: u64,
-    /// Another run owns it, or has taken it over.
+    /// Another run owns the partition, or has taken it over.
     pub taken: bool,
     /// Tombstones may have expired before they were loaded.
     pub missed_deletions: bool,
@@ -53,7 +53,7 @@ pub struct Loaded {
 #[derive(Clone)]
 pub struct Job {
     pub consumer: SimpleConsumer,
-    /// With `--decode`.
+    /// Finds the schemas of records, with `--decode`.
     pub resolver: Option<Resolver>,
     pub root: Root,
     pub format: Format,
@@ -159,6 +159,7 @@ impl Job {
         if bar.is_hidden() {
             return Ok(());
         }
+
         for (tp, goal) in goals {
             let manifest = self.root.peek(&dir_of(tp)).await?;
             let start = match (manifest, self.rewind) {
@@ -182,6 +183,7 @@ impl Job {
         let taken = Loaded { taken: true, ..Loaded::default() };
         let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
+
         let clock = Instant::now();
         let loaded = Loaded::default();
         let decoder = self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone()));
@@ -213,6 +215,7 @@ impl Job {
                 files.entry(span).or_default().push(name.clone());
             }
         }
+
         let manifest = match known {
             Some(known) => {
                 known.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
@@ -249,6 +252,10 @@ impl Drain<'_> {
     }
 
     /// Completes what an earlier run or a rewind left half done.
+    ///
+    /// It removes only files beyond the manifest's offset, from where loading goes on. A rewind moves that
+    /// offset first, so the next run finishes an interrupted removal. `files` were listed before the claim
+    /// and no name is given twice, so no file of a later owner is among them.
     async fn recover(&mut self, files: &Files, stop: &mut watch::Receiver<bool>) -> Held {
         let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
@@ -257,6 +264,7 @@ impl Drain<'_> {
                 self.swap(self.manifest.moved(&self.job.run, offset)).await?;
             }
         }
+
         let recovery = self.manifest.recovery(&spans);
         for gone in recovery.remove.iter().flat_map(|span| &files[span]) {
             self.store.remove(gone).await?;
@@ -265,6 +273,7 @@ impl Drain<'_> {
             let records = self.manifest.pending_records();
             self.swap(self.manifest.committed(&self.job.run, records)).await?;
         }
+
         let next = self.manifest.next();
         let since = self.manifest.unloaded_since;
         let is_empty = spans.iter().all(|span| span.first >= next);
@@ -289,6 +298,7 @@ impl Drain<'_> {
                 self.put(&mut open, row)?;
             }
         }
+
         match open {
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
             Some(open) => self.publish(open, span, visible).await,
@@ -299,12 +309,14 @@ impl Drain<'_> {
     async fn fetch(&mut self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
         let sent = clock::now();
         let outcome = self.job.consumer.fetch_raw(self.tp, position, FETCH_BYTES, Duration::ZERO).await;
-        if outcome.as_ref().map_or_else(
-            |error| !error.retriable() || error.code().is_some(),
-            |fetched| fetched.next != position,
-        ) {
+        let needs_topic_check = match &outcome {
+            Ok(fetched) => fetched.next != position,
+            Err(error) => !error.retriable() || error.code().is_some(),
+        };
+        if needs_topic_check {
             self.job.check_topic(self.tp).await?;
         }
+
         match outcome {
             Ok(fetched) => {
                 self.watch_tombstones(position, &fetched, sent);
@@ -369,6 +381,7 @@ impl Drain<'_> {
             } else {
                 idle = IDLE.first;
             }
+
             self.job.progress.inc(distance(position, next.min(goal)));
             position = next;
             for record in records {
@@ -391,17 +404,21 @@ impl Drain<'_> {
                     self.end(open.take()).await?;
                 }
             }
+
             let now = self.clock.elapsed();
             if open.as_ref().is_some_and(|open| open.extent.is_due(&self.job.limits, now)) {
                 self.end(open.take()).await?;
             }
         }
+
         self.end(open).await?;
         // Transaction markers at the end are not records, but count as loaded.
         if !self.job.follow && position >= goal && self.manifest.next() < goal {
             self.swap(self.manifest.moved(&self.job.run, goal)).await?;
         }
-        if let Some(tombstones) = self.tombstones.as_mut().filter(|_| !self.job.follow) {
+        if !self.job.follow
+            && let Some(tombstones) = &mut self.tombstones
+        {
             tombstones.advance(position, goal, self.job.started);
         }
         self.renew(true).await
@@ -409,9 +426,11 @@ impl Drain<'_> {
 
     /// Sets the typed columns of the next file: those of a version of the tree, or the latest.
     async fn load_columns(&mut self, version: Option<u64>) -> Result<(), LoadError> {
-        let Some(decoder) = self.decoder.as_mut().filter(|_| self.job.format == Format::Parquet) else {
+        let Some(decoder) = &mut self.decoder else { return Ok(()) };
+        if self.job.format != Format::Parquet {
             return Ok(());
-        };
+        }
+
         let latest = column_store::tree(&self.job.root, &self.job.subject.topic).await?;
         if version > Some(latest.version) {
             return Err(LoadError::Partition(self.tp.clone(), PartitionError::ColumnsLost));
@@ -428,7 +447,7 @@ impl Drain<'_> {
         mut open: Option<&mut Option<Open>>,
         stop: &mut watch::Receiver<bool>,
     ) -> Held<Option<Row>> {
-        let mut said = None;
+        let mut reported_reason = None;
         while let Some(decoder) = &mut self.decoder {
             let found = match decoder.find(&record, Part::Key, open.is_some()).await {
                 Ok(key) => decoder.find(&record, Part::Value, open.is_some()).await.map(|value| [key, value]),
@@ -443,9 +462,9 @@ impl Drain<'_> {
                 Err(Obstacle::Denied(reason)) => return Err(LoadError::SchemaDenied(reason).into()),
                 Err(Obstacle::Unreachable(reason)) => {
                     self.end(open.as_mut().and_then(|open| open.take())).await?;
-                    if said.as_ref() != Some(&reason) {
+                    if reported_reason.as_ref() != Some(&reason) {
                         telemetry::complain(&format!("{} is waiting for the schemas: {reason}", self.tp));
-                        said = Some(reason);
+                        reported_reason = Some(reason);
                     }
                     tokio::select! {
                         () = sleep(SCHEMA_RETRY) => {}
@@ -464,6 +483,7 @@ impl Drain<'_> {
             open.extent.add(offset, bytes);
             return open.staging.write(&self.store, row);
         }
+
         let tree = self.decoder.as_ref().and_then(Decoder::tree).cloned();
         let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.tp.clone(), tree);
         staging.write(&self.store, row)?;
@@ -478,10 +498,12 @@ impl Drain<'_> {
         let mut declared = self.manifest.declared(&self.job.run, first..next, records);
         declared.columns = open.staging.tree.as_ref().map(|tree| tree.version);
         self.swap(declared).await?;
+
         let span = self.manifest.pending().expect("it was declared just now");
         self.publish(open, span, &[]).await
     }
 
+    /// Makes a declared span's files visible and durable, and only then commits the span.
     async fn publish(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
         let records = open.extent.records;
         while let Some((dir, hidden)) = block_in_place(|| open.staging.finish_next(&self.store))? {
@@ -494,6 +516,7 @@ impl Drain<'_> {
                 self.loaded.files += 1;
             }
         }
+
         self.swap(self.manifest.committed(&self.job.run, records)).await?;
         self.loaded.records += records;
         self.loaded.undecoded += open.staging.undecoded;

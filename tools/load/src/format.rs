@@ -70,6 +70,7 @@ impl Encoder {
             Self::Parquet(columns) => return columns.write(row),
             Self::Lines(format, id, file) => (*format, &*id, file),
         };
+
         let Row { record, parts } = &row;
         let decoded = [0, 1].map(|index| parts.as_ref()?[index].to_json(BOTH[index], record));
         match (format, &decoded) {
@@ -85,6 +86,7 @@ impl Encoder {
             )?,
         }
         file.write_all(b"\n")?;
+
         Ok(decoded
             .iter()
             .any(|part| matches!(part, Some(Decoded::Failed(_) | Decoded::Json { skipped: Some(_), .. }))))
@@ -149,7 +151,7 @@ fn with_decoded(
                 line.insert(format!("{name}_schema_id"), to_raw_value(schema_id)?);
             }
             Some(Decoded::Failed(reason)) => {
-                drop(line.insert(format!("{name}_error"), to_raw_value(reason)?))
+                line.insert(format!("{name}_error"), to_raw_value(reason)?);
             }
             None => {}
         }

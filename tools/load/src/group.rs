@@ -45,6 +45,7 @@ pub async fn load(
     let member =
         Membership::new(Cluster::with_security(source.config().clone(), source.security().clone()), group);
     member.subscribe(goals.keys().map(|tp| tp.topic.clone()).collect()).await?;
+
     let concurrency = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
     let mut run = GroupRun {
         job,
@@ -55,13 +56,16 @@ pub async fn load(
         complete: BTreeSet::new(),
         done: Vec::new(),
     };
+
     let mut assigned = member.watch();
     let mut outcome = Ok(());
     while outcome.is_ok() {
         let assignment = assigned.borrow_and_update().clone();
-        run.stops.iter().filter(|(tp, _)| !assignment.contains(*tp)).for_each(|(_, stop)| {
-            stop.send_replace(true);
-        });
+        for (tp, stop) in &run.stops {
+            if !assignment.contains(tp) {
+                stop.send_replace(true);
+            }
+        }
         if job.follow && assignment.iter().any(|tp| !run.goals.contains_key(tp)) {
             // The topic has grown. A follower needs no goal.
             run.goals.extend(job.partitions().await.into_iter().map(|tp| (tp, Offset::ZERO)));
@@ -69,6 +73,7 @@ pub async fn load(
         run.begin(&assignment);
         // A partition that is being stopped is held until its last file is committed.
         member.hold(assignment.iter().chain(run.stops.keys()).cloned().collect()).await?;
+
         if !job.follow && run.running.is_empty() && run.is_all_loaded().await? {
             break;
         }
@@ -79,6 +84,7 @@ pub async fn load(
             _ = stopped.wait_for(|stop| *stop) => break,
         }
     }
+
     for stop in run.stops.values() {
         stop.send_replace(true);
     }
@@ -97,6 +103,7 @@ impl GroupRun<'_> {
             if self.stops.contains_key(tp) || self.complete.contains(tp) {
                 continue;
             }
+
             let (stop, stopped) = watch::channel(false);
             self.stops.insert(tp.clone(), stop);
             let job = Arc::clone(self.job);

@@ -159,6 +159,7 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
     if options.schemas.decode && options.format == Format::Raw {
         return Err(LoadError::RawDecoded);
     }
+
     let root = Root::parse(&options.to)?;
     let given: Vec<String> =
         options.bootstrap.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
@@ -167,6 +168,7 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
         named => named,
     };
     let source = Target::new(&file.unwrap_or_default(), options.bootstrap.as_deref());
+
     let work = async {
         let done = load(options, source, root).await.map_err(exit::Failure::failed)?;
         let taken = done.iter().filter(|one| one.taken).count();
@@ -212,11 +214,13 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
         run: format!("{:016x}", rand::random::<u64>()),
         progress: indicatif::ProgressBar::hidden(),
     };
+
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(async move {
         signals::wait().await;
         stop.send_replace(true);
     });
+
     let topic = TopicName::new(options.topic.as_str());
     let goals = job.consumer.offsets(&topic, OffsetSpec::Latest).await?;
     let goals: BTreeMap<TopicPartition, Offset> = goals
@@ -228,6 +232,7 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
     if !options.follow && options.group.is_none() {
         job.show_progress(&goals).await?;
     }
+
     let job = Arc::new(job);
     match &options.group {
         Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
@@ -259,6 +264,7 @@ async fn load_without_group(
     // Runs that start together start with different partitions.
     let turn = std::process::id() as usize % goals.len().max(1);
     goals.rotate_left(turn);
+
     let slots = Arc::new(Semaphore::new(concurrency));
     let mut running = JoinSet::new();
     let stop = watch::Sender::new(false);
@@ -273,6 +279,7 @@ async fn load_without_group(
                 if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&tp, goal, stopped).await }
             });
         }
+
         let is_running = !*stop.borrow();
         // A follower whose share is still empty waits for the topic to grow.
         let waits = job.follow && is_running && begun.is_empty();

@@ -42,6 +42,8 @@ impl Directory {
             Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
             Err(error) => return Err(StoreError::disk(format!("locking {}", path.display()))(error.into())),
         }
+
+        // The lock shows that no run writes the hidden files any more. None of them was committed.
         let directory = Self { path, begun: AtomicU64::new(0), _lock: lock };
         for name in directory.entries("")?.iter().filter(|name| name.starts_with(HIDDEN)) {
             directory.remove(name)?;

@@ -96,7 +96,7 @@ impl Span {
         let [first, next, turn] = stem.split('-').collect::<Vec<&str>>().try_into().ok()?;
         let offset = |text: &str| {
             let digits = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
-            digits.then(|| text.parse::<i64>().ok()).flatten()
+            if digits { text.parse::<i64>().ok() } else { None }
         };
         Self::try_from((offset(first)?, offset(next)?, turn.parse().ok()?)).ok()
     }
@@ -287,7 +287,7 @@ impl Manifest {
     /// Continues at `offset`: backwards, which disowns the files from there on, or past offsets without
     /// records.
     pub fn moved(&self, run: &str, offset: Offset) -> Self {
-        let unloaded_since = self.unloaded_since.filter(|_| offset >= self.next());
+        let unloaded_since = if offset >= self.next() { self.unloaded_since } else { None };
         Self { next: offset.raw(), unloaded_since, pending: None, pending_records: 0, ..self.claimed(run) }
     }
 
@@ -303,10 +303,11 @@ impl Manifest {
         remove.sort_unstable();
         remove.dedup();
         remove.reverse();
+
         // With directories by time, one visible file doesn't prove that the span's others are visible.
         let commit = self.subject.layout.partition_by == Period::None
             && self.pending.is_some_and(|pending| files.contains(&pending));
-        Recovery { remove, commit, repeat: self.pending.filter(|_| !commit) }
+        Recovery { remove, commit, repeat: if commit { None } else { self.pending } }
     }
 
     /// Where a rewind to `offset` resumes: at the start of the file that holds it. `None` if nothing from

@@ -14,7 +14,7 @@ pub const BOTH: [Part; 2] = [Part::Key, Part::Value];
 
 pub struct Row {
     pub record: Record,
-    /// Of the key and the value; absent without `--decode`.
+    /// The schemas of the key and the value; absent without `--decode`.
     pub parts: Option<[Found; 2]>,
 }
 

@@ -61,24 +61,16 @@ impl Staging {
         let period = self.layout.partition_by.start(row.record.timestamp);
         if self.open.len() < OPEN_FILES && !self.open.contains_key(&period) {
             let TempFile { path, file } = store.begin().map_err(io::Error::other)?;
-            self.open.insert(
-                period,
-                (
-                    path,
-                    Encoder::begin(
-                        self.format,
-                        self.layout.text,
-                        self.tree.as_deref(),
-                        file,
-                        &self.partition,
-                    )?,
-                ),
-            );
+            let encoder =
+                Encoder::begin(self.format, self.layout.text, self.tree.as_deref(), file, &self.partition)?;
+            self.open.insert(period, (path, encoder));
         }
+
         if let Some((_, encoder)) = self.open.get_mut(&period) {
             self.undecoded += u64::from(encoder.write(row)?);
             return Ok(());
         }
+
         self.buffered_bytes += weight(&row.record) + size_of::<Row>() as u64;
         self.buffered.entry(period).or_default().push(row);
         Ok(())
@@ -96,6 +88,7 @@ impl Staging {
         {
             rows.into_iter().try_for_each(|row| self.write(store, row))?;
         }
+
         let Some((period, (path, encoder))) = self.open.pop_first() else { return Ok(None) };
         Ok(Some((self.layout.partition_by.dir(period), TempFile { path, file: encoder.finish()? })))
     }

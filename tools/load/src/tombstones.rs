@@ -13,7 +13,7 @@ pub struct Tombstones {
     is_empty: bool,
     /// A time at which the partition ended at an offset that has been fetched since.
     fetched: Option<(Offset, Timestamp)>,
-    /// A later such pair, whose offset has not.
+    /// A later end of the partition with its time, which fetching has not reached yet.
     ahead: Option<(Offset, Timestamp)>,
 }
 
@@ -42,7 +42,10 @@ impl Tombstones {
     /// Notes that all before `position` is fetched, and that the partition ended at `end` at some time.
     pub fn advance(&mut self, position: Offset, end: Offset, at: Timestamp) {
         let reached = |(end, _): &mut (Offset, Timestamp)| position >= *end;
-        self.fetched = self.ahead.take_if(reached).or(self.fetched);
+        if let Some(passed) = self.ahead.take_if(reached) {
+            self.fetched = Some(passed);
+        }
+
         if position >= end {
             self.fetched = Some((end, at));
         } else {

@@ -99,8 +99,10 @@ impl Typed {
             self.leaves.iter_mut().for_each(Cells::roll_back);
             return (self.push_bytes(id, bytes, Some(&error.to_string())), true);
         }
+
         let error = row.skipped.as_deref();
-        (self.end_row(id, bytes.filter(|_| error.is_some() || row.is_rounded), error), error.is_some())
+        let original = if error.is_some() || row.is_rounded { bytes } else { None };
+        (self.end_row(id, original, error), error.is_some())
     }
 
     /// Adds a row whose typed columns are null.
@@ -129,6 +131,7 @@ impl Typed {
             let slices = numbers.iter().map(|&end| {
                 ByteArray::from(bytes.slice(std::mem::replace(&mut start, end as usize)..end as usize))
             });
+
             let mut column =
                 group.next_column()?.ok_or(ParquetError::General("a column is missing".into()))?;
             macro_rules! put {
@@ -170,7 +173,9 @@ impl Cells {
     fn end_row(&mut self) -> usize {
         let size = |(levels, numbers, bytes)| 4 * levels + 8 * numbers + bytes;
         let whole = (self.definitions.len(), self.numbers.len(), self.bytes.len());
-        size(whole) - size(std::mem::replace(&mut self.whole, whole))
+        let row_bytes = size(whole) - size(self.whole);
+        self.whole = whole;
+        row_bytes
     }
 
     fn roll_back(&mut self) {
@@ -190,7 +195,10 @@ impl Cells {
             (Leaf::Int, Value::Unsigned(number)) => (*number).try_into().ok()?,
             (Leaf::Int, Value::Number(text)) => {
                 let (whole, fraction) = text.split_once('.')?;
-                whole.parse().ok().filter(|_| fraction.bytes().all(|digit| digit == b'0'))?
+                if fraction.bytes().any(|digit| digit != b'0') {
+                    return None;
+                }
+                whole.parse().ok()?
             }
             (Leaf::Unsigned, Value::Unsigned(number)) => *number as i64,
             (Leaf::Unsigned, Value::Int(number @ 0..)) => *number,
@@ -212,9 +220,15 @@ impl Cells {
                 let number = unscaled
                     .iter()
                     .try_fold(sign, |sum, &byte| Some(sum.checked_mul(256)? | i128::from(byte)))?;
-                (number.unsigned_abs() < 10u128.pow(PRECISION)).then(|| self.append(&number.to_be_bytes()))?
+                if number.unsigned_abs() >= 10u128.pow(PRECISION) {
+                    return None;
+                }
+                self.append(&number.to_be_bytes())
             }
-            (Leaf::Json, _) => write!(self.bytes, "{value}").ok().map(|()| self.bytes.len() as i64)?,
+            (Leaf::Json, _) => {
+                write!(self.bytes, "{value}").ok()?;
+                self.bytes.len() as i64
+            }
             _ => return None,
         })
     }
@@ -247,6 +261,7 @@ fn shred(
         repetition: if index == 0 { at.repetition } else { at.lists + 1 },
         lists: at.lists + 1,
     };
+
     match (&plan.step, value) {
         (Step::Absent, _) | (_, Value::Null) => put_nulls(leaves, at, row),
         (Step::Leaf(leaf), _) => {
@@ -313,6 +328,7 @@ fn shred_members<'a>(
             None => others.push((name.into(), value.clone())),
         }
     }
+
     let others = (!others.is_empty()).then_some(Value::Object(others));
     if let Some(others) = &others {
         match members.additional {
@@ -320,6 +336,7 @@ fn shred_members<'a>(
             None => row.skip(others),
         }
     }
+
     members.columns.iter().zip(values).try_for_each(|(plan, value)| {
         shred(
             plan,
