@@ -60,6 +60,7 @@ impl Brokers {
         if self.cluster.known().topics.get(topic).is_some_and(|known| known.error.is_none()) {
             return true;
         }
+
         if self.lookup.is_empty() {
             let cluster = self.cluster.clone();
             let topic = topic.clone();
@@ -84,6 +85,7 @@ impl Brokers {
         {
             self.status.faults.clear(&subject(&before));
         }
+
         if let Some((topic, ClientError::Refused { code, .. })) = &missing {
             let reason = match *code {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => format!(
@@ -109,6 +111,7 @@ impl Brokers {
         {
             return true;
         }
+
         let cause = cause.or_else(|| lookup_error.map(ToString::to_string));
         let bootstrap = self.cluster.config().bootstrap.join(",");
         let why = cause.as_deref().unwrap_or("no response");

@@ -130,6 +130,7 @@ impl Checkpoints {
             }
             Ok(())
         })?;
+
         let dir = dir.to_owned();
         let pending = BTreeMap::new();
         Ok((Self { dir, pending, unsynced: None, is_name_durable: false, live_bytes: index.bytes }, restored))
@@ -141,9 +142,9 @@ impl Checkpoints {
         if self.pending.get(&checkpoint.key).is_some_and(|newer| newer.version >= checkpoint.version) {
             return;
         }
-        if self.pending.insert(checkpoint.key.clone(), checkpoint).is_none()
-            && self.pending.len() == PENDING_LIMIT
-        {
+
+        let is_new = self.pending.insert(checkpoint.key.clone(), checkpoint).is_none();
+        if is_new && self.pending.len() == PENDING_LIMIT {
             // After an error they stay pending, and `save` reports it.
             let _ = self.append();
         }
@@ -159,8 +160,10 @@ impl Checkpoints {
         if !self.pending.is_empty() {
             self.append()?;
         }
+
         let Some(file) = self.unsynced.take() else { return Ok(()) };
         file.sync_data()?;
+
         if file.metadata()?.len() > 2 * self.live_bytes + SLACK {
             self.compact()?;
         }
@@ -182,6 +185,8 @@ impl Checkpoints {
         Ok(())
     }
 
+    /// Rewrites the file with only its live lines, if that saves a third. These are the lines that `open`
+    /// reads, and the new file is synced before the rename, so a crash leaves the same state in either file.
     fn compact(&mut self) -> io::Result<()> {
         let path = self.dir.join(FILE);
         let temporary = self.dir.join(format!("{FILE}.new"));
@@ -190,11 +195,17 @@ impl Checkpoints {
             let mut file = BufWriter::new(
                 File::options().create(true).write(true).truncate(true).mode(MODE).open(&temporary)?,
             );
-            for_each_line(&path, |number, line| {
-                index.lines.binary_search(&number).map_or(Ok(()), |_| file.write_all(line))
-            })
-            .and_then(|()| file.into_inner()?.sync_all())
-            .inspect_err(|_| _ = fs::remove_file(&temporary))?;
+            let copied = for_each_line(&path, |number, line| {
+                if index.lines.binary_search(&number).is_ok() {
+                    file.write_all(line)?;
+                }
+                Ok(())
+            });
+            if let Err(error) = copied.and_then(|()| file.into_inner()?.sync_all()) {
+                let _ = fs::remove_file(&temporary);
+                return Err(error);
+            }
+
             fs::rename(&temporary, &path)?;
             self.is_name_durable = false;
         }
@@ -230,6 +241,7 @@ fn index(path: &Path) -> io::Result<Index> {
         }
         Ok(())
     })?;
+
     for (_, number, bytes) in newest.into_values().filter(|(_, _, bytes)| *bytes > 0) {
         index.lines.push(number);
         index.bytes += bytes;
@@ -256,7 +268,7 @@ fn for_each_line(path: &Path, mut take: impl FnMut(usize, &[u8]) -> io::Result<(
 fn decode<S: DeserializeOwned>(line: &[u8]) -> Option<(u64, Arc<str>, S)> {
     let (checksum, json) = str::from_utf8(line).ok()?.trim_end().split_at_checked(PREFIX)?;
     let is_whole = u32::from_str_radix(checksum.trim_end(), 16) == Ok(crc32fast::hash(json.as_bytes()));
-    is_whole.then(|| serde_json::from_str(json).ok())?
+    if is_whole { serde_json::from_str(json).ok() } else { None }
 }
 
 #[cfg(test)]

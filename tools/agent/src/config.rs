@@ -340,6 +340,7 @@ impl Config {
             ("stdin.0.topic".to_owned(), self.stdin.as_ref().and_then(|input| input.topic.as_ref())),
             ("metrics.0.topic".to_owned(), self.metrics.as_ref().and_then(|input| input.topic.as_ref())),
         ];
+
         for (index, input) in self.files.iter().enumerate() {
             let key = |name: &str| format!("files.{index}.{name}");
             topics.push((key("topic"), input.topic.as_ref()));
@@ -353,6 +354,7 @@ impl Config {
                 }
             }
         }
+
         for (name, inputs, format) in
             [("lines", &self.lines, Format::Lines), ("syslog", &self.syslog, Format::Syslog)]
         {
@@ -365,6 +367,7 @@ impl Config {
         for (index, input) in self.journal.iter().enumerate() {
             topics.push((format!("journal.{index}.topic"), input.topic.as_ref()));
         }
+
         for (key, topic) in topics {
             if let Some(wrong) = topic.filter(|name| !TopicName::is_valid(name)) {
                 return Err((key, ConfigError::Topic(wrong.clone())));
@@ -377,6 +380,7 @@ impl Config {
     fn check_values(&self) -> Result<(), (String, ConfigError)> {
         self.compression().map_err(|error| ("compression".to_owned(), error))?;
         self.check_inputs()?;
+
         let ranges = [
             ("linger-ms", self.linger_ms, 0, 60_000),
             ("batch-bytes", self.batch_bytes as u64, 1_024, 16 << 20),

@@ -81,9 +81,11 @@ impl Directories {
     /// The names that a directory holds at this moment and that begin with one of `prefixes`.
     pub fn names(&mut self, path: &str, prefixes: &[String]) -> Vec<String> {
         self.read_events();
-        let Some(directory) = self.add(path).ok().and_then(|()| self.listings.get(path)) else {
+        if self.add(path).is_err() {
             return Vec::new();
-        };
+        }
+        let Some(directory) = self.listings.get(path) else { return Vec::new() };
+
         let mut names = Vec::new();
         for prefix in prefixes.iter().map(|prefix| join(path, prefix)) {
             let from = directory.paths.range::<str, _>((Included(prefix.as_str()), Unbounded));
@@ -138,6 +140,7 @@ impl Directories {
         if !metadata.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
+
         let id = file_id(&metadata);
         let ctime = (metadata.ctime(), metadata.ctime_nsec());
         let now = Instant::now();
@@ -163,6 +166,7 @@ impl Directories {
                 );
             }
         }
+
         self.list(path)
     }
 
@@ -174,6 +178,7 @@ impl Directories {
             Ok(directory.paths.get(&*path).cloned().unwrap_or_else(|| path.into()))
         });
         let paths = paths.collect::<io::Result<BTreeSet<Arc<str>>>>()?;
+
         self.changed.extend(paths.symmetric_difference(&directory.paths).cloned());
         directory.paths = paths;
         Ok(())
@@ -204,7 +209,9 @@ impl Directories {
     fn remove(&mut self, path: &str) {
         let Some(directory) = self.listings.remove(path) else { return };
         self.changed.extend(directory.paths);
-        let (Some(watch), Ok(inotify)) = (directory.watch, &self.inotify) else { return };
+
+        let Some(watch) = directory.watch else { return };
+        let Ok(inotify) = &self.inotify else { return };
         let Some(paths) = self.watches.get_mut(&watch) else { return };
         paths.retain(|other| **other != *path);
         if paths.is_empty() {

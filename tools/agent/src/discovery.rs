@@ -43,7 +43,10 @@ impl Discovery {
 
     /// The paths that may have appeared, changed or gone, including everything in new directories.
     pub fn changed(&mut self, directories: &mut Directories) -> BTreeSet<Arc<str>> {
-        self.roots.iter().for_each(|root| self.enter(root, directories));
+        for root in &self.roots {
+            self.enter(root, directories);
+        }
+
         let mut all: BTreeSet<_> = self.literals.iter().cloned().collect();
         loop {
             let mut changed = directories.take_changed();
@@ -60,6 +63,7 @@ impl Discovery {
                 break;
             }
         }
+
         self.check_patterns(&all, directories);
         all.retain(|path| !self.has_invalid_name(path, directories));
         all
@@ -101,10 +105,12 @@ impl Discovery {
                 }
                 None => changed.iter().find(is_match).cloned(),
             };
+
             if example.is_some() {
                 self.status.unread.resolve_pattern(pattern.text());
                 continue;
             }
+
             let is_directory = pattern.is_literal() && Path::new(pattern.text()).is_dir();
             let detail = if is_directory {
                 "it is a directory; add /* for its files"

@@ -71,6 +71,7 @@ impl FileSystem {
             if self.open.len() >= self.limit {
                 self.evict();
             }
+
             // The path may have become a pipe, whose opening would block.
             let open = || {
                 File::options()
@@ -89,6 +90,7 @@ impl FileSystem {
                 self.open.insert(at.id, Open { file: Arc::new(file), last_use: 0, stream: None });
             }
         }
+
         let open = self.open.get_mut(&at.id).ok_or(io::ErrorKind::NotFound)?;
         self.uses += 1;
         open.last_use = self.uses;
@@ -103,7 +105,9 @@ impl FileSystem {
         let named =
             ids.clone().filter(|id| !self.open[id].file.metadata().is_ok_and(|file| file.nlink() == 0));
         let victims: Vec<_> = named.chain(ids).take(by_use.len().div_ceil(4)).collect();
-        victims.into_iter().for_each(|id| self.close(id));
+        for id in victims {
+            self.close(id);
+        }
     }
 }
 
@@ -124,6 +128,7 @@ impl Open {
                 (stream, 0)
             }
         };
+
         let skipped =
             io::copy(&mut stream.by_ref().take(offset - position), &mut io::sink()).map_err(corrupt)?;
         Ok((stream, position + skipped))
@@ -157,11 +162,14 @@ impl Disk for FileSystem {
         if self.open.get(&id).is_some_and(|open| open.file.metadata().is_ok_and(|file| file.nlink() == 0)) {
             return None;
         }
+
         let inodes = self.inodes.entry(directory.to_owned()).or_insert_with(|| {
             let mut inodes = BTreeMap::new();
             let below = list_inodes(directory, &mut inodes);
-            for subdirectory in below.iter().filter(|_| below.len() <= SUBDIRECTORY_LIMIT) {
-                list_inodes(subdirectory, &mut inodes);
+            if below.len() <= SUBDIRECTORY_LIMIT {
+                for subdirectory in &below {
+                    list_inodes(subdirectory, &mut inodes);
+                }
             }
             inodes
         });
@@ -180,6 +188,7 @@ impl Disk for FileSystem {
             let enough = usize::try_from(file.len.saturating_sub(offset)).unwrap_or(usize::MAX).max(1);
             return fill(buffer, enough, |rest, done| open.file.read_at(rest, offset + done));
         }
+
         let (mut stream, position) = open.stream_at(&file.path, offset)?;
         let count = fill(buffer, usize::MAX, |rest, _| stream.read(rest)).map_err(corrupt)?;
         open.stream = Some((stream, position + count as u64));
@@ -202,6 +211,7 @@ impl Disk for FileSystem {
             if found.is_some() || count < block.len() {
                 return Ok(found.map(|at| offset + at as u64));
             }
+
             offset += count as u64;
             if !file.is_compressed() {
                 match rustix::fs::seek(&self.open(file)?.file, rustix::fs::SeekFrom::Data(offset)) {

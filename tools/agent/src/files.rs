@@ -110,6 +110,7 @@ impl Follower {
         tail.is_first_scan = !restored.has_scanned;
         tail.unseen_since =
             nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
+
         Ok(Self {
             tail,
             discovery,
@@ -143,6 +144,7 @@ impl Follower {
             self.tail.step();
             self.collect_output()?;
         }
+
         self.discover();
         let mut caught_up_at = None;
         loop {
@@ -152,9 +154,11 @@ impl Follower {
             }
             let is_busy = self.tail.step() || path.is_some();
             self.collect_output()?;
-            if self.changed.is_empty() && std::mem::take(&mut self.tail.is_first_scan) {
+            if self.changed.is_empty() && self.tail.is_first_scan {
+                self.tail.is_first_scan = false;
                 self.checkpoint(Arc::default(), &ReadProgress::Scanned);
             }
+
             if !is_busy && self.run.once {
                 let since = *caught_up_at.get_or_insert(self.started.elapsed());
                 if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
@@ -164,6 +168,7 @@ impl Follower {
                     return self.send();
                 }
             }
+
             if !is_busy {
                 self.send()?;
                 std::thread::sleep(self.polls.next.saturating_duration_since(Instant::now()));
@@ -181,6 +186,7 @@ impl Follower {
         if !self.changed.is_empty() {
             return Ok(());
         }
+
         self.tail.disk.next_poll();
         if !self.run.once {
             if self.cleanups.tick() {
@@ -238,6 +244,7 @@ impl Follower {
                 }
             }
         }
+
         if self.batch.len() >= BATCH_ITEMS || self.batch_bytes >= BATCH_BYTES {
             self.send()?;
         }
@@ -257,6 +264,7 @@ impl Follower {
                 "a line is longer than max-record-bytes; lines_too_long counts such lines"
             );
         }
+
         let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key);
         let time = options::now();
         self.batch_bytes += bytes;
@@ -272,6 +280,8 @@ impl Follower {
         }));
     }
 
+    /// Queues a checkpoint behind the records read so far, so that it is saved only once they are delivered
+    /// or spooled.
     fn checkpoint(&mut self, path: Arc<str>, state: &ReadProgress) {
         self.version += 1;
         let origin = Origin::File(Box::new(Checkpoint::new(self.version, path, state)));
@@ -287,6 +297,7 @@ impl Follower {
         set(&self.status.files_skipped, skipped);
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
+
         self.batch_bytes = 0;
         if self.batch.is_empty() {
             return Ok(());

@@ -58,15 +58,17 @@ impl Framer {
                 self.remaining = Some(count);
             }
         }
+
         let end = self.end_of_message().or((ended && !self.buffer.is_empty()).then_some(self.buffer.len()));
         let (length, last) = match end {
             Some(end) if end <= self.limit => (end, true),
             _ if self.buffer.len() > self.limit => (piece_length(&self.buffer, self.limit), false),
             _ => return None,
         };
+
         let text = self.buffer.split_to(length).freeze();
         let first = !self.continued;
-        self.remaining = self.remaining.filter(|_| !last).map(|count| count - length);
+        self.remaining = if last { None } else { self.remaining.map(|count| count - length) };
         self.continued = !last;
         self.searched = 0;
         Some(Frame { text: if last { trimmed(text) } else { text }, first, last })

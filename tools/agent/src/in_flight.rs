@@ -168,6 +168,7 @@ impl InFlight {
                 },
             }
         }
+
         if self.is_empty() {
             self.delivered.append(&mut self.held);
             self.last_error = None;
@@ -180,6 +181,9 @@ impl InFlight {
     }
 
     /// Removes the oldest entry and handles its outcome, if it has one.
+    ///
+    /// Entries complete in the order in which they were sent, and a position after a failed record waits in
+    /// `held`. So a position counts only when each record before it is acknowledged or rejected for good.
     fn complete_oldest(&mut self, outcome: Option<Result<RecordMeta, ClientError>>) {
         let sent = self.sent.pop_front().expect("it was in front");
         self.bytes -= sent.bytes;
@@ -199,10 +203,11 @@ impl InFlight {
                 self.drop_record(topic, &error);
             }
         }
-        let counts =
+
+        let positions =
             if self.has_failed() || !self.held.is_empty() { &mut self.held } else { &mut self.delivered };
         if !matches!(sent.item.origin, Origin::None) {
-            counts.push(sent.item.origin);
+            positions.push(sent.item.origin);
         }
     }
 
@@ -213,6 +218,7 @@ impl InFlight {
             }
             return !is_invalid_record(error);
         }
+
         if !self.fallbacks.has_rejected(topic) {
             tracing::warn!(%error, "the brokers reject timestamps, so the agent replaces them; check the clocks");
         }

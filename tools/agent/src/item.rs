@@ -74,6 +74,7 @@ impl Stamp {
         headers.push(header(("offset", offset.to_string().into())));
         headers.push(header(("time", time.raw().to_string().into())));
         headers.extend(more.into_iter().map(header));
+
         let key = match self.key {
             Key::Path => Some(self.path.clone()),
             Key::Host => Some(self.host.clone()),

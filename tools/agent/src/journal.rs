@@ -128,6 +128,7 @@ impl Follower {
             outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
             () = self.batches.closed() => return Ok(()),
         };
+
         let exit = child.wait().await?;
         if exit.success() {
             self.report_warnings(&message);
@@ -150,6 +151,7 @@ impl Follower {
         if tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
             self.report_if_empty(cursor.as_deref());
         }
+
         let mut items = Vec::new();
         loop {
             let mut line = Vec::new();
@@ -162,6 +164,7 @@ impl Follower {
                 let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
                 self.status.faults.report(&format!("{} entries", self.input), reason);
             }
+
             line.pop_if(|byte| *byte == b'\n');
             self.take(line, cursor, &mut items);
             if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
@@ -222,6 +225,7 @@ impl Follower {
         let text = |name: &str| entry.get(name).and_then(Value::as_str);
         let Some(entry_cursor) = text("__CURSOR") else { return };
         *cursor = Some(entry_cursor.to_owned());
+
         let unit = text("_SYSTEMD_UNIT").or_else(|| text("SYSLOG_IDENTIFIER")).unwrap_or("journal");
         let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
         let time = micros.map_or_else(options::now, |micros| Timestamp::new(micros / 1_000));
@@ -233,6 +237,7 @@ impl Follower {
         );
         let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
         let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: entry_cursor.into() };
+
         add(&self.status.bytes_read, line.len() as u64);
         for frame in framing::split(line.into(), self.limit) {
             add(&self.status.records_read, 1);

@@ -145,6 +145,7 @@ impl Options {
             config.state_dir.clone_from(directory);
         }
         config.http_listen = self.http_listen.unwrap_or(config.http_listen);
+
         let file = client_config::read(self.client_config.as_deref().or(config.client_config.as_deref()))?;
         if config.bootstrap.is_empty() {
             config.bootstrap =
@@ -192,6 +193,7 @@ fn start(options: &Options) -> Result<ExitCode, AgentError> {
     std::fs::create_dir_all(&config.state_dir)
         .map_err(|error| AgentError::CreateStateDir(config.state_dir.clone(), error))?;
     let _lock = lock(&config.state_dir)?;
+
     // One thread does all the sending, to keep the agent's footprint small.
     let work = async { ship(options, (config, security)).await.map_err(exit::Failure::failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
@@ -215,6 +217,7 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
     let mut http = None;
     let mut previous = None;
     let mut tasks = JoinSet::new();
+
     let outcome = loop {
         // The last pipeline's sockets must be closed before the next one binds them.
         tasks.shutdown().await;
@@ -229,6 +232,7 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
                     continue;
                 }
             };
+
         shown.send_replace(Arc::clone(&pipeline.status));
         let address = match &http {
             Some((address, _)) => {
@@ -256,7 +260,8 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
                 outcome = &mut running => break outcome,
                 _ = shutdown.signal() => {
                     systemd::notify_stopping();
-                    (next, is_stopping) = (None, true);
+                    next = None;
+                    is_stopping = true;
                 }
                 _ = hangups.recv(), if !is_stopping => next = options.reload(config).or(next),
             }
@@ -264,11 +269,13 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
                 stop.send_replace(true);
             }
         };
+
         match next {
             Some(next) if outcome.is_ok() => previous = Some(std::mem::replace(&mut current, next)),
             _ => break outcome,
         }
     };
+
     close.send_replace(true);
     if let Some((_, serving)) = http {
         let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, serving).await;

@@ -34,12 +34,16 @@ impl Lines {
         if self.position == 0 {
             self.framer.prepare(Encoding::Auto, bytes);
         }
+
         let mut records = Records::default();
         let mut take = |fragment| self.assembler.push(&self.rules, Duration::ZERO, fragment, &mut records);
         self.framer.push(self.position, bytes, &mut take);
         self.position += bytes.len() as u64;
+
         if bytes.is_empty() {
-            self.framer.flush(self.position).into_iter().for_each(take);
+            if let Some(fragment) = self.framer.flush(self.position) {
+                take(fragment);
+            }
             self.assembler.expire(&self.rules, Duration::MAX, &mut records);
         }
         records.list

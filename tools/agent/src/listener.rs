@@ -43,11 +43,11 @@ pub enum Transport {
 pub enum Socket {
     /// A stream of lines or messages.
     Tcp(TcpListener),
-    /// The same on this machine.
+    /// A stream of lines or messages from this machine.
     Unix(UnixListener),
     /// A message per datagram.
     Udp(UdpSocket),
-    /// The same on this machine.
+    /// A message per datagram, from this machine.
     Unixgram(UnixDatagram),
 }
 
@@ -96,6 +96,7 @@ fn remove_stale(path: &str) -> io::Result<()> {
     if !metadata.file_type().is_socket() {
         return Err(io::Error::other("the path is in use by a file or a symbolic link"));
     }
+
     // A datagram's connect never waits and sends nothing. On a live stream socket it fails with EPROTOTYPE.
     match std::os::unix::net::UnixDatagram::unbound()?.connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),

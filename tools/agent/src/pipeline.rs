@@ -54,6 +54,7 @@ impl Pipeline {
         let config = Arc::new(config);
         let status = Arc::new(Status::default());
         let halt = Halt::default();
+
         let (mut positions, clean) = Positions::open(&config.state_dir)
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
         status::set(&status.unclean_start, u64::from(!clean));
@@ -61,6 +62,7 @@ impl Pipeline {
         let spool =
             Spool::open(&config.state_dir.join("spool"), spool.max_bytes, spool.when_full, positions.spool())
                 .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
+
         let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
         let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
         let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
@@ -80,6 +82,7 @@ impl Pipeline {
                 .spawn(move || follower.run())
                 .map_err(AgentError::Thread)?;
         }
+
         inputs.journals(&positions, &files_to);
         let listeners = inputs.live(&live_to).await?;
         drop((files_to, live_to));
@@ -143,6 +146,7 @@ impl InputStarter<'_> {
                 }
             });
         }
+
         let lines = self.config.lines.iter().map(|listener| (listener, Format::Lines));
         let syslog = self.config.syslog.iter().map(|listener| (listener, Format::Syslog));
         for (listener, format) in lines.chain(syslog) {
@@ -155,6 +159,7 @@ impl InputStarter<'_> {
             let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, to);
             self.tasks.spawn(sockets::serve(socket, format, outlet));
         }
+
         if let Some(metrics) = &self.config.metrics {
             let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key, to);
             let interval = Duration::from_millis(metrics.interval_ms.max(100));

@@ -64,6 +64,7 @@ impl Positions {
             }
             Err(error) => return Err(error),
         };
+
         let (mut files, mut restored) = Checkpoints::open(dir)?;
         import(saved.files, &mut files, &mut restored);
         let Saved { clean, journals, spool, .. } = saved;
@@ -91,14 +92,17 @@ impl Positions {
     /// Advances the position of a delivered record.
     pub fn delivered(&mut self, origin: Origin) {
         match origin {
-            Origin::None => return,
-            Origin::File(checkpoint) => return self.files.add(*checkpoint),
+            Origin::None => {}
+            Origin::File(checkpoint) => self.files.add(*checkpoint),
             Origin::Journal { input, cursor } => {
                 self.journals.insert(input.to_string(), cursor.to_string());
+                self.dirty = true;
             }
-            Origin::Spool(cursor) => self.spool = self.spool.max(cursor),
+            Origin::Spool(cursor) => {
+                self.spool = self.spool.max(cursor);
+                self.dirty = true;
+            }
         }
-        self.dirty = true;
     }
 
     /// Makes the positions durable; `clean` marks a clean shutdown.
@@ -107,6 +111,7 @@ impl Positions {
         if !self.dirty && !clean {
             return Ok(());
         }
+
         let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
         let temporary = self.dir.join("positions.json.new");
         let path = self.dir.join(FILE);
@@ -141,6 +146,7 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
         };
         logs.entry(Arc::clone(&at.path)).or_default().import(at, print, file.done);
     }
+
     for (path, log) in logs {
         restored.version += 1;
         for state in

@@ -103,6 +103,7 @@ impl Sender {
     ) -> Result<(), AgentError> {
         let saved = self.positions.save(false);
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
+
         let mut files_open = true;
         let mut live_open = true;
         loop {
@@ -112,6 +113,7 @@ impl Sender {
             if Instant::now() >= self.next_commit {
                 self.commit(false).map_err(AgentError::Positions)?;
             }
+
             let timed_out = self.check_progress();
             if self.once && !files_open && !live_open && self.is_empty() {
                 self.commit(true).map_err(AgentError::Positions)?;
@@ -121,12 +123,10 @@ impl Sender {
             }
             if self.once && timed_out {
                 self.commit(false).map_err(AgentError::Positions)?;
-                return self
-                    .status
-                    .faults
-                    .check()
-                    .and(Err(AgentError::Undeliverable { bootstrap: self.config.bootstrap.clone() }));
+                self.status.faults.check()?;
+                return Err(AgentError::Undeliverable { bootstrap: self.config.bootstrap.clone() });
             }
+
             set(&self.status.spool_full, u64::from(self.spooler.is_stalled()));
             // With the window full, sending resumes at the next outcome.
             let now = Instant::now();
@@ -163,6 +163,7 @@ impl Sender {
             self.brokers.clear_stall();
             return false;
         }
+
         let cause =
             self.producer.last_error().or_else(|| self.in_flight.last_error().map(ToString::to_string));
         let has_cause = self.brokers.report_stall(cause);
@@ -174,7 +175,9 @@ impl Sender {
     }
 
     fn advance_positions(&mut self) {
-        self.in_flight.take_delivered().into_iter().for_each(|origin| self.positions.delivered(origin));
+        for origin in self.in_flight.take_delivered() {
+            self.positions.delivered(origin);
+        }
     }
 
     /// Hands the producer what may be sent now. Returns whether there may be more.
@@ -183,11 +186,13 @@ impl Sender {
         if Instant::now() < self.not_before {
             return Ok(false);
         }
+
         let now = options::now();
         if self.in_flight.is_recovering() {
             self.retry(now).await;
             return Ok(false);
         }
+
         for _ in 0..RECORDS_PER_TURN {
             if let Some(item) = self.spooler.next()? {
                 if let Some(item) = self.send(item, now).await {
@@ -237,6 +242,7 @@ impl Sender {
         {
             return Some(item);
         }
+
         let choice = self.in_flight.timestamp_choice(topic);
         let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
             add(&self.status.timestamps_replaced, 1);
@@ -276,12 +282,12 @@ impl Sender {
         let unavailable = self.in_flight.stalled_for() >= Duration::from_millis(self.config.spool.after_ms);
         set(&self.status.brokers_away, u64::from(unavailable));
         // Records that failed are in no spool, so no position may move past them.
-        if unavailable
-            && !self.in_flight.has_failed()
-            && !self.waiting.is_empty()
-            && !self.once
-            && self.spooler.copy(self.in_flight.unspooled().collect())?
-        {
+        if !unavailable || self.in_flight.has_failed() || self.waiting.is_empty() || self.once {
+            return Ok(());
+        }
+
+        let has_copied_all = self.spooler.copy(self.in_flight.unspooled().collect())?;
+        if has_copied_all {
             let waiting = self.waiting.drain(..).collect();
             self.waiting = self.spooler.append(waiting)?.into();
         }
@@ -291,9 +297,18 @@ impl Sender {
     /// Makes the positions of delivered and spooled records durable.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
-        let synced = self.spooler.sync();
-        let synced =
-            synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.delivered(origin)));
+
+        // A spooled record's position advances only after the sync, so that a restart finds the record.
+        let synced = match self.spooler.sync() {
+            Ok(origins) => {
+                for origin in origins {
+                    self.positions.delivered(origin);
+                }
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+
         // Delivered records leave the spool first: that may be the space which the positions need.
         self.spooler.release(self.positions.spool())?;
         let saved = synced.and_then(|()| {
@@ -330,9 +345,11 @@ impl Sender {
             self.spooler.take(batch).map_err(AgentError::Spool)?;
         }
         drop(inputs);
+
         if self.spooler.unsaved() > 0 {
             while self.send_some().await.map_err(AgentError::Spool)? {}
         }
+
         self.rate_limit = None;
         loop {
             self.advance_positions();
@@ -348,6 +365,7 @@ impl Sender {
                 break;
             }
         }
+
         if self.in_flight.is_empty() {
             // A file's position moves with the last record of a chunk, so the next run sends the rest from
             // the spool.
@@ -359,6 +377,7 @@ impl Sender {
                 "records are lost: the spool was full at shutdown"
             );
         }
+
         let clean = self.in_flight.is_empty();
         self.commit(clean).map_err(AgentError::Positions)
     }

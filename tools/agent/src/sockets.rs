@@ -65,9 +65,12 @@ impl Outlet {
     async fn send_or_drop(&self, items: ItemBatch) -> bool {
         while self.batches.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
             if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
-                return permit.map(|permit| permit.send(items)).is_ok();
+                let Ok(permit) = permit else { return false };
+                permit.send(items);
+                return true;
             }
         }
+
         add(&self.status.records_dropped, items.len() as u64);
         // A flood must not keep the sender, which shares this thread, from running.
         tokio::task::yield_now().await;
@@ -137,6 +140,7 @@ where
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
     let slots = Arc::new(Semaphore::new(limit as usize));
     let faults = &outlet.status.faults;
+
     // The connections end with the listener, so that their senders notice a reload.
     let mut connections = tokio::task::JoinSet::new();
     loop {
@@ -148,11 +152,13 @@ where
                 continue;
             }
         };
+
         if slots.available_permits() == 0 {
             faults.report(name, format!("all {limit} connections are in use; further senders wait"));
         }
         let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
         faults.clear(name);
+
         let outlet = outlet.clone();
         while connections.try_join_next().is_some() {}
         connections.spawn(async move {
@@ -177,6 +183,7 @@ async fn read_stream(
             tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
             0
         });
+
         let mut items = Vec::new();
         match format {
             Format::Lines => items = outlet.lines(&mut lines, &chunk[..count]),
@@ -189,7 +196,11 @@ async fn read_stream(
                 }
             }
         }
-        if (!items.is_empty() && outlet.batches.send(items).await.is_err()) || count == 0 {
+
+        if !items.is_empty() && outlet.batches.send(items).await.is_err() {
+            return;
+        }
+        if count == 0 {
             return;
         }
     }
@@ -205,8 +216,10 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
     let mut number = 0;
     loop {
         if let Err(error) = wait().await {
-            return outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
+            outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
+            return;
         }
+
         let mut items = Vec::new();
         let mut bytes = 0;
         for _ in 0..DATAGRAMS_PER_BATCH {
@@ -220,6 +233,7 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
                 break;
             }
         }
+
         if !outlet.send_or_drop(items).await {
             return;
         }

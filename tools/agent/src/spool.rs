@@ -63,6 +63,7 @@ impl Spool {
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_suffix(".spool")?.parse().ok())
             .collect();
         numbers.sort_unstable();
+
         let mut spool = Self {
             dir: dir.to_owned(),
             max_bytes,
@@ -75,6 +76,7 @@ impl Spool {
             sync_failed: false,
             dropped: 0,
         };
+
         for number in numbers {
             let file = OpenOptions::new().read(true).append(true).open(spool.path(number))?;
             let len = truncate_to_intact(&file)?;
@@ -136,6 +138,7 @@ impl Spool {
         if self.sync_failed {
             self.sync()?;
         }
+
         let frame = encode(topic, messages);
         let bytes = frame.len() as u64;
         while self.bytes() > 0 && self.bytes() + bytes > self.max_bytes {
@@ -144,6 +147,7 @@ impl Spool {
             }
             self.drop_oldest()?;
         }
+
         if self.segments.back().is_none_or(|last| last.len >= self.file_bytes) {
             self.roll()?;
         }
@@ -161,6 +165,7 @@ impl Spool {
     fn roll(&mut self) -> io::Result<()> {
         // Earlier files must be durable before a new one begins.
         self.sync()?;
+
         let number = self.next_number;
         let file = OpenOptions::new().read(true).append(true).create_new(true).open(self.path(number))?;
         if let Err(error) = File::open(&self.dir).and_then(|dir| dir.sync_all()) {
@@ -172,6 +177,8 @@ impl Spool {
         Ok(())
     }
 
+    /// Deletes the oldest segment, delivered or not, and counts its unread records. Only the user's choice of
+    /// `WhenFull::DropOldest` leads here.
     fn drop_oldest(&mut self) -> io::Result<()> {
         let Some(oldest) = self.segments.front() else { return Ok(()) };
         let from = if oldest.number == self.read.file { self.read.at } else { 0 };
@@ -182,6 +189,7 @@ impl Spool {
                 at = next;
             }
         }
+
         let number = oldest.number;
         self.segments.pop_front();
         fs::remove_file(self.path(number))?;
@@ -199,6 +207,7 @@ impl Spool {
             if segment.number > self.read.file {
                 self.read = Cursor { file: segment.number, at: 0 };
             }
+
             if self.read.at < segment.len {
                 if let Some(found) = read_frame(segment, self.read)? {
                     self.read = found.2;
@@ -211,6 +220,7 @@ impl Spool {
                 );
                 self.read.at = segment.len;
             }
+
             if self.segments.back().is_none_or(|last| last.number == self.read.file) {
                 return Ok(None);
             }
@@ -229,14 +239,21 @@ impl Spool {
                 last.file.read_exact_at(&mut tail, from)?;
                 OpenOptions::new().write(true).open(self.path(last.number))?.write_all_at(&tail, from)?;
             }
-            last.file.sync_data().inspect_err(|_| self.sync_failed = true)?;
+            if let Err(error) = last.file.sync_data() {
+                self.sync_failed = true;
+                return Err(error);
+            }
         }
+
         self.unsynced = 0;
         self.sync_failed = false;
         Ok(())
     }
 
     /// Deletes the segments whose records are all delivered.
+    ///
+    /// The cursor advances only when the brokers have acknowledged, or rejected for good, all that was sent
+    /// before it. It need not be saved yet: with an older one, reading begins at the first remaining segment.
     pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
         while let Some(oldest) = self.segments.front() {
             let is_delivered = oldest.number < delivered.file
@@ -245,6 +262,7 @@ impl Spool {
             if !is_delivered || (self.segments.len() == 1 && oldest.len < self.file_bytes) {
                 break;
             }
+
             let number = oldest.number;
             self.segments.pop_front();
             fs::remove_file(self.path(number))?;
@@ -267,6 +285,7 @@ fn encode(topic: &TopicName, messages: &[&Message]) -> Vec<u8> {
     let mut batch = batch.build();
     batch.seal();
     let batch = batch.to_bytes();
+
     let name = topic.as_str().as_bytes();
     let length = u32::try_from(2 + name.len() + batch.len()).expect("a frame is a few lines");
     let mut frame = Vec::with_capacity(length as usize + 4);
@@ -291,6 +310,7 @@ fn read_body(file: &File, at: u64) -> io::Result<Option<Bytes>> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         Err(error) => return Err(error),
     }
+
     let length = u32::from_be_bytes(prefix) as usize;
     if length > FRAME_LIMIT || file.metadata()?.len() < at + PREFIX + length as u64 {
         return Ok(None);
@@ -305,6 +325,7 @@ fn decode(body: Bytes) -> Option<(TopicName, Vec<Message>)> {
     let name = std::str::from_utf8(body.get(2..2 + length)?).ok().filter(|name| TopicName::is_valid(name))?;
     let batch = Batch::from_bytes(&body.slice(2 + length..)).ok()?;
     batch.check_crc().ok()?;
+
     let mut messages = Vec::new();
     for record in records(&batch).ok()? {
         let record = record.ok()?;

@@ -98,6 +98,7 @@ impl Spooler {
                 last.origin = Origin::Spool(after);
             }
         }
+
         if self.read.is_empty() && self.disk_error.is_some() {
             self.read.extend(self.stalled.drain(..));
         }
@@ -141,17 +142,25 @@ impl Spooler {
             let together = items[written..].iter().take_while(|item| of_topic(item));
             let messages: Vec<&Message> =
                 together.filter_map(|item| item.record.as_ref().map(|(_, message)| message)).collect();
-            (self.full, self.disk_error) = match self.spool.append(topic, &messages) {
-                Ok(appended) => (!appended, None),
-                Err(error) if is_exhaustion(&error) => (true, Some(error)),
+
+            match self.spool.append(topic, &messages) {
+                Ok(appended) => {
+                    self.full = !appended;
+                    self.disk_error = None;
+                }
+                Err(error) if is_exhaustion(&error) => {
+                    self.full = true;
+                    self.disk_error = Some(error);
+                }
                 Err(error) => return Err(error),
-            };
+            }
             if self.full {
                 break;
             }
             written += messages.len();
             add(&self.status.records_spooled, messages.len() as u64);
         }
+
         self.written.extend(items.drain(..written).map(|item| item.origin));
         Ok(items)
     }
@@ -187,8 +196,10 @@ impl Spooler {
     pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
         self.spool.release(delivered)?;
         set(&self.status.spool_bytes, self.spool.bytes());
-        let dropped = self.spool.dropped() - std::mem::replace(&mut self.dropped, self.spool.dropped());
+        let dropped = self.spool.dropped() - self.dropped;
+        self.dropped = self.spool.dropped();
         add(&self.status.records_dropped, dropped);
+
         if dropped > 0 {
             self.status
                 .faults

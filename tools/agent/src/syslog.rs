@@ -39,6 +39,7 @@ pub fn headers(message: &Bytes) -> Vec<(&'static str, Bytes)> {
     let front = &message[..message.len().min(HEADER_LIMIT)];
     let text = front.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let text = text.trim_start_matches(['\u{feff}', ' ']);
+
     let mut headers = Vec::new();
     let mut fields = Fields::new();
     if let Some((priority, rest)) = priority(text) {
@@ -57,6 +58,7 @@ pub fn headers(message: &Bytes) -> Vec<(&'static str, Bytes)> {
         // one.
         rfc3164(text, &mut fields);
     }
+
     let present = fields.into_iter().filter(|(_, value)| !matches!(*value, "" | "-"));
     headers.extend(present.map(|(name, value)| (name, message.slice_ref(value.as_bytes()))));
     headers
@@ -105,8 +107,12 @@ fn rfc3164<'a>(text: &'a str, fields: &mut Fields<'a>) {
         // Without a time, the first word is a host only if an unmistakable tag follows it.
         let (host, rest) = host(counted);
         let is_header = is_mnemonic(rest) || word(rest).0.ends_with("]:");
-        fields.extend(is_header.then_some((HOST, host)));
-        if is_header { rest } else { counted }
+        if is_header {
+            fields.push((HOST, host));
+            rest
+        } else {
+            counted
+        }
     };
     tag(rest.trim_start_matches([' ', ':']), fields);
 }
@@ -162,8 +168,12 @@ fn host(text: &str) -> (&str, &str) {
     if let Some(found) = text.strip_prefix("Message forwarded from ").and_then(|rest| rest.split_once(": ")) {
         return found;
     }
+
     let (first, rest) = word(text);
-    let name = first.strip_suffix(':').filter(|_| is_mnemonic(rest)).unwrap_or(first);
+    let name = match first.strip_suffix(':') {
+        Some(name) if is_mnemonic(rest) => name,
+        _ => first,
+    };
     let address = name.trim_matches(['[', ']']);
     if address.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok()) {
         (address, rest)

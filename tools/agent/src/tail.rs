@@ -44,7 +44,7 @@ pub enum Output {
     Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
     /// A log's cursor, to be saved when the records before it are delivered; `None` if the log was removed.
     Cursor(Arc<str>, Option<Cursor>),
-    /// A log's archive, likewise.
+    /// A log's archive, to be saved when the records before it are delivered.
     Archive(Arc<str>, Vec<Archived>),
     /// A path isn't read, with the reason and details.
     Unread(Arc<str>, Reason, String),
@@ -120,6 +120,7 @@ impl<D: Disk> Tail<D> {
             now: Duration::ZERO,
             time_of_day: Duration::ZERO,
         };
+
         for (path, saved) in saved {
             let input = match select(&tail.inputs, &path) {
                 Selection::By(input) => Some(input),
@@ -142,13 +143,17 @@ impl<D: Disk> Tail<D> {
     pub fn notice(&mut self, path: &Arc<str>) {
         let links = self.links.range((Arc::clone(path), Arc::default())..).take_while(|(to, _)| to == path);
         let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
-        links.iter().for_each(|link| self.enqueue(link));
+        for link in &links {
+            self.enqueue(link);
+        }
+
         if let Some(log) = self.logs.get(path).filter(|log| log.input.is_some()) {
             if !log.is_queued {
                 self.turn(&Arc::clone(&log.path));
             }
             return;
         }
+
         match (select(&self.inputs, path), self.disk.stat(path)) {
             (Selection::By(_), Ok(_)) if has_compressed_name(path) => {
                 self.report(path, Reason::Compressed, String::new())
@@ -160,7 +165,9 @@ impl<D: Disk> Tail<D> {
                 }
             }
             (selection, Ok(at)) => {
-                if let Some((owner, _)) = self.owner(&at, path).filter(|_| links.is_empty()) {
+                if let Some((owner, _)) = self.owner(&at, path)
+                    && links.is_empty()
+                {
                     self.update_rotated_path(&owner, &at);
                     self.output.push(Output::Resolved(Arc::clone(path)));
                 } else if matches!(selection, Selection::Excluded) {
@@ -174,7 +181,9 @@ impl<D: Disk> Tail<D> {
 
     /// Queues the logs that wait for a time or follow rotated files.
     pub fn poll(&mut self) {
-        std::mem::take(&mut self.polled).iter().for_each(|path| self.enqueue(path));
+        for path in &std::mem::take(&mut self.polled) {
+            self.enqueue(path);
+        }
     }
 
     /// The paths that may hold a copy of a log. They must be noticed again at each poll.
@@ -246,6 +255,7 @@ impl<D: Disk> Tail<D> {
             self.polled.remove(path);
             return;
         };
+
         let is_unmoved = match (self.disk.stat(path), log.cursor.files.last_mut()) {
             (Ok(at), Some(file)) if file.state == FileState::Live && file.at.id == at.id => {
                 // A short file can be truncated and written again without a trace in its fingerprint.
@@ -259,6 +269,7 @@ impl<D: Disk> Tail<D> {
             }
             _ => false,
         };
+
         if !is_unmoved || log.is_searching() || log.has_failed {
             self.locate(path);
         }
@@ -277,10 +288,16 @@ impl<D: Disk> Tail<D> {
         let records = Records::default();
         let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
         let outcome = turn.read(&mut self.buffer);
+
         let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
-        let retired: Vec<_> =
-            std::iter::from_fn(|| may_retire.then(|| turn.retire(self.rotated_wait))?).collect();
+        let mut retired = Vec::new();
+        if may_retire {
+            while let Some(file) = turn.retire(self.rotated_wait) {
+                retired.push(file);
+            }
+        }
         let Turn { records, bytes, .. } = turn;
+
         let has_retired = !retired.is_empty();
         for (old, is_lost) in retired {
             if is_lost {
@@ -297,6 +314,7 @@ impl<D: Disk> Tail<D> {
             log.cursor.too_old = false;
             log.cursor.gone_since = None;
         }
+
         match outcome {
             Ok(Outcome::Changed) => log.is_stale = true,
             Err(error) if error.kind() == io::ErrorKind::NotFound => log.is_stale = true,
@@ -308,12 +326,15 @@ impl<D: Disk> Tail<D> {
                 self.report(path, Reason::TooOld, String::new())
             }
             Ok(outcome) => {
-                self.output.extend(log.cursor.live().map(|_| Output::Resolved(Arc::clone(path))));
+                if log.cursor.live().is_some() {
+                    self.output.push(Output::Resolved(Arc::clone(path)));
+                }
                 if outcome == Outcome::More || has_retired {
                     self.enqueue(path);
                 }
             }
         }
+
         if has_retired {
             self.note(path, Change::Archive);
         }

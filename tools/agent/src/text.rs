@@ -27,7 +27,7 @@ pub enum Format {
     /// The first line decides.
     #[default]
     Auto,
-    /// Nothing.
+    /// Lines without a container's envelope.
     Plain,
     /// The format of containerd and CRI-O.
     Cri,

@@ -77,15 +77,21 @@ impl Unread {
     pub fn report(&self, path: &Arc<str>, reason: Reason, detail: &str) {
         let mut groups = self.0.lock();
         let group = groups.entry(reason).or_default();
-        if reason == Reason::Lost && group.details.remove(path).is_none() && group.details.len() >= LIST_LIMIT
-        {
-            group.details.pop_first();
+        if reason == Reason::Lost {
+            // Each loss is logged anew. None is ever resolved, so the list makes room by itself.
+            let was_listed = group.details.remove(path).is_some();
+            if !was_listed && group.details.len() >= LIST_LIMIT {
+                group.details.pop_first();
+            }
         }
-        if group.details.len() >= ENTRY_LIMIT
-            || group.details.insert(Arc::clone(path), detail.into()).is_some()
-        {
+        if group.details.len() >= ENTRY_LIMIT {
             return;
         }
+        let was_reported = group.details.insert(Arc::clone(path), detail.into()).is_some();
+        if was_reported {
+            return;
+        }
+
         group.logged.retain(|at| at.elapsed() < LOG_PERIOD);
         if group.logged.len() == LOG_LIMIT {
             return;
@@ -93,6 +99,7 @@ impl Unread {
         group.logged.push_back(Instant::now());
         let more = if group.logged.len() == LOG_LIMIT { " (see /status for further ones)" } else { "" };
         drop(groups);
+
         let path = &**path;
         let detail = Some(detail).filter(|detail| !detail.is_empty());
         if reason.is_failure() || reason == Reason::Lost {
@@ -143,12 +150,11 @@ impl Unread {
         let groups = self.0.lock();
         let mut failures =
             groups.iter().filter(|(reason, _)| reason.is_failure()).flat_map(|(_, group)| &group.details);
-        failures.next().map_or(Ok(()), |(path, detail)| {
-            Err(AgentError::Unread {
-                path: Arc::clone(path),
-                detail: detail.clone(),
-                others: count.saturating_sub(1),
-            })
+        let Some((path, detail)) = failures.next() else { return Ok(()) };
+        Err(AgentError::Unread {
+            path: Arc::clone(path),
+            detail: detail.clone(),
+            others: count.saturating_sub(1),
         })
     }
 }

@@ -16,7 +16,7 @@ use crate::unread::Reason;
 
 /// A log whose files were deleted is removed after this time.
 const DELETED_RETENTION: Duration = Duration::from_secs(60);
-/// The same if its directory has gone too, which may be a volume that isn't mounted.
+/// A log whose directory has gone too is removed after this time, since its volume may only be unmounted.
 const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
@@ -36,6 +36,7 @@ impl<D: Disk> Tail<D> {
                     self.report(&at.path, Reason::Compressed, String::new());
                     return Ok(());
                 }
+
                 let age = self.time_of_day.saturating_sub(Duration::from_nanos(at.mtime));
                 cursor.too_old = at.len > 0 && input.ignore_older.is_some_and(|limit| age > limit);
                 if cursor.too_old || (input.from_end && self.is_first_scan) {
@@ -47,6 +48,7 @@ impl<D: Disk> Tail<D> {
                 }
             }
         }
+
         let log = Log::new(Arc::clone(&at.path), Some(input), Saved { cursor, archive: Vec::new() });
         self.logs.insert(Arc::clone(&at.path), Box::new(log));
         self.index(&at.path, true);
@@ -82,6 +84,7 @@ impl<D: Disk> Tail<D> {
                 None
             }
         };
+
         let Some(before) = self.logs.get_mut(path) else { return };
         before.is_stale = true;
         before.has_failed = false;
@@ -92,11 +95,18 @@ impl<D: Disk> Tail<D> {
             if findings.truncated {
                 self.output.push(Output::Truncated(Arc::clone(path)));
             }
-            findings.unreadable.iter().for_each(|(path, error)| self.report_error(path, error));
+            for (path, error) in &findings.unreadable {
+                self.report_error(path, error);
+            }
             self.replace(log);
         }
+
         if let Some(log) = self.logs.get(path) {
-            touched.into_iter().filter(|id| !log.reads(*id)).for_each(|id| self.disk.close(id));
+            for id in touched {
+                if !log.reads(id) {
+                    self.disk.close(id);
+                }
+            }
         }
     }
 
@@ -141,8 +151,11 @@ impl<D: Disk> Tail<D> {
             }
             sibling.is_foreign =
                 (is_new && sibling.is_selected) || self.owner(&sibling.at, &log.path).is_some();
-            touched.extend((!sibling.is_foreign).then_some(sibling.at.id));
+            if !sibling.is_foreign {
+                touched.push(sibling.at.id);
+            }
         }
+
         let disk = &mut self.disk;
         let findings = Findings::default();
         let findings =
@@ -150,6 +163,7 @@ impl<D: Disk> Tail<D> {
         if target.is_some() || seen.is_some() {
             log.cursor.target = target.map(Arc::from);
         }
+
         let is_stable =
             survey::agree(&siblings, &survey::siblings(&log.path, scheme, &locations, &self.inputs, disk))
                 && disk.stat(&log.path).ok().map(|at| at.id) == seen
@@ -182,15 +196,18 @@ impl<D: Disk> Tail<D> {
         let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();
         for path in paths {
             self.turn(&path);
-            let Some(log) = self.logs.get_mut(&path).filter(|_| !self.polled.contains(&path)) else {
+            if self.polled.contains(&path) {
                 continue;
-            };
+            }
+            let Some(log) = self.logs.get_mut(&path) else { continue };
+
             let mut known =
                 log.archive.iter().map(|old| &old.at).chain(log.cursor.files.iter().map(|file| &file.at));
             if known.any(|at| self.disk.stat(&at.path).is_ok_and(|there| there.id.is(at.id))) {
                 log.cursor.gone_since = None;
                 continue;
             }
+
             let device = self.disk.device(split(&path).0);
             let is_mounted = log.owned().all(|(at, _)| Some(at.id.dev) == device);
             let retention = if is_mounted { DELETED_RETENTION } else { UNMOUNTED_RETENTION };

@@ -94,7 +94,7 @@ pub struct Generation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
     pub(super) at: FileStat,
-    /// At its end; at its start for a compressed file that was never read.
+    /// The fingerprint at the file's end, or at its start for a compressed file that was never read.
     pub(super) print: Fingerprint,
     pub(super) role: Role,
     /// The last search didn't find it.
@@ -185,7 +185,8 @@ impl Generation {
     pub fn move_to(&mut self, at: &FileStat, state: FileState, now: Duration) {
         self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
         self.at.clone_from(at);
-        if std::mem::replace(&mut self.state, state) != state {
+        if self.state != state {
+            self.state = state;
             self.moved = now;
         }
     }

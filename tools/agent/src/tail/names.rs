@@ -70,6 +70,7 @@ impl RotatedName {
                 false,
             ));
         }
+
         let (stem, extension) = split_extension(log);
         let added = name.trim_end_matches(".backup").strip_prefix(stem)?.strip_suffix(extension)?;
         let parsed = Self::from_stamp(added.strip_prefix(SEPARATORS)?, added.starts_with('.'), true);
@@ -83,6 +84,7 @@ impl RotatedName {
             text.split(|c: char| !c.is_ascii_digit()).filter(|run| !run.is_empty()).collect();
         let words: Vec<&str> =
             text.split(|c: char| !c.is_alphabetic()).filter(|run| !run.is_empty()).collect();
+
         let stamp = if is_among(&BACKUP_WORDS, text) {
             Stamp::Backup
         } else if !words.iter().all(|word| is_among(&DATE_WORDS, word)) {
@@ -94,6 +96,7 @@ impl RotatedName {
         } else {
             Stamp::Instance
         };
+
         let sorts_by_time = stamp == Stamp::Date
             && words.iter().all(|word| word.len() == 1)
             && digits.first().is_some_and(|run| run.len() >= 10 || (run.len() >= 4 && run.starts_with("20")));
@@ -103,10 +106,10 @@ impl RotatedName {
 
     /// The number, if the stamp is one.
     pub fn counter(&self) -> Option<u64> {
-        self.numbers
-            .first()
-            .copied()
-            .filter(|_| matches!(self.scheme.stamp, Stamp::Counter | Stamp::Instance))
+        match self.scheme.stamp {
+            Stamp::Counter | Stamp::Instance => self.numbers.first().copied(),
+            _ => None,
+        }
     }
 }
 

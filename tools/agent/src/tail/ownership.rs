@@ -38,6 +38,7 @@ impl<D: Disk> Tail<D> {
         if owner.is_none() && self.is_rotated_copy(at, held_since) {
             return Claim::Taken;
         }
+
         let Some((path, id)) = owner.or_else(|| self.departed_original(at)) else { return Claim::Free };
         let Some(log) = self.logs.get_mut(&path) else { return Claim::Free };
         if let Some(owner_input) = &log.input {
@@ -47,6 +48,7 @@ impl<D: Disk> Tail<D> {
                 self.polled.insert(path);
                 return Claim::Taken;
             }
+
             let base = split(&path).1;
             let name = split(&at.path).1;
             let is_draining = log.cursor.files.iter().any(|file| file.at.id == id);
@@ -57,6 +59,8 @@ impl<D: Disk> Tail<D> {
                 return Claim::Taken;
             }
         }
+
+        // The former log gives the file up.
         let claim = if let Some(index) = log.cursor.files.iter().rposition(|file| file.at.id == id) {
             let file = log.cursor.files.remove(index);
             Claim::Moved(file.print, file.framer)
@@ -108,6 +112,7 @@ impl<D: Disk> Tail<D> {
             has_changed |= old.at.len != at.len;
             old.at.path = Arc::clone(&at.path);
         }
+
         if has_changed {
             log.is_stale = true;
             self.enqueue(path);
@@ -122,6 +127,7 @@ impl<D: Disk> Tail<D> {
             if is_blank {
                 return true;
             }
+
             let role = |log: &Log| {
                 let old = log.archive.iter().find(|old| old.at.id == at.id && !old.absent);
                 old.filter(|old| old.at.len == at.len).map(|old| old.role)
@@ -130,6 +136,7 @@ impl<D: Disk> Tail<D> {
                 self.locate(&path);
                 self.enqueue(&path);
             }
+
             let Some(log) = self.logs.get(&path) else { continue };
             if log.reads(at.id) || role(log) == Some(Role::Read) {
                 return true;
@@ -139,7 +146,9 @@ impl<D: Disk> Tail<D> {
                 self.report(&at.path, Reason::Duplicate, format!("it is a copy of {path}"));
                 return true;
             }
-            let since = held_since.filter(|_| !log.is_stale || log.has_failed).unwrap_or(self.now);
+
+            let since =
+                if log.is_stale && !log.has_failed { self.now } else { held_since.unwrap_or(self.now) };
             if (is_copy || role(log).is_none())
                 && self.now < since + COPY_WAIT + Duration::from_secs(at.len / COPY_RATE)
             {
@@ -159,6 +168,7 @@ impl<D: Disk> Tail<D> {
         if self.inputs.iter().any(rotates_here) {
             logs.extend(self.logs.values().filter(|log| log.input.as_ref().is_some_and(rotates_here)));
         }
+
         let followed = logs.into_iter().filter(|log| log.input.is_some() && split(&log.path).1 != name);
         let named = followed.filter_map(|log| {
             let name = RotatedName::parse(split(&log.path).1, name)?;
@@ -191,6 +201,7 @@ impl<D: Disk> Tail<D> {
                 index.remove(&entry)
             };
         }
+
         let Some(log) = self.logs.get(path) else { return };
         for (at, _) in log.owned() {
             set(&mut self.owners, (at.id.ino, Arc::clone(&log.path)), is_present);
@@ -198,9 +209,8 @@ impl<D: Disk> Tail<D> {
         if let Some(target) = &log.cursor.target {
             set(&mut self.links, (Arc::clone(target), Arc::clone(&log.path)), is_present);
         }
-        if let Some((_, print)) =
-            log.owned().next().filter(|_| log.cursor.live().is_none() || log.input.is_none())
-        {
+        let has_departed = log.cursor.live().is_none() || log.input.is_none();
+        if has_departed && let Some((_, print)) = log.owned().next() {
             set(&mut self.departed, (print.first, Arc::clone(&log.path)), is_present);
         }
     }

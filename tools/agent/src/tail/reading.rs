@@ -10,7 +10,7 @@ use crate::text::Records;
 
 /// How long a missing file is searched for.
 const MISSING_WAIT: Duration = Duration::from_secs(2);
-/// The same while a copy of it seems to be growing at the path.
+/// How long a missing file is searched for while a copy of it seems to be growing at the path.
 const REWRITE_WAIT: Duration = Duration::from_secs(60);
 /// This many zero bytes in a row are a hole or preallocated space, and no text.
 const ZERO_RUN: usize = 8;
@@ -51,6 +51,7 @@ impl Turn<'_> {
                 file.move_to(&at, FileState::Rotated, self.now);
             }
         }
+
         let count = self.cursor.files.len();
         for index in 0..count {
             if self.cursor.files[index].state == FileState::Missing {
@@ -64,6 +65,7 @@ impl Turn<'_> {
                     return Ok(Outcome::More);
                 }
             }
+
             let file = &self.cursor.files[index];
             if file.framer.is_pending() {
                 let wait = self.input.rules.newline_wait;
@@ -75,6 +77,7 @@ impl Turn<'_> {
                 }
             }
         }
+
         let awaits_line = self.cursor.files.iter().any(|file| file.framer.is_pending());
         if !awaits_line || self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, self.now, &mut self.records);
@@ -91,6 +94,7 @@ impl Turn<'_> {
             file.at_end = file.at.len == 0 || self.disk.next_data(&file.at, 0)?.is_none();
             return Ok(file.at_end);
         }
+
         let position = file.print.position();
         let is_compressed = file.at.is_compressed();
         // The mark is read in the same call as the chunk, so no truncation can come between them.
@@ -101,6 +105,7 @@ impl Turn<'_> {
         if is_compressed && !file.framer.is_prepared() && !check_head(file, self.input, self.disk)? {
             return Ok(false);
         }
+
         let count = self.disk.read(&file.at, start, &mut buffer[..length])?;
         let is_intact = is_compressed
             || (file.at.len >= position
@@ -109,16 +114,19 @@ impl Turn<'_> {
         if !is_intact {
             return Ok(false);
         }
+
         file.at_end = count < buffer.len();
         let mut bytes = &buffer[overlap..count];
         let data = trim_zeros(bytes).len();
         if bytes.len() - data >= ZERO_RUN {
             if data == 0 {
-                return skip_hole(file, self.disk).map(|()| true);
+                skip_hole(file, self.disk)?;
+                return Ok(true);
             }
             let end = (position + data as u64).next_multiple_of(file.framer.width());
             bytes = &bytes[..(end - position) as usize];
         }
+
         if is_compressed && file.at_end {
             self.disk.close(file.at.id);
         }
@@ -137,7 +145,8 @@ impl Turn<'_> {
 
     fn switch_to(&mut self, index: usize) {
         let serial = self.cursor.files[index].serial;
-        if std::mem::replace(&mut self.cursor.reading, serial) != serial {
+        if self.cursor.reading != serial {
+            self.cursor.reading = serial;
             self.cursor.assembler.next_file(&self.input.rules, &mut self.records);
         }
     }
@@ -174,6 +183,7 @@ impl Turn<'_> {
                 self.now >= file.moved + if is_rewritten { REWRITE_WAIT } else { MISSING_WAIT }
             }
         })?;
+
         self.flush_line(index);
         let Generation { at, print, state, at_end, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {

@@ -50,6 +50,7 @@ impl Search<'_> {
     pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
         self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
         self.locate_by_identity(all)?;
+
         let mut siblings = all.to_vec();
         siblings.retain(|sibling| {
             sibling.at.len > 0 && !self.is_at_path(&sibling.at) && !self.log.reads(sibling.at.id)
@@ -58,18 +59,21 @@ impl Search<'_> {
         let mut candidates = self.examine(siblings, &mut vanished);
         self.sort(&mut candidates, all);
         let has_rotated = candidates.iter().any(|candidate| self.has_rotated_name(&candidate.sibling));
+
         self.set_copies_aside(&mut candidates);
         self.locate_by_contents(&mut candidates);
         if self.detect_hidden_truncation(&candidates) {
             self.locate_by_contents(&mut candidates);
         }
         self.adopt_live(&mut vanished, has_rotated);
+
         self.log.cursor.scheme =
             self.rotated_names(all).last().map(|name| name.scheme).or(self.log.cursor.scheme);
         self.sort(&mut candidates, all);
         for candidate in candidates {
             self.classify(candidate);
         }
+
         // If nothing at all is there, the volume may only be unmounted.
         if self.live.is_some() || !all.is_empty() {
             vanished.drain(..vanished.len().saturating_sub(ABSENT_LIMIT));
@@ -112,6 +116,7 @@ impl Search<'_> {
                 file.print = Fingerprint::take(&at, 0, self.disk).unwrap_or_default();
             }
         }
+
         // If a file that was empty has gone, whatever it held later is found as an unseen generation.
         files.retain(|file| file.state != FileState::Missing || !file.print.is_blank());
         files.sort_by_key(|file| file.state == FileState::Live);
@@ -132,6 +137,7 @@ impl Search<'_> {
         {
             return None;
         }
+
         let at = named
             .or_else(|| self.disk.stat(&file.at.path).ok().filter(|at| at.id.is(id)))
             .or_else(|| self.locations.iter().find_map(|(directory, _)| self.disk.find(directory, id)))
@@ -171,7 +177,7 @@ impl Search<'_> {
                 && file.print.matches(&sibling.at, self.disk)
                 && !whole.matches(&file.at, self.disk)
         });
-        if let Some(live) = self.log.cursor.files.last_mut().filter(|_| is_truncated) {
+        if is_truncated && let Some(live) = self.log.cursor.files.last_mut() {
             live.truncate(self.now);
             self.findings.truncated = true;
         }
@@ -186,6 +192,7 @@ impl Search<'_> {
             if file.state != FileState::Missing {
                 continue;
             }
+
             let at_path = self.replacement(&file.at, &file.print, file.moved < self.now);
             let copy = candidates.iter().position(|Candidate { sibling, whole, .. }| {
                 (file.print.is_distinctive()
@@ -197,7 +204,10 @@ impl Search<'_> {
                         .as_ref()
                         .is_some_and(|live| file.print.is_distinctive() && whole.matches(live, self.disk))
             });
-            if let (None, Some(live)) = (copy, at_path) {
+
+            if copy.is_none()
+                && let Some(live) = at_path
+            {
                 file.move_to(&live, FileState::Live, self.now);
                 index -= 1;
                 let files = &mut self.log.cursor.files;
@@ -206,8 +216,10 @@ impl Search<'_> {
                 files.push(file);
                 continue;
             }
+
             let found = copy.or_else(|| candidates.iter().position(|copy| self.is_short_copy(&file, copy)));
-            if let Some(Candidate { sibling, whole, .. }) = found.map(|at| candidates.remove(at)) {
+            if let Some(found) = found {
+                let Candidate { sibling, whole, .. } = candidates.remove(found);
                 let mark =
                     if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
                 file.print = Fingerprint { mark, ..whole };
@@ -247,6 +259,7 @@ impl Search<'_> {
         if self.log.cursor.live().is_some_and(|file| !file.print.is_blank()) {
             return;
         }
+
         // A file that a copy was renamed over is still open, but has no name of its own. An editor keeps it
         // as `NAME~`.
         let previous = self.log.cursor.files.iter().rfind(|file| file.state != FileState::Live).cloned();
@@ -260,19 +273,24 @@ impl Search<'_> {
         if replaced.is_some() {
             self.log.cursor.files.retain(|file| file.state != FileState::Live);
         }
+
         let returned = vanished.iter().rposition(|old| {
             old.role == Role::Read
                 && self.replacement(&old.at, &old.print, has_rotated || !old.at.id.is(live.id)).is_some()
         });
-        let print =
-            returned.map_or(Fingerprint { mark: Span::default(), ..*whole }, |at| vanished.remove(at).print);
+        let print = match returned {
+            Some(index) => vanished.remove(index).print,
+            None => Fingerprint { mark: Span::default(), ..*whole },
+        };
         match self.log.cursor.files.last_mut() {
             Some(file) if replaced.is_some() => file.move_to(live, FileState::Live, self.now),
             Some(file) if file.state == FileState::Live => {
                 file.print = print;
                 file.at_end = false;
             }
-            _ => _ = self.log.cursor.add(live.clone(), print, FileState::Live, self.now),
+            _ => {
+                self.log.cursor.add(live.clone(), print, FileState::Live, self.now);
+            }
         }
     }
 
@@ -318,16 +336,21 @@ impl Search<'_> {
                 let shorter = file.at.clone();
                 file.move_to(&sibling.at, FileState::Rotated, self.now);
                 let print = Fingerprint::take(&shorter, shorter.len, self.disk).unwrap_or_default();
-                return self.archive(shorter, print, role);
+                self.archive(shorter, print, role);
+            } else {
+                self.archive(sibling.at, whole, role);
             }
-            return self.archive(sibling.at, whole, role);
+            return;
         }
+
         let mut files = self.log.cursor.files.iter();
         if let Some(serial) = copy_of.filter(|serial| {
             files.any(|file| file.serial == *serial && whole.position() <= file.print.position())
         }) {
-            return self.archive(sibling.at, whole, Role::CopyOf(serial));
+            self.archive(sibling.at, whole, Role::CopyOf(serial));
+            return;
         }
+
         // A file created after the one that is being read at the path can't have been there.
         let has_rotated = self.log.cursor.live().is_none_or(|file| {
             file.print.position() == 0

@@ -52,12 +52,15 @@ pub fn siblings(
             if path == log || plain.is_some_and(|plain| plain != base && names.contains(plain)) {
                 continue;
             }
+
             let Some(name) = RotatedName::parse(base, text) else { continue };
             let is_selected = plain.is_none() && matches!(select(inputs, &path), Selection::By(_));
             if is_selected && name.scheme.stamp == Stamp::Instance && scheme != Some(name.scheme) {
                 continue;
             }
-            if let Some(at) = disk.stat(&path.into()).ok().filter(|at| ids.insert(at.id)) {
+            if let Ok(at) = disk.stat(&path.into())
+                && ids.insert(at.id)
+            {
                 found.push(Sibling { at, name, is_selected, is_foreign: false });
             }
         }

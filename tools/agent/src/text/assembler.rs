@@ -72,6 +72,7 @@ impl Assembler {
             self.detected = if text.is_empty() { Format::Auto } else { container::detect(&text) };
         }
         let format = if rules.format == Format::Auto { self.detected } else { rules.format };
+
         let entry = self.entry.take().or_else(|| {
             let entry = container::parse(format, &text)?;
             text = entry.text;
@@ -80,6 +81,7 @@ impl Assembler {
         if !ends_line {
             self.entry.clone_from(&entry);
         }
+
         let ends_line = ends_line && entry.as_ref().is_none_or(|(_, is_final)| *is_final);
         let part = Record { text, offset, flag: None, envelope: entry.map(|(envelope, _)| envelope) };
         if ends_line && self.streams.is_empty() && rules.multiline.is_none() && part.text.len() <= rules.limit
@@ -87,6 +89,7 @@ impl Assembler {
             out.list.push(part);
             return;
         }
+
         let stream = part.envelope.as_ref().map(|envelope| envelope.stream);
         let at = self.streams.iter().position(|buffer| buffer.stream == stream).unwrap_or_else(|| {
             self.streams.push(Buffer { stream, ..Buffer::default() });
@@ -109,10 +112,11 @@ impl Assembler {
     pub fn next_file(&mut self, rules: &Rules, out: &mut Records) {
         self.flush_line(rules, out);
         let stream = self.entry.take().map(|(envelope, _)| envelope.stream);
-        self.streams
-            .iter_mut()
-            .filter(|buffer| buffer.stream == stream)
-            .for_each(|buffer| buffer.split = None);
+        for buffer in &mut self.streams {
+            if buffer.stream == stream {
+                buffer.split = None;
+            }
+        }
     }
 
     /// Passes on what has waited long enough; everything if `now` is `Duration::MAX`.
@@ -157,6 +161,7 @@ impl Buffer {
             }
             self.enforce_limit(rules, out);
         }
+
         if ends_line {
             match (self.line.take(), self.split.take()) {
                 (Some(line), None) => self.add_line(rules, line, out),
@@ -172,7 +177,11 @@ impl Buffer {
     fn enforce_limit(&mut self, rules: &Rules, out: &mut Records) {
         let Some(line) = self.line.take_if(|line| line.text.len() > rules.limit) else { return };
         self.flush_record(out);
-        out.too_long += u64::from(self.split.replace(SplitReason::TooLong) != Some(SplitReason::TooLong));
+        if self.split != Some(SplitReason::TooLong) {
+            out.too_long += 1;
+        }
+        self.split = Some(SplitReason::TooLong);
+
         let mut rest = Record::from(line);
         match rules.long_lines {
             LongLines::Skip => {}
@@ -194,7 +203,7 @@ impl Buffer {
 
     fn add_line(&mut self, rules: &Rules, mut line: Draft, out: &mut Records) {
         let continues = rules.multiline.as_ref().is_some_and(|first| !first.is_match(&line.text));
-        if let Some(record) = self.record.as_mut().filter(|_| continues) {
+        if continues && let Some(record) = &mut self.record {
             if record.text.len() + line.text.len() < rules.limit {
                 record.text.push(b'\n');
                 record.text.extend_from_slice(&line.text);
@@ -204,6 +213,7 @@ impl Buffer {
             record.flag = Some(Flag::Piece);
             line.flag = Some(Flag::Piece);
         }
+
         self.flush_record(out);
         self.record = Some(line);
         if rules.multiline.is_none() {

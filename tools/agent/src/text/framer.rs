@@ -128,6 +128,7 @@ impl Framer {
         let mut rest = Bytes::from([&self.pending, bytes].concat());
         let misaligned = offset_of(&rest).next_multiple_of(width as u64) - offset_of(&rest);
         rest.advance(rest.len().min(misaligned as usize));
+
         self.has_lf = self.has_lf || encoding.find(b'\n', &rest).is_some();
         while let Some(at) = encoding.find(if self.has_lf { b'\n' } else { b'\r' }, &rest) {
             let offset = offset_of(&rest);
@@ -139,6 +140,7 @@ impl Framer {
                 emit(self.fragment(line, offset, true));
             }
         }
+
         if rest.len() >= FRAGMENT_LIMIT {
             let offset = offset_of(&rest);
             let part = rest.split_to(self.complete_length(&rest));
@@ -168,6 +170,7 @@ impl Framer {
     fn fragment(&self, mut bytes: Bytes, offset: u64, ends_line: bool) -> Fragment {
         let zeros = self.encoding.units(&bytes).take_while(|unit| *unit == 0).count() * self.encoding.width();
         bytes.advance(zeros);
+
         let mut text = self.encoding.decode(bytes);
         // Some loggers write a byte-order mark each time they open the file.
         if text.starts_with(UTF8_BOM) {

@@ -27,6 +27,7 @@ impl Search<'_> {
                 None if old.role == Role::Read => self.disk.stat(&old.at.path).ok(),
                 None => None,
             };
+
             let is_unchanged = |at: &FileStat| at.len == old.at.len && at.mtime == old.at.mtime;
             let at = at.filter(|at| at.id.is(old.at.id) && !self.is_at_path(at) && !self.log.reads(at.id));
             let at = at.filter(|at| match old.role {
@@ -41,6 +42,7 @@ impl Search<'_> {
                 }
                 _ => old.print.matches(at, self.disk),
             });
+
             match at {
                 Some(at) => {
                     unknown.remove(&key(&at));
@@ -49,6 +51,7 @@ impl Search<'_> {
                 None => vanished.push(old),
             }
         }
+
         siblings.extend(unknown.into_values());
         vanished
     }
@@ -104,11 +107,13 @@ impl Search<'_> {
             self.archive(at, print, Role::Foreign);
             return Ok(None);
         }
+
         let same = vanished.iter().position(|old| self.is_repacked(&old.at, &old.print, &at));
         if let Some(index) = same.filter(|index| !matches!(vanished[*index].role, Role::CopyOf(_))) {
             self.keep(vanished.remove(index), at);
             return Ok(None);
         }
+
         let whole = Fingerprint::take(&at, self.disk.length(&at)?, self.disk)?;
         let same = vanished.iter().position(|old| {
             let is_as_long = old.print.position() == whole.position();
@@ -118,8 +123,10 @@ impl Search<'_> {
             };
             is_plausible && old.print.matches(&at, self.disk)
         });
+
         let mut copy_of = None;
-        if let Some(old) = same.map(|index| vanished.remove(index)) {
+        if let Some(index) = same {
+            let old = vanished.remove(index);
             match old.role {
                 Role::CopyOf(serial) if self.may_need_copy(serial) => copy_of = Some(serial),
                 Role::Read if whole.position() > old.print.position() => {
