@@ -115,6 +115,7 @@ impl Rule {
         } else {
             ResourcePattern::parse(resource_type, name)
         };
+
         let acl = |word: &str| {
             let operation: Operation = word.parse().map_err(Failure::Usage)?;
             let entry = AclEntry {
@@ -142,6 +143,7 @@ impl Settings {
         let broker =
             brokers.first().ok_or_else(|| Failure::Failed("the cluster has no live broker".to_owned()))?;
         let configs = admin.describe_configs(&ConfigOwner::Broker(broker.id)).await?;
+
         let allow_if_no_acl = configs.is_enabled("allow.everyone.if.no.acl.found");
         let value = |name| configs.value(name).unwrap_or_default();
         let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::failed)?;
@@ -171,6 +173,7 @@ async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure
     if let Some((acl, why)) = acls.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
         return Err(Failure::Usage(format!("\"{acl}\" would never match: {why}")));
     }
+
     let admin = rule.bootstrap.admin().await?;
     // A user may create ACLs without the permission to read configs.
     let warning = match Settings::read(&admin).await {
@@ -187,6 +190,7 @@ async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure
         }
         _ => None,
     };
+
     admin.create_acls(&acls).await?;
     if let Some(warning) = warning {
         complain(&warning);
@@ -218,6 +222,7 @@ async fn delete(Delete { permission, rule }: &Delete) -> Result<Vec<Acl>, Failur
             "there is no ACL \"{missing}\"; nothing was deleted. See `loggos acl list`"
         )));
     }
+
     Ok(admin.delete_acls(&acls.into_iter().map(acl_filter).collect::<Vec<_>>()).await?)
 }
 

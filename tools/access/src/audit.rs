@@ -68,6 +68,7 @@ impl Findings {
             ]
         }));
         table::print(&mut out, &rows)?;
+
         self.problems.iter().try_for_each(|problem| writeln!(out, "{problem}"))?;
         if self.failed == 0 { writeln!(out, "intact: {} entries", self.entries) } else { Ok(()) }
     }
@@ -84,6 +85,7 @@ pub async fn run(Command::Verify(Shown { options, json }): Command) -> Result<()
     if *entries == 0 {
         return Err(Failure::Failed("there are no audit entries".to_owned()));
     }
+
     let printed = if json {
         let chains: Vec<_> = verifier.chains().collect();
         json::print(&json!({"entries": entries, "failed": failed, "problems": problems, "chains": chains}))
@@ -120,6 +122,7 @@ async fn read_topic(bootstrap: &Bootstrap) -> Result<Findings, Failure> {
     let consumer = SimpleConsumer::with_cluster(cluster, ConsumerConfig::default());
     let start = consumer.offset(&partition, OffsetSpec::Earliest).await?;
     let end = consumer.offset(&partition, OffsetSpec::Latest).await?;
+
     let mut findings = Findings::default();
     let mut range = consumer.range(&partition, start..end, FETCH_BYTES);
     while let Some(records) = range.read().await? {

@@ -144,6 +144,7 @@ async fn set(Set { target, limits }: &Set, as_json: bool) -> Result<(), Failure>
         (QuotaType::Connection, limits.connections),
     ];
     let changes: Vec<_> = given.into_iter().filter_map(|(quota, limit)| Some((quota, limit?.0))).collect();
+
     let entity = target.entity()?;
     let admin = target.bootstrap.admin().await?;
     admin.alter_quotas(&entity, &changes).await?;
@@ -156,6 +157,7 @@ async fn delete(target: &EntityArgs, as_json: bool) -> Result<(), Failure> {
     let removed = quotas_of(&admin, &entity).await?;
     let quotas = removed.get(&entity).ok_or_else(|| Failure::Failed(format!("{entity} has no quota")))?;
     admin.alter_quotas(&entity, &quotas.keys().map(|quota| (*quota, None)).collect::<Vec<_>>()).await?;
+
     if as_json {
         print(&removed, true)
     } else {
@@ -188,6 +190,7 @@ fn print(quotas: &Quotas, as_json: bool) -> Result<(), Failure> {
             .collect(),
         );
     }
+
     let rows = all.map(|(entity, quota, limit)| [entity.to_string(), quota.to_owned(), shown(quota, limit)]);
     table::show(["ENTITY", "QUOTA", "LIMIT"], rows)
 }
@@ -199,6 +202,7 @@ async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
         all.extend(admin.throttled_clients(*broker).await?.into_iter().map(|one| (*broker, one)));
     }
     all.sort_by_key(|(_, one)| std::cmp::Reverse(one.throttle_ms));
+
     if as_json {
         let objects = all.iter().map(|(broker, one)| {
             let mut object = json!(one);
@@ -207,6 +211,7 @@ async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
         });
         return json::print(&objects.collect());
     }
+
     let rows = all.into_iter().map(|(broker, one)| {
         let time = format!("{:.1} s", one.throttle_ms as f64 / 1e3);
         let limit = shown(&one.quota, one.limit);

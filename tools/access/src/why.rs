@@ -61,15 +61,18 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         host: options.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         operation: options.operation,
     };
+
     let admin = options.bootstrap.admin().await?;
     let acls = admin.describe_acls(&AclFilter::default()).await?;
     let settings = Settings::read(&admin).await?;
     let explanation = explain(&settings, &acls, action, resource);
+
     if json {
         let mut value = json!(explanation);
         value["enforced"] = settings.is_enforced.into();
         return json::print(&value);
     }
+
     let mut out = terminal::stdout();
     writeln!(out, "{}: {}", if explanation.allowed { "yes" } else { "no" }, explanation.reason)?;
     for note in explanation.notes {
@@ -84,7 +87,10 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
 fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Resource<'_>) -> Explanation {
     let authorizer = Authorizer::new(settings.policy.clone(), acls.to_vec());
     let mut notes: Vec<String> = acls.iter().filter_map(|acl| near_miss(acl, action, resource)).collect();
-    notes.extend((!settings.is_enforced).then(|| NOT_ENFORCED.to_owned()));
+    if !settings.is_enforced {
+        notes.push(NOT_ENFORCED.to_owned());
+    }
+
     let on_cluster = authorizer.decide(action, Resource::CLUSTER);
     let writes =
         || authorizer.allows_any(Action { operation: Operation::Write, ..action }, ResourceType::Topic);
@@ -132,6 +138,7 @@ fn near_miss(acl: &Acl, action: Action<'_>, resource: Resource<'_>) -> Option<St
     let named_parts = parts(named);
     let requested_parts = parts(&requested);
     let is_similar = requested_parts.starts_with(&named_parts) || named_parts.starts_with(&requested_parts);
+
     if !(is_theirs || is_similar) || acl.pattern.resource_type != resource.resource_type {
         None
     } else if let Some(why) = why_ineffective(acl) {
