@@ -128,12 +128,14 @@ pub fn announce(
     }
     println!("  http         {}   (the console, /metrics /healthz /readyz)", addresses.http);
     println!("  data         {}", dir.display());
+
     let data_dir = if dir == Path::new("./loggos-data") {
         String::new()
     } else {
         format!(" --data-dir {}", loggos_protocol::printable::shell_word(&dir.to_string_lossy()))
     };
     announce_security(trust, &data_dir);
+
     let Some(kafka) = addresses.kafka.map(local_address) else { return };
     let is_default = kafka == SocketAddr::from((Ipv4Addr::LOCALHOST, 9092));
     let mut at = if is_default { String::new() } else { format!(" --bootstrap {kafka}") };

@@ -174,6 +174,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     if arguments.len() == 1 {
         arguments.push("serve".into());
     }
+
     let is_profile =
         |word: &OsString| word.to_str().is_some_and(|word| word.split('=').next() == Some("--profile"));
     let has_profile = arguments.iter().any(is_profile);
@@ -181,10 +182,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
         .try_get_matches_from(arguments)
         .map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;
+
     let mut role_matches = &matches;
     while let Some((_, inner)) = role_matches.subcommand() {
         role_matches = inner;
     }
+
     match cli.command {
         Some(Subcommands::Serve(role)) => resolve(role, role_matches, Target::Serve, server),
         Some(Subcommands::Config(ConfigCommand::Broker(command))) => {
@@ -250,11 +253,15 @@ fn resolve<O: Args + RoleOptions>(
     if translation.has_errors() {
         return Err(Exit::Rejected(translation.problems()));
     }
+
     let command = command(options, &translation);
     if !role.dump_config {
         return Ok(command);
     }
-    translation.warnings().iter().for_each(|warning| loggos_runtime::telemetry::complain(warning));
+
+    for warning in &translation.warnings() {
+        loggos_runtime::telemetry::complain(warning);
+    }
     let text = match &command {
         Command::Serve(options) => config::dump(&**options),
         Command::Coordinator(options) => config::dump(&**options),

@@ -420,6 +420,7 @@ pub fn merge_file<O: RoleOptions>(
     let mut merged = Table::try_from(&options).map_err(OptionsError::Merge)?;
     let known: Vec<String> = merged.keys().cloned().collect();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
+
     let merge = |root: &Node| -> Result<O, Error> {
         let mut options = options;
         let mut lines = BTreeMap::new();
@@ -434,10 +435,12 @@ pub fn merge_file<O: RoleOptions>(
             options = O::deserialize(Value::Table(merged.clone()))
                 .map_err(|_| node.expected(format!("a whole number from 0 to {}", i32::MAX)))?;
         }
+
         let locate = |(name, line): (String, usize)| (name, format!("{}, line {line}", file.display()));
         options.common().origins.locations = lines.into_iter().map(locate).collect();
         Ok(options)
     };
+
     let merged = Node::parse(bytes).and_then(|root| merge(&root));
     merged.map_err(|error| config_file::ReadError::Invalid(file.to_owned(), error).into())
 }
@@ -500,12 +503,14 @@ fn merge_settings(
         if let Some(first) = lines.insert(key.to_owned(), node.line) {
             return Err(node.error(format!("this key is already set in line {first}")));
         }
+
         let value = match &node.value {
             config_file::Value::Integer(number, _) => number.to_string(),
             _ => Vec::<String>::deserialize(node)?.join(","),
         };
         pairs.push(format!("{key}={value}"));
     }
+
     for pair in matches.get_many::<String>("set").into_iter().flatten() {
         lines.remove(pair.split('=').next().unwrap_or_default().trim());
         pairs.push(pair.clone());

@@ -30,6 +30,7 @@ pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Fail
         errors.extend(check_broker(options).err());
         errors.extend(Declared::read(options).err());
     }
+
     let annotated = errors.iter().map(|error| options.common.origins.annotate(&error.to_string()));
     lines.extend(annotated.map(|error| format!("{:8} {error}", "error")));
     let is_valid = errors.is_empty() && !translation.has_errors();
@@ -38,12 +39,13 @@ pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Fail
         (true, true) => "These settings are valid for `loggos coordinator`.".to_owned(),
         (true, false) => "These settings are valid for `loggos serve`.".to_owned(),
     });
+
     let mut out = terminal::stdout();
     let written = lines.iter().try_for_each(|line| writeln!(out, "{line}"));
     if is_valid { Ok(written?) } else { Err(Failure::Reported(2)) }
 }
 
-/// The same check for `loggos import kafka --config`.
+/// Checks a `server.properties` as `config check` does, for `loggos import kafka --config`.
 pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure> {
     let words = ["loggos", "config", "check", "--"].map(std::ffi::OsString::from);
     let (options, translation) = match cli::parse(words.into_iter().chain([file.into()])) {
@@ -54,6 +56,7 @@ pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure
         Err(cli::Exit::Usage(error)) => return Err(Failure::usage(error)),
         _ => return Err(Failure::Usage(format!("--config: {} has no settings of Kafka", file.display()))),
     };
+
     let refused = translation
         .findings
         .iter()
@@ -73,6 +76,7 @@ fn check_broker(options: &ServeOptions) -> Result<(), StartError> {
     let broker = roles::broker_options(options)?;
     let configs = BrokerConfig::from_startup(broker.configs.clone()).map_err(BrokerError::from)?;
     let policy = Policy::new(&configs.super_users, false).map_err(BrokerError::from)?;
+
     let listeners = broker.listeners()?;
     let is_exposed = |listener: &ListenerSpec| {
         !listener.listen.ip().is_loopback() || listener.protocol.is_some_and(|one| one != Protocol::Plaintext)
@@ -80,6 +84,7 @@ fn check_broker(options: &ServeOptions) -> Result<(), StartError> {
     if policy.is_super_user("ANONYMOUS") && listeners.iter().any(is_exposed) {
         return Err(BrokerError::from(SuperUsersError::Anonymous).into());
     }
+
     let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &broker.config_files));
     Settings::read_all(&reloadable, &listeners, true).map_err(BrokerError::from)?;
     Ok(())

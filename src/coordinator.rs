@@ -28,6 +28,7 @@ pub fn coordinator_options(
     if !loggos_translate::MAX_BUFFER_BYTES.contains(&ensemble.jute_maxbuffer) {
         return Err(StartError::MaxBuffer(ensemble.jute_maxbuffer));
     }
+
     Ok(CoordinatorOptions {
         frame_limit: ensemble.jute_maxbuffer,
         data_dir: data_dir.join("coordinator"),
@@ -78,6 +79,7 @@ pub async fn start_coordinator(
         // The broker needs most descriptors.
         options.connections_max = options.connections_max.min(descriptor_limit() / 8);
     }
+
     let default = options.peer_listen;
     let is_standalone = ensemble.servers.is_empty() && ensemble.join.is_empty();
     let has_default_port = is_standalone
@@ -88,6 +90,7 @@ pub async fn start_coordinator(
         options.peer_listen = before;
     }
     let may_move = has_default_port && options.last_name().is_none();
+
     let start = async |options| {
         let starting = Box::pin(Coordinator::start_with(options, trust.clone()));
         if part == Deployment::Combined { on_coordination_thread(starting).await } else { starting.await }
@@ -96,15 +99,18 @@ pub async fn start_coordinator(
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
         outcome => return Ok(outcome?),
     };
+
     // No peer dials a standalone server, so any port will do. The next start reuses it, for servers that
     // join.
     let taken = options.peer_listen;
     options.peer_listen = free_port_near(default);
     let handle = start(options).await?;
+    // Servers that have joined this one dial the old port, so it can't move.
     if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
         handle.shutdown().await;
         return Err(error.into());
     }
+
     save_peer(data_dir, handle.peer_addr())?;
     tracing::info!(%taken, instead = %handle.peer_addr(), "another server has the port for peers (--peer-listen)");
     Ok(handle)

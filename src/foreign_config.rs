@@ -22,7 +22,7 @@ use crate::settings;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 struct ThisMachine<'a> {
-    /// That of Loggos' own options.
+    /// The data directory that Loggos' own options name.
     data_dir: &'a Path,
 }
 
@@ -68,12 +68,14 @@ pub fn merge<O: RoleOptions>(
             options = config::merge_file(options, matches, path, &bytes)?;
         }
     }
+
     // TOML has no form for a path that is not UTF-8.
     let own_dir = options.common().data_dir.clone();
     options.common().data_dir = own_dir.to_string_lossy().into_owned().into();
     let mut table = Table::try_from(&options).map_err(OptionsError::Merge)?;
     let mut origins = std::mem::take(&mut options.common().origins);
     let given = given(&table, matches, &origins)?;
+
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     let variables: BTreeMap<_, _> = variables.collect();
@@ -86,12 +88,16 @@ pub fn merge<O: RoleOptions>(
     };
     let mut translation = loggos_translate::translate(&input);
     fit_to_data(&mut translation, &own_dir, role);
-    if let Some(path) = path.filter(|_| role == Role::Either && is_empty) {
+    if let Some(path) = path
+        && role == Role::Either
+        && is_empty
+    {
         let origin = Origin::Variable(path.display().to_string());
         translation
             .findings
             .push(Finding { origin, outcome: Outcome::Error("the file is empty".to_owned()) });
     }
+
     apply(&translation, &mut table, &mut origins);
     let mut options = O::deserialize(Value::Table(table))?;
     options.common().origins = origins;
@@ -148,6 +154,7 @@ fn given(table: &Table, matches: &ArgMatches, origins: &Origins) -> Result<Given
             || origins.locations.contains_key(&format!("--{flag}"));
         (is_set && !text.is_empty()).then_some((flag, text))
     };
+
     let pairs = table.get("set").and_then(Value::as_array).map(|items| texts(items)).unwrap_or_default();
     Ok(Given {
         options: OPTIONS.iter().copied().filter_map(option).collect(),
@@ -161,18 +168,21 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
         let option = translation.option(flag).filter(|(origin, _)| matches!(origin, Origin::Variable(_)));
         option.map(|(_, value)| value.to_owned())
     };
+
     // Earlier versions ignored the variables.
     if of_variable(translation, "data-dir").is_some_and(|theirs| !foreign_data::is_ours(theirs.as_ref()))
         && foreign_data::is_ours(own_dir)
     {
         translation.overrule("data-dir", &format!("{} holds this server's data", own_dir.display()));
     }
+
     let is_theirs = translation.option("data-dir").is_some();
     let dir = translation.option("data-dir").map_or(own_dir, |(_, dir)| Path::new(dir)).to_owned();
     let identity = std::fs::read(dir.join("broker/broker.json")).unwrap_or_default();
     let stored =
         serde_json::from_slice::<serde_json::Value>(&identity).ok().and_then(|all| all["broker_id"].as_i64());
-    if let (Some(stored), Some(id)) = (stored, of_variable(translation, "broker-id"))
+    if let Some(stored) = stored
+        && let Some(id) = of_variable(translation, "broker-id")
         && id != stored.to_string()
         && id != "-1"
     {
@@ -181,6 +191,7 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
     if dir.join("coordinator").is_dir() {
         translation.overrule("coordinator", "the data directory holds a coordination server");
     }
+
     if foreign_data::is_ours(&dir) {
         // Its cluster exists, or the import's own check decides.
         for Finding { outcome, .. } in &mut translation.findings {
@@ -190,6 +201,7 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
         }
         return;
     }
+
     for (origin, theirs) in translation.directories.clone() {
         let outcome = match foreign_data::recognise(theirs.as_ref()) {
             // The settings are checked before the data is moved.

@@ -31,6 +31,7 @@ use loggos_runtime::signals;
 fn main() -> ExitCode {
     address_space::limit_arenas();
     signals::handle_as_pid_1();
+
     let command = match cli::parse(std::env::args_os()) {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
@@ -43,9 +44,11 @@ fn main() -> ExitCode {
             return Failure::Reported(if is_transient { 1 } else { 2 }).report();
         }
     };
+
     if survives_hangups(&command) {
         signals::survive_hangups();
     }
+
     match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();

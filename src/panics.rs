@@ -24,10 +24,14 @@ pub fn install_hook() {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or_default();
         log(&format_args!("thread '{name}' panicked at {location}: {message}"));
+
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
-            backtrace.to_string().lines().for_each(|line| log(&line));
+            for line in backtrace.to_string().lines() {
+                log(&line);
+            }
         }
+
         if let Some(task) = essential::current() {
             exit(&format_args!("the task '{task}' has panicked"));
         } else if is_unsupervised() {

@@ -65,10 +65,12 @@ impl Options {
             Err(Exit::Options(error)) => return Some(error.to_string()),
             Err(Exit::Rejected(problems)) => return Some(problems.join("; ")),
         };
+
         if let Err(error) = telemetry::set_filter(&log) {
             return Some(error.to_string());
         }
         tracing::info!(log, "reloaded the configuration");
+
         let keys = self.changes(&new).join(", ");
         if !keys.is_empty() {
             tracing::warn!(keys, "these changes take effect at the next start");

@@ -44,6 +44,7 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
     start_logging(&options.common)?;
     let running = reload::Options::of(&options);
+
     open_ports_beside_peer_port(&mut options)?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
@@ -57,10 +58,12 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     if !external && !options.coordinator_config.is_empty() {
         return Err(StartError::ConfigWithoutCoordinator);
     }
+
     let declared = Declared::read(&options)?;
     check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
+
     let builder = thread_pool(options.common.threads, true)?;
     run_until_signal(builder, running, started, start_server(options, broker_options), declared)
 }
@@ -112,6 +115,7 @@ fn run_until_signal(
 ) -> Result<ExitCode, StartError> {
     raise_descriptor_limit();
     let runtime = builder.enable_all().build().map_err(StartError::Runtime)?;
+
     let outcome = runtime.block_on(async {
         let mut shutdown = Shutdown::handle().map_err(StartError::Signals)?;
         options.follow().map_err(StartError::Signals)?;
@@ -125,6 +129,7 @@ fn run_until_signal(
         };
         run(up, declared, shutdown, started).await
     });
+
     // Disk work of an unfinished start is safe to abort, as by a kill.
     runtime.shutdown_timeout(ABORT_DEADLINE);
     outcome
@@ -139,10 +144,12 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
         &options.coordinator_config,
     )?;
     check_imported(&options, &mut broker_options, &trust)?;
+
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
     let api = open_api(&options.api_listen, &port).await?;
     let policy = options.console.policy()?;
+
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
@@ -160,17 +167,18 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
         broker_options = local_ensemble::broker_options(broker_options, &ensemble, &handle, &status);
         Some(CoordinatorPart::new(handle, ensemble, Deployment::Combined))
     };
+
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
     let broker = Broker::start(broker_options, trust.clone(), panics::on_task_failure).await?;
+
     let ensemble = coordinator_options(&options.common.data_dir, &options.ensemble)?;
     if ensemble.spans_machines() || host_address::towards(&options.coordinator).is_some() {
-        broker
-            .listeners()
-            .iter()
-            .filter(|one| one.is_inter_broker)
-            .for_each(|one| warn_if_loopback(&given, one));
+        for listener in broker.listeners().iter().filter(|one| one.is_inter_broker) {
+            warn_if_loopback(&given, listener);
+        }
     }
+
     let broker = Some(BrokerPart::new(broker, given, policy));
     let data_dir = options.common.data_dir;
     Ok(Parts { data_dir, trust, port, api, guard, coordinator, broker, is_applying: Arc::default() })
@@ -189,6 +197,7 @@ fn check_imported(
     let is_new = trust.options().is_unused;
     // The mode changes only once the coordinator runs, and not in a cluster that exists already.
     let will_be_secure = options.common.secure && (is_new || is_alone);
+
     let start = loggos_import::kafka::Start {
         configs: &mut broker.configs,
         is_secure: will_be_secure || trust.mode() == loggos_trust::Mode::Required,
@@ -210,12 +219,14 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
     start_logging(&options.common)?;
     check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
+
     let common = &options.common;
     let starting = async {
         let trust =
             security_options::open(&options.common, reach(&common.data_dir, &options.ensemble, None)?, "")?;
         let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
+
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =
             start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust, None).await?;
@@ -231,6 +242,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
             is_applying: Arc::default(),
         })
     };
+
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder = thread_pool(common.threads.max(1), common.threads > 1)?;
     run_until_signal(builder, reload::Options::of(&options), started, starting, None)
@@ -255,6 +267,7 @@ fn reach(
         reach.hosts.extend(own.last_name().and_then(|name| Some(host_and_port(&name)?.0.to_owned())));
         reach.spans_machines = own.spans_machines();
     }
+
     if let Some(broker) = broker {
         let listeners = broker.listeners()?;
         reach.listeners.extend(listeners.iter().map(|listener| listener.listen));
@@ -289,6 +302,7 @@ async fn open_api(text: &str, port: &Port) -> Result<Option<SocketAddr>, StartEr
     if text.is_empty() {
         return Ok(None);
     }
+
     let address: SocketAddr = text.parse().map_err(|_| StartError::ApiAddress(text.to_owned()))?;
     let failed = |error| StartError::ApiListen(address, error);
     let listener = tokio::net::TcpListener::bind(address).await.map_err(failed)?;
@@ -389,6 +403,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
     let configs = crate::settings::resolved(&options.set)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
     let advertise = advertised("--advertise", &options.advertise)?;
+
     let mut listen = options.listen;
     if options.coordinator.is_empty()
         && coordinator_options(&options.common.data_dir, &options.ensemble)?.spans_machines()
@@ -396,6 +411,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
     {
         listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
+
     let tier = (!options.tier.is_empty()).then(|| loggos_tier::store::open(&options.tier));
     let mut broker = BrokerOptions {
         data_dir: options.common.data_dir.join("broker"),
@@ -416,6 +432,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
         log_levels: Some(LogLevels { get: telemetry::levels, set: telemetry::set_level }),
     };
+
     let first = endpoints::listeners(&broker)?.swap_remove(0);
     let default = BrokerOptions::default().listen;
     if first.protocol.is_none() {

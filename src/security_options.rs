@@ -29,12 +29,14 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
     if let Some(bad) = given().find(|name| ServerName::try_from(name.as_str()).is_err()) {
         return Err(StartError::CertificateName(bad));
     }
+
     reach.listeners.push(common.http_listen);
     let listening = || reach.listeners.iter().map(SocketAddr::ip);
     let is_exposed = reach.spans_machines
         || reach.has_secured_listener
         || given().next().is_some()
         || listening().any(|ip| !ip.is_loopback());
+
     let addresses =
         listening().filter(|ip| !ip.is_unspecified()).chain(loggos_platform::machine::addresses());
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -42,6 +44,7 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
     let hosts = hosts.chain([&machine, "localhost", "127.0.0.1", "::1"]).map(normalized);
     let names: BTreeSet<String> =
         hosts.chain(given()).chain(addresses.map(|ip: IpAddr| ip.to_string())).collect();
+
     let options = TrustOptions {
         data_dir: Some(common.data_dir.clone()),
         secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),

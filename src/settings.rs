@@ -122,6 +122,7 @@ fn read(key: &str, path: &str) -> Result<String, FileError> {
     {
         tracing::warn!(path, "every user of this machine can read the file of {key}; run chmod o-r on it");
     }
+
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
         return Err(FileError::TooLarge);
     }

@@ -60,6 +60,7 @@ impl Restart {
         if self.not_before.is_none_or(|at| clock::moment() < at) {
             return false;
         }
+
         self.not_before = Some(clock::moment().plus(PROBE_INTERVAL));
         let dir = dir.to_owned();
         let path = self.failed_path.clone();
@@ -179,6 +180,7 @@ impl Parts {
                 part.reloading = Some(reloading.map_err(StartError::Signals)?);
             }
         }
+
         let broker = self.broker.as_ref().and_then(|part| part.handle.as_ref());
         if broker.is_some() == self.broker.is_some() {
             self.guard.started(broker);
@@ -193,18 +195,21 @@ impl Parts {
                 state.is_sick().then_some(NotReady { reason, details: cause })
             }));
         }
+
         let operator = coordinator.map(CoordinatorHandle::operator);
         let stop_check = broker.map(BrokerHandle::stop_check);
         self.port
             .readiness()
             .set_stop_check(Box::new(move || Box::pin(stop_obstacles(operator.clone(), stop_check.clone()))));
         self.port.readiness().set_behind(Some(NotReady::because("starting")));
+
         // Before the addresses are published, because a script that waits for them may send a request at
         // once.
         self.port.start(
             coordinator.map(|own| coordinator_routes::router(own.operator())),
             loggos_broker::problems,
         );
+
         let listeners =
             broker.iter().flat_map(|broker| broker.listeners()).filter(|one| one.protocol.is_some());
         let addresses = Addresses {
@@ -234,6 +239,7 @@ impl Parts {
             self.port
                 .readiness()
                 .set_behind(behind.or_else(|| self.running_broker().and_then(broker_behind)));
+
             if has_quorum && has_lease {
                 quorum_at = clock::moment();
             }
@@ -249,15 +255,17 @@ impl Parts {
                 _ if !has_quorum => "the coordination servers have no quorum",
                 _ => "the broker has no session: the coordinator has no quorum, or can't be reached",
             });
+
             // Without a quorum the broker could not join again, and until then it may serve reads.
-            if (self.restart_coordinator().await || (has_quorum && self.restart_broker().await))
-                && let Err(error) = self.publish().await
-            {
+            let has_restarted =
+                self.restart_coordinator().await || (has_quorum && self.restart_broker().await);
+            if has_restarted && let Err(error) = self.publish().await {
                 tracing::warn!(
                     error = error.to_string(),
                     "the server runs again, but can't record its addresses"
                 );
             }
+
             if let Err(error) = self.wait().await {
                 return error;
             }
@@ -273,6 +281,7 @@ impl Parts {
             pause.await;
             return Ok(());
         };
+
         let error = tokio::select! {
             () = pause => return Ok(()),
             error = running.as_mut().expect("the pattern says so").failed() => error,
@@ -289,6 +298,7 @@ impl Parts {
             }
             _ => return Err(error),
         }
+
         *running = None;
         set_disk_fault_gauge(true);
         tracing::error!(%error, "the disk of the coordination server has failed; it recovers when the disk works");
@@ -337,10 +347,12 @@ impl Parts {
         if !part.restart.is_due(&part.options.data_dir).await {
             return false;
         }
+
         tracing::info!("the disk works again; the broker restarts to recover its logs");
         self.port.readiness().clear_stop_check();
         self.guard.stopping();
         part.stop().await;
+
         let started = Broker::start(part.options.clone(), self.trust.clone(), panics::on_task_failure).await;
         part.handle = part.restart.started("broker", started.map_err(StartError::from));
         part.handle.is_some()
