@@ -68,7 +68,7 @@ pub enum StartError {
     #[error("--data-dir: {0}")]
     ForeignData(#[from] loggos_import::foreign_data::ForeignData),
     #[error(transparent)]
-    Imported(#[from] loggos_import::kafka::StartRefusal),
+    Imported(#[from] loggos_import::start_refusal::StartRefusal),
     #[error("--jute-maxbuffer: expected 1048575 to 8388608 bytes, found {0}")]
     MaxBuffer(usize),
     #[error(transparent)]

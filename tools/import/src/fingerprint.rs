@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::kafka::StartRefusal;
+use crate::start_refusal::StartRefusal;
 
 const FILE: &str = "coordinator/import-source.json";
 

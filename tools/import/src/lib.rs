@@ -6,6 +6,7 @@ pub mod foreign_data;
 pub mod kafka;
 pub mod seed;
 pub mod staging;
+pub mod start_refusal;
 pub mod zookeeper;
 
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use loggos_config::Configs;
 use loggos_config::keys::broker::authorizer_class_name;
@@ -12,6 +12,7 @@ use loggos_protocol::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
 use super::plan::listed;
+use crate::start_refusal::StartRefusal;
 
 const FILE: &str = "broker/kafka-import.json";
 
@@ -63,32 +64,6 @@ impl Start<'_> {
         let set = self.configs.get_key_value(key).or(self.configs.get_key_value(general));
         set.is_none_or(|(name, set)| set != value && self.translated.contains(name))
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StartRefusal {
-    #[error("--data-dir: can't read {}: {}", .0.display(), .1)]
-    Unreadable(PathBuf, #[source] io::Error),
-    #[error(
-        "this cluster was imported with {what}, which would not be enforced: start with --config server.properties, \
-         with --secure, or with {remedy}; or remove {} to leave the cluster open", file.display()
-    )]
-    Open { what: String, remedy: &'static str, file: PathBuf },
-    #[error(
-        "this broker was imported from a cluster, and alone it would become a second one: give the same --servers \
-         to all, or start broker {0} first and give --join or --coordinator here"
-    )]
-    Alone(BrokerId),
-    #[error(
-        "{} has changed since the import, which lacks what was written there: import again, or remove {} to go \
-         on without that", changed.display(), file.display()
-    )]
-    Outdated { changed: PathBuf, file: PathBuf },
-    #[error(
-        "Kafka restricted logins by dynamic configs, which are static here: give --set for {settings}; or remove {} \
-         to go on without them", file.display()
-    )]
-    Restrictions { settings: String, file: PathBuf },
 }
 
 impl Findings {

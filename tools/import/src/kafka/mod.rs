@@ -43,7 +43,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 
 use error::Error;
-pub use first_start::{Start, StartRefusal, check_start, is_imported};
+pub use first_start::{Start, check_start, is_imported};
 use plan::Plan;
 use sources::Sources;
 
