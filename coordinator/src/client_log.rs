@@ -26,27 +26,27 @@ const KEYS_MAX: usize = 4096;
 pub(crate) enum Reason {
     /// A request exceeds the frame limit.
     TooLong { bytes: usize, most: usize },
-    /// It speaks HTTP.
+    /// The client speaks HTTP.
     Http,
-    /// It speaks TLS.
+    /// The client speaks TLS.
     Tls,
-    /// Its TLS handshake has failed, with the cause and the remedy.
+    /// The client's TLS handshake has failed, with the cause and the remedy.
     Handshake(String),
-    /// It doesn't use TLS in mode `required`.
+    /// The client doesn't use TLS in mode `required`.
     Plaintext,
-    /// It hasn't logged in as a registry user.
+    /// The client hasn't logged in as a registry user.
     NoLogin,
-    /// It requests a node outside its user's subtrees.
+    /// The client requests a node outside its user's subtrees.
     Forbidden { user: String },
     /// The mode, the secret or its user has changed.
     Revoked,
-    /// It connects to a peer port without the cluster secret.
+    /// The client connects to a peer port without the cluster secret.
     NoServer,
-    /// It connects to a peer port, and doesn't speak the protocol of this ensemble.
+    /// The client connects to a peer port, and doesn't speak the protocol of this ensemble.
     NoPeer,
-    /// Its first bytes aren't ZooKeeper's protocol.
+    /// The client's first bytes aren't ZooKeeper's protocol.
     UnknownProtocol { begins: [u8; 4] },
-    /// Its first request is not a connect request.
+    /// The client's first request is not a connect request.
     NoSession,
     /// A request has no header.
     Unreadable,
@@ -54,27 +54,27 @@ pub(crate) enum Reason {
     Full { most: usize },
     /// The connection limit of its address is reached.
     FullOfAddress { most: usize },
-    /// Its session has expired, or is unknown.
+    /// The client's session has expired, or is unknown.
     SessionGone { session: i64 },
-    /// It doesn't know its session's password.
+    /// The client doesn't know its session's password.
     WrongPassword { session: i64 },
-    /// It has seen a zxid that this server has not applied.
+    /// The client has seen a zxid that this server has not applied.
     Ahead { seen: i64, here: i64 },
-    /// It has seen a zxid that this ensemble never issued.
+    /// The client has seen a zxid that this ensemble never issued.
     OtherEnsemble { seen: i64 },
-    /// Its authentication has failed.
+    /// The client's authentication has failed.
     Credentials { scheme: String },
-    /// Its password or certificate is not a registry user's.
+    /// The client's password or certificate is not a registry user's.
     LoginFailed { mechanism: &'static str, user: String },
-    /// It requests an unsupported operation.
+    /// The client requests an unsupported operation.
     Operation { code: i32 },
-    /// It doesn't read its responses.
+    /// The client doesn't read its responses.
     Unread,
-    /// It stopped sending in the middle of a request.
+    /// The client stopped sending in the middle of a request.
     Stalled,
     /// This server was removed from its ensemble.
     Removed,
-    /// Its write exceeds a quota that is not enforced. The connection stays open.
+    /// The client's write exceeds a quota that is not enforced. The connection stays open.
     OverQuota { path: String },
     /// A response exceeds the default limit of Java clients.
     LongResponse { bytes: usize },

@@ -146,7 +146,7 @@ impl Acceptor {
         confirmed.then_some(value)
     }
 
-    /// Its votes in the slots from `from` on, for a promise.
+    /// The acceptor's votes in the slots from `from` on, for a promise.
     pub fn reports(&self, from: Slot) -> impl Iterator<Item = (Slot, Report)> + '_ {
         self.accepted.range(from..).map(|(slot, (ballot, value))| {
             (*slot, Report::Accepted { ballot: *ballot, value: value.clone() })

@@ -61,9 +61,9 @@ pub struct Member {
     pub peer: String,
     /// The port of its bulk channel, on the same host.
     pub bulk_port: u16,
-    /// Its client address, `host:port`; empty if it holds no state.
+    /// The server's client address, `host:port`; empty if it holds no state.
     pub client: String,
-    /// Its zone, meaning a failure domain, or empty.
+    /// The server's zone, meaning a failure domain, or empty.
     pub zone: String,
     /// Drawn by a joining server, so that a repeated join request gets the same id. 0 for founders.
     pub token: u64,
@@ -147,7 +147,7 @@ pub enum Change {
     /// Admits a server without a vote: as a learner, or as an aspirant if its role holds no state. The leader
     /// assigns its id. Repeating it with the same token is harmless.
     Join {
-        /// Its addresses, token, and whether it holds a state; its id is ignored.
+        /// The joining server's addresses, token, and whether it holds a state; its id is ignored.
         member: Member,
     },
     /// Gives the member with this id these addresses and this zone.

@@ -30,7 +30,7 @@ pub struct Envelope {
 /// An acceptor's report on one slot, in a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
-    /// Its highest-numbered vote in the slot.
+    /// The acceptor's highest-numbered vote in the slot.
     Accepted { ballot: Ballot, value: Value },
     /// It knows that this value is chosen.
     Chosen { value: Value },
@@ -53,7 +53,7 @@ pub struct Promise {
     pub from_slot: Slot,
     /// The sender's chosen prefix.
     pub chosen_upto: Slot,
-    /// Its reports on the slots from `from_slot` on.
+    /// The sender's reports on the slots from `from_slot` on.
     pub items: Vec<(Slot, Report)>,
     /// From this slot on a missing report proves nothing, because records may have been lost.
     pub certain_below: Slot,
@@ -96,7 +96,7 @@ pub struct HeartbeatAck {
     pub applied_upto: Slot,
     /// The prefix that it would know to be chosen after a crash, and so will never fetch or prepare again.
     pub known_upto: Slot,
-    /// Its batch of touches that isn't registered yet (0: none).
+    /// The sender's batch of touches that isn't registered yet (0: none).
     pub touches: u64,
     /// The encoded sessions.
     pub payload: Bytes,
@@ -272,7 +272,7 @@ impl Message {
         }
     }
 
-    /// Its name, for dialogues and traces.
+    /// The message's name, for dialogues and traces.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Canvass { .. } => "Canvass",

@@ -115,7 +115,7 @@ pub(crate) struct ServerInfo {
     /// The list that it was started with.
     pub servers: Vec<String>,
     pub bulk_port: u16,
-    /// Its client address: host and port, or only `:port` for the peer to complete. Empty for a witness.
+    /// The client address: host and port, or only `:port` for the peer to complete. Empty for a witness.
     pub client: String,
     pub witness: bool,
     pub zone: String,
@@ -124,8 +124,8 @@ pub(crate) struct ServerInfo {
     pub config: Config,
     /// The leader, as far as the server knows.
     pub leader: ServerId,
-    /// Its imported tree, until it is a member. A version without seeds can't decode a description that has
-    /// one, and so forms no ensemble with this server.
+    /// The server's imported tree, until it is a member. A version without seeds can't decode a description
+    /// that has one, and so forms no ensemble with this server.
     pub seed: Option<SeedId>,
 }
 

@@ -23,7 +23,7 @@ pub struct Fence(pub u64);
 pub struct Stamp {
     /// The attachment that it was sent in.
     pub fence: Fence,
-    /// Its number in that attachment, from 1 on, without gaps.
+    /// The entry's number in that attachment, from 1 on, without gaps.
     pub number: u64,
 }
 

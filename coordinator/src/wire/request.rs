@@ -65,7 +65,7 @@ pub(crate) struct Arrival {
     pub header: RequestHeader,
     pub request: Result<Request, JuteError>,
     pub at: Instant,
-    /// Its share of the memory budget, returned with its response.
+    /// The request's share of the memory budget, returned with its response.
     pub permit: Option<Permit>,
 }
 

@@ -51,7 +51,7 @@ pub(super) struct Client {
 }
 
 pub(super) enum Stage {
-    /// Its session is being created or moved here.
+    /// The client's session is being created or moved here.
     Opening(Handshake),
     Open,
     /// It waits for a `reconfig`; later requests are held back.

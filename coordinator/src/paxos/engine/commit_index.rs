@@ -29,7 +29,7 @@ pub(super) struct Announcements {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Recipient {
     announced: Slot,
-    /// Its clients are assumed to be waiting until then.
+    /// The member's clients are assumed to be waiting until then.
     waits_until: Moment,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Progress {
     pub applied: Slot,
     /// The prefix that the member would know to be chosen after a crash.
     known: Slot,
-    /// Its lag in slots at its last acknowledgement.
+    /// The member's lag in slots at its last acknowledgement.
     pub lag: u64,
     /// Our chosen prefix at an earlier acknowledgement, and the deadline for it to get there.
     goal: Option<(Slot, Moment)>,

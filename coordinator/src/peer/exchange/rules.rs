@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Announcement {
     /// The public key of this process for the first version of the exchange. It also identifies the process.
     pub key: Vec<u8>,
-    /// Its public key for the second version; `None` if it knows only the first.
+    /// The server's public key for the second version; `None` if it knows only the first.
     #[serde(default)]
     pub hpke_key: Option<Vec<u8>>,
     /// Whether the operator has supplied its secret, in which case it has never shared it.
