@@ -38,7 +38,7 @@ macro_rules! coded_enum {
             /// Every value.
             pub const VALUES: &[Self] = &[$(Self::$variant),+];
 
-            /// Its code on the wire.
+            /// The value's code on the wire.
             pub const fn code(self) -> i8 {
                 self as i8
             }
@@ -57,7 +57,7 @@ macro_rules! coded_enum {
                 found.copied().ok_or_else(|| Self::invalid(&code.to_string()))
             }
 
-            /// Its name on the command line, such as `describe-configs`.
+            /// The value's name on the command line, such as `describe-configs`.
             pub fn word(self) -> String {
                 kebab_case(&self.to_string())
             }
@@ -157,9 +157,9 @@ impl ResourceType {
 /// One resource that a request names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Resource<'a> {
-    /// Its type.
+    /// The resource's type.
     pub resource_type: ResourceType,
-    /// Its name.
+    /// The resource's name.
     pub name: &'a str,
 }
 
@@ -195,7 +195,7 @@ impl fmt::Display for Resource<'_> {
 /// The resources that an ACL applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourcePattern {
-    /// Their type.
+    /// The type of the resources.
     pub resource_type: ResourceType,
     /// A name, a prefix, or the literal `*`.
     pub name: String,
@@ -282,9 +282,9 @@ impl AclEntry {
 /// An entry bound to a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Acl {
-    /// What it applies to.
+    /// The resources that the ACL applies to.
     pub pattern: ResourcePattern,
-    /// What it says.
+    /// Who may or may not do what with those resources.
     pub entry: AclEntry,
 }
 
@@ -333,12 +333,15 @@ impl AclFilter {
     /// Whether it selects ACLs of this pattern.
     pub fn matches_pattern(&self, pattern: &ResourcePattern) -> bool {
         let name = self.name.as_deref();
-        self.resource_type.is_none_or(|filter| filter == pattern.resource_type)
-            && match self.pattern_type {
-                Some(PatternFilter::Match) => name.is_none_or(|name| pattern.matches(name)),
-                Some(filter) if filter.code() != pattern.pattern_type.code() => false,
-                _ => name.is_none_or(|name| name == pattern.name),
-            }
+        if self.resource_type.is_some_and(|filter| filter != pattern.resource_type) {
+            return false;
+        }
+
+        match self.pattern_type {
+            Some(PatternFilter::Match) => name.is_none_or(|name| pattern.matches(name)),
+            Some(filter) if filter.code() != pattern.pattern_type.code() => false,
+            _ => name.is_none_or(|name| name == pattern.name),
+        }
     }
 
     /// Whether it selects this entry.

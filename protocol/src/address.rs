@@ -11,7 +11,8 @@ pub fn split(address: &str) -> Option<(&str, u16)> {
 /// The host and the port to connect to. The host has no brackets and is not empty.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = split(address)?;
-    Some((without_brackets(host), port)).filter(|(host, _)| !host.is_empty())
+    let host = without_brackets(host);
+    if host.is_empty() { None } else { Some((host, port)) }
 }
 
 /// The host as it is written; the whole address if that has no colon.
@@ -24,7 +25,7 @@ pub fn without_brackets(host: &str) -> &str {
     host.trim_matches(['[', ']'])
 }
 
-/// The same host with another port.
+/// The host of `address`, joined with `port`.
 pub fn with_port(address: &str, port: impl Display) -> String {
     format!("{}:{port}", host(address))
 }

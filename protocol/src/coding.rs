@@ -11,7 +11,8 @@ pub const VARLONG_BYTES: usize = 10;
 pub trait BufExt: Buf + Sized {
     fn try_get_array<const N: usize>(&mut self) -> Result<[u8; N], TryGetError> {
         let mut array = [0; N];
-        self.try_copy_to_slice(&mut array).map(|()| array)
+        self.try_copy_to_slice(&mut array)?;
+        Ok(array)
     }
 
     /// A `u32` length and so many bytes, which a [`Bytes`] shares and a slice copies.

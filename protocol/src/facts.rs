@@ -37,7 +37,7 @@ pub struct Query {
     pub clients: bool,
     /// Series of the history.
     pub series: Vec<Series>,
-    /// How far these go back.
+    /// How many hours the series go back.
     pub hours: u32,
 }
 
@@ -169,7 +169,7 @@ pub struct QueueFacts {
     pub expired: Vec<(TopicPartition, u64)>,
     /// How much longer these topics keep the group's unfinished records.
     pub hold_ms: BTreeMap<TopicName, i64>,
-    /// Its dead-letter topic.
+    /// The group's dead-letter topic.
     pub dead_letter_topic: Option<TopicName>,
     /// Whether it gets only committed transactions.
     pub read_committed: bool,
@@ -180,7 +180,7 @@ pub struct QueueFacts {
 #[serde(default)]
 #[non_exhaustive]
 pub struct OpenRecord {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
     /// The id of the member that holds it; `None` while it waits.
     pub holder: Option<String>,
@@ -214,6 +214,7 @@ impl Pace {
         if after.offset == before.offset {
             return;
         }
+
         self.step = after.offset.raw().saturating_sub(before.offset.raw());
         let is_forgotten = after.since.raw().saturating_sub(self.pause_ended.raw()) > Self::MEMORY_MS;
         if after.interval_ms <= Self::PAUSE_MAX_MS && (after.interval_ms >= self.pause_ms || is_forgotten) {
@@ -258,9 +259,9 @@ impl<'a> std::iter::Sum<&'a Self> for Rates {
 /// A client's identity. Fetches name no group, so this links them to a group's member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientName {
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// Its IP address.
+    /// The client's IP address.
     pub host: String,
 }
 
@@ -281,7 +282,7 @@ impl std::fmt::Display for ClientName {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupFacts {
-    /// Its committed offsets.
+    /// The group's committed offsets.
     pub commits: BTreeMap<TopicName, BTreeMap<PartitionId, Commit>>,
     /// `loggos.group.stall.ms`.
     pub stall_ms: i64,
@@ -295,7 +296,7 @@ pub struct GroupFacts {
     pub departures: Vec<Departure>,
     /// The member that a rebalance waits for.
     pub awaited: Option<Awaited>,
-    /// Its lag in records at the last samples.
+    /// The group's lag in records at the last samples.
     pub trend: Points,
 }
 
@@ -327,11 +328,11 @@ impl Commit {
 /// A member that left its group or was removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Departure {
-    /// When.
+    /// When the member left.
     pub at: Timestamp,
-    /// Its member id.
+    /// The member's id.
     pub member: String,
-    /// Its client.
+    /// The member's client.
     pub client: ClientName,
     /// The coordinator's reason, or the client's own (KIP-800); may be empty.
     pub reason: String,
@@ -340,9 +341,9 @@ pub struct Departure {
 /// A member that holds up a rebalance.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Awaited {
-    /// Its member id.
+    /// The member's id.
     pub member: String,
-    /// Its client.
+    /// The member's client.
     pub client: ClientName,
     /// What it has yet to do, such as `rejoin`.
     pub task: String,
@@ -383,9 +384,9 @@ pub enum NextRecord {
     None,
     /// There is one.
     Found {
-        /// Its offset.
+        /// The record's offset.
         offset: Offset,
-        /// Its time.
+        /// The record's time.
         timestamp: Timestamp,
     },
 }
@@ -393,7 +394,7 @@ pub enum NextRecord {
 /// A connection that fetches a partition.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Fetcher {
-    /// Its last fetch offset.
+    /// The connection's last fetch offset.
     pub position: Offset,
     /// The time since its last fetch.
     pub idle_ms: i64,
@@ -412,11 +413,11 @@ pub struct ClientFacts {
     pub software: String,
     /// The library's version.
     pub version: String,
-    /// How many there are.
+    /// The number of connections.
     pub connections: usize,
     /// When the oldest was opened.
     pub since: Timestamp,
-    /// Their requests so far.
+    /// The requests of these connections so far.
     pub requests: u64,
     /// The Produce requests among them.
     pub produces: u64,
@@ -436,6 +437,7 @@ impl ClientFacts {
                 merged.insert(key, one);
                 continue;
             };
+
             sum.connections = sum.connections.saturating_add(one.connections);
             sum.since = sum.since.min(one.since);
             sum.requests = sum.requests.saturating_add(one.requests);
@@ -453,7 +455,7 @@ impl ClientFacts {
 pub enum Series {
     /// Produced bytes per second, of one topic or of all.
     BytesIn(Option<TopicName>),
-    /// Fetched bytes per second, likewise.
+    /// Fetched bytes per second, of one topic or of all.
     BytesOut(Option<TopicName>),
     /// A group's lag in records.
     LagRecords(GroupId),

@@ -37,6 +37,7 @@ impl FrameDecoder {
         if buffer.len() < PREFIX_LEN + length {
             return Ok(None);
         }
+
         buffer.advance(PREFIX_LEN);
         Ok(Some(buffer.split_to(length).freeze()))
     }

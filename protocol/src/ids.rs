@@ -264,7 +264,7 @@ impl TopicName {
 pub struct TopicPartition {
     /// The topic.
     pub topic: TopicName,
-    /// Its partition.
+    /// The partition's number within the topic.
     pub partition: PartitionId,
 }
 

@@ -10,7 +10,7 @@
 //! | `internal` | the names of internal topics and groups |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
 //! | [`facts`] | what brokers report to the console beyond Kafka's messages |
-//! | [`tiering`] | the same of tiered storage; forks |
+//! | [`tiering`] | what brokers report of tiered storage; forks |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
 //! | [`printable`] | users' text, escaped for terminals, logs and shells |

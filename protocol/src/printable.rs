@@ -22,6 +22,7 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(is_control) {
         return text.into();
     }
+
     let escape = |character| match character {
         '\n' | '\r' | '\t' => character.escape_default().to_string(),
         _ if !is_control(character) => character.to_string(),
@@ -37,6 +38,7 @@ pub fn shell_word(text: &str) -> Cow<'_, str> {
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.into();
     }
+
     // In fish, a backslash is special even between single quotes.
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', r"'\''").replace(r"\\", r"'\\'")).into()
 }

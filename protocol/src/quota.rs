@@ -58,7 +58,7 @@ impl QuotaType {
 pub enum EntityName {
     /// The default.
     Default,
-    /// This one.
+    /// The user, client id or address with this name.
     Named(String),
 }
 
@@ -68,7 +68,7 @@ impl EntityName {
         name.map_or(Self::Default, |name| Self::Named(name.to_owned()))
     }
 
-    /// For the wire.
+    /// The name for the wire, where null is the default.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Default => None,
@@ -121,6 +121,7 @@ impl ClientEntity {
         if let Some((entity_type, _)) = components.iter().find(|(_, name)| *name == Some("")) {
             return Err(InvalidEntity::EmptyName((*entity_type).to_owned()));
         }
+
         Ok(match *components {
             [(USER, user)] => Self::User(EntityName::new(user)),
             [(CLIENT_ID, client)] => Self::Client(EntityName::new(client)),
@@ -132,7 +133,7 @@ impl ClientEntity {
         })
     }
 
-    /// Its pairs of entity type and name.
+    /// The entity's pairs of entity type and name.
     pub fn components(&self) -> Vec<(&'static str, Option<&str>)> {
         match self {
             Self::User(user) => vec![(USER, user.name())],
@@ -160,13 +161,13 @@ pub struct Throttled {
     pub client: String,
     /// The quota's config name.
     pub quota: String,
-    /// Its value.
+    /// The quota's value.
     pub limit: f64,
     /// The entity that it is set for.
     pub set_for: String,
     /// The sum of the throttle times.
     pub throttle_ms: u64,
-    /// When last.
+    /// When the clients were last throttled.
     pub last_seen_ms: i64,
 }
 

@@ -17,7 +17,8 @@ use crate::kafka::PrivateTag;
 pub const TAG: i32 = PrivateTag::Tiering as i32;
 /// A config of a new topic, which is not stored: the tiered topic whose records it begins with.
 pub const FORK_OF: &str = "loggos.fork.of";
-/// Likewise: the fork takes the last snapshot up to this time, in milliseconds since 1970.
+/// A config of a new fork, which is not stored: the fork takes the last snapshot up to this time, in
+/// milliseconds since 1970.
 pub const FORK_AT: &str = "loggos.fork.at";
 /// The most that a value may expand to.
 const JSON_BYTES_MAX: usize = 64 << 20;
@@ -51,7 +52,7 @@ impl Tagged for ForkReport {}
 pub struct TierQuery {
     /// Whether to include all tiered partitions that the broker leads.
     pub partitions: bool,
-    /// Only those of this topic.
+    /// Limits the partitions to those of this topic.
     pub topic: Option<TopicName>,
     /// Makes the stable records of these partitions due for upload. It needs CLUSTER_ACTION.
     pub upload: bool,
@@ -82,7 +83,7 @@ pub struct TierFacts {
 #[serde(default)]
 #[non_exhaustive]
 pub struct StoreFacts {
-    /// Its URL or directory.
+    /// The store's URL or directory.
     pub url: String,
     /// Whether it lies in the broker's data directory, and so is no backup.
     pub is_in_data_dir: bool,
@@ -109,7 +110,7 @@ pub struct StoreFacts {
 #[serde(default)]
 #[non_exhaustive]
 pub struct SnapshotFacts {
-    /// Its number.
+    /// The snapshot's number.
     pub number: u64,
     /// When it was taken.
     pub time: Timestamp,
@@ -138,9 +139,9 @@ pub struct PartitionTier {
     pub tiered_bytes: u64,
     /// The bytes on the leader's disk.
     pub local_bytes: u64,
-    /// Those of them that lie behind the tiered end.
+    /// The local bytes that lie behind the tiered end.
     pub untiered_bytes: u64,
-    /// Those of them that are due for upload.
+    /// The untiered bytes that are due for upload.
     pub backlog_bytes: u64,
     /// Why uploads, eviction or the leader make no progress.
     pub obstacle: Option<String>,
@@ -153,7 +154,7 @@ pub struct PartitionTier {
 pub struct ForkReport {
     /// The snapshot that it was made from.
     pub snapshot: Option<SnapshotFacts>,
-    /// Its partitions, in order.
+    /// The fork's partitions, in order.
     pub partitions: Vec<ForkedPartition>,
 }
 

@@ -81,7 +81,7 @@ impl BatchBuilder {
         self.count
     }
 
-    /// Whether there are none.
+    /// Whether the batch has no records.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -112,6 +112,7 @@ impl BatchBuilder {
         let length = self.content_len(record);
         let timestamp_delta = self.timestamp_delta(record);
         self.max_timestamp = self.max_timestamp.max(record.timestamp);
+
         let body = &mut self.body;
         varint::put(body, length as i64);
         // The record's own attributes: no bit of them has a meaning yet.
@@ -125,14 +126,15 @@ impl BatchBuilder {
             put_bytes(body, Some(&header.key));
             put_bytes(body, header.value.as_deref());
         }
+
         self.count += 1;
         self.next_delta += 1;
     }
 
     /// Compresses the records and closes the batch: base offset 0, no leader epoch, as producers send it.
     pub fn build(self) -> Batch {
-        let codec =
-            Some(self.options.compression).filter(|codec| codec.is_available()).unwrap_or(Compression::None);
+        let requested = self.options.compression;
+        let codec = if requested.is_available() { requested } else { Compression::None };
         let mut attributes =
             Attributes::default().with_compression(codec).with_timestamp_type(TimestampType::CreateTime);
         if self.options.transactional {
@@ -141,6 +143,7 @@ impl BatchBuilder {
         if self.options.control {
             attributes = attributes.control();
         }
+
         let producer = self.options.producer.unwrap_or(BatchProducer {
             id: ProducerId::NONE,
             epoch: ProducerEpoch::new(-1),
@@ -160,6 +163,7 @@ impl BatchBuilder {
             base_sequence: producer.base_sequence,
             record_count: self.count,
         };
+
         let payload = compress(codec, self.options.level, self.body).into();
         let mut batch = Batch { header, payload };
         batch.seal();

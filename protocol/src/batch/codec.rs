@@ -156,6 +156,7 @@ pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<By
     if codec == Compression::None {
         return Ok(packed.clone());
     }
+
     let mut decoder = Decoder::new(codec, packed, limit)?;
     let mut plain = Vec::new();
     while decoder.append(&mut plain, usize::MAX)? {}
@@ -211,7 +212,8 @@ impl<'a> Decoder<'a> {
                 plain.reserve(step.min(self.estimate));
                 let count =
                     reader.take(step as u64).read_to_end(plain).map_err(|_| BatchError::Decompress)?;
-                return self.spend(count).map(|()| count == step);
+                self.spend(count)?;
+                return Ok(count == step);
             }
             Source::SnappyBlock(block) => (*block, false),
             // Streams that were concatenated repeat the header between blocks.
@@ -221,9 +223,11 @@ impl<'a> Decoder<'a> {
             }
             Source::Xerial(rest) => {
                 let length = bytes::Buf::try_get_u32(rest).map_err(|_| BatchError::Decompress)? as usize;
-                (rest.split_off(..length).ok_or(BatchError::Decompress)?, !rest.is_empty())
+                let block = rest.split_off(..length).ok_or(BatchError::Decompress)?;
+                (block, !rest.is_empty())
             }
         };
+
         #[cfg(feature = "snappy")]
         self.append_snappy(block, plain)?;
         Ok(has_more)
@@ -236,6 +240,7 @@ impl<'a> Decoder<'a> {
         if length / SNAPPY_RATIO_MAX > block.len() {
             return Err(BatchError::Decompress);
         }
+
         let start = plain.len();
         plain.resize(start + length, 0);
         snap::raw::Decoder::new()

@@ -41,7 +41,7 @@ const UNUSED: i16 = !(CODEC_MASK | APPEND_TIME | TRANSACTIONAL | CONTROL | DELET
 /// How the records of a batch are compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Compression {
-    /// As they are.
+    /// The records are not compressed.
     #[default]
     None,
     /// RFC 1952.
@@ -224,8 +224,8 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Reads the header that `bytes` begin with. The length, the magic and the codec are checked, the CRC is
-    /// not.
+    /// Reads the header that `bytes` begin with. The length and the magic are checked; the codec and the CRC
+    /// are not.
     ///
     /// # Errors
     /// `Cut` with fewer than [`HEADER_LEN`] bytes, `Magic` for another message format, `Length` below a
@@ -237,6 +237,7 @@ impl BatchHeader {
         {
             return Err(BatchError::Magic { magic: magic as i8 });
         }
+
         let Some(raw) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(BatchError::Cut { needed: HEADER_LEN, available: bytes.len() });
         };
@@ -244,6 +245,7 @@ impl BatchHeader {
         if batch_length < (HEADER_LEN - LENGTH_PREFIX) as i32 {
             return Err(BatchError::Length { length: batch_length });
         }
+
         Ok(Self {
             base_offset: Offset::new(i64_at(raw, 0)),
             batch_length,

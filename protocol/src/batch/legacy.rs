@@ -63,6 +63,7 @@ impl Message {
         if needed > available {
             return Err(BatchError::Cut { needed, available });
         }
+
         let body = bytes.split_to(needed).slice(MAGIC_AT..);
         let found = crc_fast::crc32_iso_hdlc(&body);
         if found != expected {
@@ -75,8 +76,11 @@ impl Message {
         let magic = body.try_get_u8().ok().filter(|magic| *magic <= 1)?;
         let attributes = Attributes::new(body.try_get_u8().ok()?.into());
         let timestamp = if magic == 0 { Timestamp::NONE } else { Timestamp::new(body.try_get_i64().ok()?) };
+
         let mut field = || match usize::try_from(body.try_get_i32().ok()?) {
-            Ok(length) => (length <= body.len()).then(|| Some(body.split_to(length))),
+            Ok(length) if length > body.len() => None,
+            Ok(length) => Some(Some(body.split_to(length))),
+            // A negative length is null.
             Err(_) => Some(None),
         };
         Some(Self { offset, magic, attributes, timestamp, key: field()?, value: field()? })
@@ -89,6 +93,7 @@ impl Message {
             (self.attributes.timestamp_type() == TimestampType::LogAppendTime).then_some(self.timestamp);
         let messages = if compression == Compression::None { vec![self] } else { self.inner(compression)? };
         let base = messages.first().ok_or(MALFORMED)?.offset;
+
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
         let mut next = 0;
         for Self { offset, timestamp, key, value, .. } in &messages {
@@ -100,6 +105,7 @@ impl Message {
             builder.push(&RecordView { timestamp: *timestamp, key, value, headers: &[] });
             next = delta + 1;
         }
+
         let mut batch = builder.build();
         batch.header.base_offset = Offset::new(base);
         if let Some(time) = append_time {
@@ -116,9 +122,12 @@ impl Message {
             // A truncated inner message must not pass for the end of a fetch.
             messages.push(Self::take(&mut plain).map_err(|_| MALFORMED)?);
         }
+
         if self.magic == 1 {
             let base = self.offset.wrapping_sub(messages.last().ok_or(MALFORMED)?.offset);
-            messages.iter_mut().for_each(|message| message.offset = message.offset.wrapping_add(base));
+            for message in &mut messages {
+                message.offset = message.offset.wrapping_add(base);
+            }
         }
         Ok(messages)
     }
@@ -129,6 +138,7 @@ impl Message {
         if !matches!((&plain, codec, self.magic), (Err(BatchError::Decompress), Compression::Lz4, 0)) {
             return plain;
         }
+
         // Format 0 has a wrong checksum in the frame's header (KIP-57). It is one byte, so the right one is
         // found by trying.
         let with_checksum = |checksum| {

@@ -28,6 +28,7 @@ impl Marker {
         if !batch.header.is_control() {
             return None;
         }
+
         let record = records(batch).ok()?.next()?.ok()?;
         let committed = match record.key?.get(2..4)? {
             [0, ABORT] => false,
@@ -55,6 +56,7 @@ impl Marker {
             control: true,
             ..BatchOptions::default()
         });
+
         let key = [0, 0, 0, if self.committed { COMMIT } else { ABORT }];
         let mut value = [0; 6];
         value[2..].copy_from_slice(&self.coordinator_epoch.to_be_bytes());

@@ -6,7 +6,7 @@
 //! | `scan` | walking many batches, and the checks that a produced one must pass |
 //! | `builder` | records into one batch |
 //! | `records` | one batch into records |
-//! | `stream` | the same while it is decompressed, in bounded memory |
+//! | `stream` | one batch into records while it is decompressed, in bounded memory |
 //! | `marker` | the control batch that ends a transaction |
 //! | `rewrite` | a stored batch with fewer records |
 //! | `legacy` | message formats 0 and 1, for reading |

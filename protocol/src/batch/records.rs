@@ -33,7 +33,7 @@ impl RecordHeader {
 /// One record as a consumer sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its offset in the partition.
+    /// The record's offset in the partition.
     pub offset: Offset,
     /// When it was made, or appended where the topic says `LogAppendTime`.
     pub timestamp: Timestamp,
@@ -92,8 +92,12 @@ impl Iterator for Records {
         if self.index >= self.count {
             // Bytes after the last record mean that the count is wrong, and records would be lost silently.
             let leftover = self.position < self.data.len() && self.index == self.count;
-            return leftover.then(|| Err(self.fail()));
+            if leftover {
+                return Some(Err(self.fail()));
+            }
+            return None;
         }
+
         match self.read() {
             Some(record) => {
                 self.index += 1;
@@ -124,6 +128,7 @@ impl Records {
         let length = usize::try_from(varint::take_i32(&mut rest)?).ok()?;
         let mut fields = rest.get(..length)?;
         let end = self.data.len() - rest.len() + length;
+
         let (_attributes, after) = fields.split_first()?;
         fields = after;
         let timestamp_delta = varint::take(&mut fields)?;
@@ -134,6 +139,7 @@ impl Records {
         if !fields.is_empty() {
             return None;
         }
+
         self.position = end;
         let created = Timestamp::new(self.base_timestamp.raw().wrapping_add(timestamp_delta));
         Some(Record {
@@ -151,6 +157,7 @@ impl Records {
         if count > fields.len() / 2 {
             return None;
         }
+
         let mut headers = Vec::with_capacity(count);
         for _ in 0..count {
             let key = self.take_bytes(fields)??;
@@ -165,6 +172,7 @@ impl Records {
             // Null is -1, but the Java client accepts any negative length, and so must a reader of logs.
             return Some(None);
         }
+
         let (bytes, rest) = fields.split_at_checked(length as usize)?;
         *fields = rest;
         Some(Some(self.data.slice_ref(bytes)))

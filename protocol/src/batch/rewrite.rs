@@ -16,9 +16,9 @@ const WHOLE_BYTES_MAX: usize = 4 << 20;
 /// A record of which only the key is decoded.
 #[derive(Clone, Copy, Debug)]
 pub struct RawRecord<'a> {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Its key.
+    /// The record's key.
     pub key: Option<&'a [u8]>,
     /// Whether its value is null.
     pub is_tombstone: bool,
@@ -35,6 +35,7 @@ impl<'a> RawRecord<'a> {
         let created = Timestamp::new(header.base_timestamp.raw().wrapping_add(varint::take(&mut fields)?));
         let offset =
             Offset::new(header.base_offset.raw().wrapping_add(varint::take_i32(&mut fields)?.into()));
+
         let content = fields;
         let key = take_bytes(&mut fields)?;
         let value_len = usize::try_from(varint::take_i32(&mut fields)?).ok();
@@ -48,7 +49,7 @@ impl<'a> RawRecord<'a> {
         (0..=i64::from(header.last_offset_delta)).contains(&delta) && Some(self.offset) > previous
     }
 
-    /// Its value.
+    /// The record's value.
     pub fn value(&self) -> Option<&'a [u8]> {
         let mut fields = self.content;
         take_bytes(&mut fields)?;
@@ -61,6 +62,7 @@ impl<'a> RawRecord<'a> {
         let mut found = None;
         take_bytes(&mut fields)?;
         take_bytes(&mut fields)?;
+
         for _ in 0..varint::take_i32(&mut fields)? {
             let key = take_bytes(&mut fields)?;
             let value = take_bytes(&mut fields)?;
@@ -76,6 +78,7 @@ impl<'a> RawRecord<'a> {
         let mut fields = self.content;
         take_bytes(&mut fields)?;
         take_bytes(&mut fields)?;
+
         let count = usize::try_from(varint::take_i32(&mut fields)?).ok().filter(|count| *count <= limit)?;
         let mut next = || Some(take_bytes(&mut fields)?.map(Bytes::copy_from_slice));
         (0..count).map(|_| Some(RecordHeader { key: next()??, value: next()? })).collect()
@@ -118,12 +121,17 @@ impl Decompressed {
         std::iter::from_fn(move || {
             let mut bytes = rest.take()?;
             if index >= self.header.record_count {
-                return (!bytes.is_empty()).then_some(Err(BatchError::Record { index }));
+                if bytes.is_empty() {
+                    return None;
+                }
+                return Some(Err(BatchError::Record { index }));
             }
+
             let record = take_bytes(&mut bytes).and_then(|fields| RawRecord::parse(&self.header, fields?, 0));
             let Some(record) = record.filter(|record| record.follows(&self.header, previous)) else {
                 return Some(Err(BatchError::Record { index }));
             };
+
             rest = Some(bytes);
             index += 1;
             previous = Some(record.offset);
@@ -138,7 +146,9 @@ impl Decompressed {
 
     fn encode(&self, header: BatchHeader, records: &[RawRecord<'_>], horizon: Option<Timestamp>) -> Batch {
         let mut rewriter = Rewriter::new(header, self.codec, horizon);
-        records.iter().for_each(|record| rewriter.push(record));
+        for record in records {
+            rewriter.push(record);
+        }
         rewriter.finish()
     }
 }
@@ -172,15 +182,19 @@ impl Rewriter {
         {
             header.max_timestamp = record.created;
         }
+
         let time = record.created.raw().wrapping_sub(header.base_timestamp.raw());
         let offset = record.offset.raw().wrapping_sub(header.base_offset.raw());
         varint::put(plain, (1 + varint::len(time) + varint::len(offset) + record.content.len()) as i64);
         plain.push(0);
         varint::put(plain, time);
         varint::put(plain, offset);
+
         if plain.len() + record.content.len() <= WHOLE_BYTES_MAX {
-            return plain.extend_from_slice(record.content);
+            plain.extend_from_slice(record.content);
+            return;
         }
+
         let encoder = self.encoder.get_or_insert_with(|| Encoder::new(self.codec, None, 0));
         encoder.write(plain);
         encoder.write(record.content);
@@ -188,8 +202,11 @@ impl Rewriter {
     }
 
     pub(super) fn finish(self) -> Batch {
+        if self.header.record_count == 0 {
+            return Batch::without_records(self.header);
+        }
+
         let payload = match self.encoder {
-            _ if self.header.record_count == 0 => return Batch::without_records(self.header),
             None => compress(self.codec, None, self.plain),
             Some(mut encoder) => {
                 encoder.write(&self.plain);
@@ -233,11 +250,13 @@ impl Batch {
         let mut header = self.header;
         let skipped = i32::try_from(offset.raw().checked_sub(header.base_offset.raw())?).ok();
         let skipped = skipped.filter(|skipped| (0..=header.last_offset_delta).contains(skipped))?;
+
         header.base_offset = offset;
         header.last_offset_delta -= skipped;
         if header.base_sequence.raw() >= 0 {
             header.base_sequence = header.base_sequence.plus(skipped);
         }
+
         let decompressed = Decompressed::new(self).ok()?;
         let mut records = decompressed.records().collect::<Result<Vec<_>, _>>().ok()?;
         records.retain(|record| record.offset >= offset);

@@ -58,6 +58,7 @@ impl<'a> Iterator for Scan<'a> {
         if self.failed {
             return None;
         }
+
         let rest = &self.bytes[self.position..];
         let header = match BatchHeader::decode(rest) {
             Ok(header) => header,
@@ -67,6 +68,7 @@ impl<'a> Iterator for Scan<'a> {
                 return Some(Err(error));
             }
         };
+
         let bytes = rest.get(..header.total_len())?;
         let view = BatchView { header, position: self.position, bytes };
         self.position += bytes.len();

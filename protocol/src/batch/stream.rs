@@ -35,18 +35,16 @@ impl<'a> RecordStream<'a> {
             Compression::None => (None, Cow::Borrowed(&batch.payload[..])),
             codec => (Some(Decoder::new(codec, &batch.payload, limit)?), Cow::default()),
         };
-        let header = &batch.header;
-        let skips_values = false;
-        let checks_offsets = true;
+
         Ok(Self {
-            header,
+            header: &batch.header,
             decoder,
             buffer,
             position: 0,
             index: 0,
             previous: None,
-            skips_values,
-            checks_offsets,
+            skips_values: false,
+            checks_offsets: true,
         })
     }
 
@@ -68,9 +66,11 @@ impl<'a> RecordStream<'a> {
         if index >= self.header.record_count {
             return if rest.is_empty() { Ok(None) } else { Err(malformed()) };
         }
+
         let length = varint::take_i32(&mut rest).and_then(|length| usize::try_from(length).ok());
         let length = length.ok_or_else(malformed)?;
         self.position = self.buffer.len() - rest.len();
+
         let mut wanted = if self.skips_values { length.min(STEP_BYTES) } else { length };
         let (header, range) = loop {
             self.fill(wanted)?;
@@ -79,12 +79,14 @@ impl<'a> RecordStream<'a> {
             if wanted == length || RawRecord::parse(self.header, fields, length - wanted).is_some() {
                 break (self.header, range);
             }
-            // The key is longer.
+            // The key may reach beyond the bytes at hand.
             wanted = length.min(2 * wanted);
         };
+
         let record = RawRecord::parse(header, &self.buffer[range], length - wanted);
         let record = record.filter(|record| !self.checks_offsets || record.follows(header, self.previous));
         let record = record.ok_or_else(malformed)?;
+
         self.position += length;
         self.index = index + 1;
         self.previous = Some(record.offset);
@@ -97,8 +99,12 @@ impl<'a> RecordStream<'a> {
             && let Some(decoder) = &mut self.decoder
         {
             let buffer = self.buffer.to_mut();
-            self.position -= buffer.drain(..self.position.min(buffer.len())).len();
-            if !decoder.append(buffer, STEP_BYTES)? {
+            let consumed = self.position.min(buffer.len());
+            buffer.drain(..consumed);
+            self.position -= consumed;
+
+            let has_more = decoder.append(buffer, STEP_BYTES)?;
+            if !has_more {
                 self.decoder = None;
             }
         }
@@ -118,11 +124,15 @@ impl Batch {
         stream.checks_offsets = false;
         let is_restamped = self.header.timestamp_type() == TimestampType::LogAppendTime;
         let append_time = is_restamped.then_some(self.header.max_timestamp);
+
         let mut stream = Some(stream);
         Ok(std::iter::from_fn(move || {
             let record = stream.as_mut()?.next_record().transpose()?;
             let item = record.map(|record| (record.offset, append_time.unwrap_or(record.created())));
-            Some(item.inspect_err(|_| stream = None))
+            if item.is_err() {
+                stream = None;
+            }
+            Some(item)
         }))
     }
 
@@ -135,6 +145,7 @@ impl Batch {
         let mut stream = RecordStream::new(self, DEFAULT_RECORDS_LIMIT)?;
         let mut offsets = offsets;
         let mut rewriter = Rewriter::new(self.header, self.header.compression()?, delete_horizon);
+
         while let Some((next, later)) = offsets.split_first()
             && let Some(record) = stream.next_record()?
         {

@@ -70,6 +70,7 @@ pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Vec<Batch>, BatchError>
     if limits.replicated {
         return split(bytes).map(|batch| batch.and_then(replicated)).collect();
     }
+
     let mut batch = match Batch::from_bytes(&bytes) {
         Err(BatchError::Cut { available: 0, .. }) => return Err(InvalidBatch::Empty.into()),
         other => other?,
@@ -77,12 +78,14 @@ pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Vec<Batch>, BatchError>
     if batch.len() != bytes.len() {
         return Err(InvalidBatch::SeveralBatches.into());
     }
+
     produced(&mut batch, limits)?;
     Ok(vec![batch])
 }
 
 fn replicated(batch: Batch) -> Result<Batch, BatchError> {
     batch.check_crc()?;
+
     let header = &batch.header;
     let possible =
         header.last_offset_delta >= 0 && header.record_count >= 0 && header.base_offset >= Offset::ZERO;
@@ -106,11 +109,13 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     if batch.len() > limits.max_batch_bytes {
         return Err(BatchError::TooLarge { length: batch.len(), limit: limits.max_batch_bytes });
     }
+
     batch.check_crc()?;
     header.compression()?;
     if header.attributes.has_unknown_bits() || header.attributes.has_delete_horizon() {
         return Err(InvalidBatch::Attributes.into());
     }
+
     if limits.offsets_given && is_padding(batch) {
         return Ok(());
     }
@@ -123,10 +128,12 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     if header.record_count - 1 != header.last_offset_delta && !skips_offsets {
         return Err(InvalidBatch::Count.into());
     }
+
     if header.is_control() {
         return Err(InvalidBatch::Control.into());
     }
     check_producer(batch)?;
+
     batch.complete_times()?;
     let first = batch.header.base_timestamp;
     let greatest = batch.header.max_timestamp;
@@ -149,6 +156,7 @@ fn check_producer(batch: &Batch) -> Result<(), InvalidBatch> {
     if !header.has_producer() {
         return if header.is_transactional() { Err(InvalidBatch::Transactional) } else { Ok(()) };
     }
+
     let numbered = header.producer_epoch.raw() >= 0 && header.base_sequence.raw() >= 0;
     if header.producer_id < ProducerId::new(0) || !numbered {
         return Err(InvalidBatch::Producer);

@@ -76,10 +76,12 @@ pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
     let key = i16::from_be_bytes([fixed[0], fixed[1]]);
     let version = i16::from_be_bytes([fixed[2], fixed[3]]);
     let correlation_id = i32::from_be_bytes([fixed[4], fixed[5], fixed[6], fixed[7]]);
+
     let api = api::find(key).ok_or(WireError::UnknownKey { key })?;
     if !api.versions.contains(version) {
         return Err(WireError::UnsupportedVersion { key, version, correlation_id });
     }
+
     // The client id has a plain length in flexible versions too.
     let mut cursor = Cursor::new(&frame[fixed.len()..], false);
     let client_id = cursor.string_bytes().map_err(|error| malformed(WHAT, &error))?;
@@ -87,6 +89,7 @@ pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
     let client_id = client_id.map_err(|error| malformed(WHAT, &error))?;
     cursor.is_flexible = api.is_flexible(version);
     cursor.skip_tagged_fields().map_err(|error| malformed(WHAT, &error))?;
+
     frame.advance(frame.len() - cursor.rest.len());
     Ok(Request { header: RequestHeader { api, version, correlation_id, client_id }, body: frame })
 }
@@ -152,6 +155,7 @@ fn begin_request(
         .with_request_api_version(version)
         .with_correlation_id(correlation_id);
     header.client_id = client_id.map(|id| StrBytes::from_string(id.to_owned()));
+
     let mut out = BytesMut::with_capacity(INITIAL_CAPACITY);
     out.put_i32(0);
     encode_into(&mut out, "a request header", api.request_header_version(version), &header)?;
@@ -186,10 +190,12 @@ fn split_response(key: i16, frame: Bytes, version: i16) -> Result<(ResponseHeade
     let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than four bytes".to_owned() };
     let correlation_id = correlation_id(&frame).ok_or_else(truncated)?;
     let api = known(key, version, correlation_id)?;
+
     let mut guarded = GuardedBytes::new(frame, false, REQUEST_FIELDS);
     messages::ResponseHeader::decode(&mut guarded, api.response_header_version(version))
         .map_err(|error| malformed(WHAT, &error))?;
     let body = guarded.into_rest();
+
     // A broker that doesn't know our version of ApiVersions responds in version 0 (KIP-511), as does a
     // listener that requires TLS.
     let is_rejected = api.key == ApiKey::ApiVersions

@@ -10,7 +10,7 @@ use super::{ErrorCode, PrivateTag, Request, RequestHeader};
 use crate::error::WireError;
 use crate::ids::{Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId, TopicName};
 
-/// The first version with each of these.
+// The first version of OffsetCommit with each of these changes.
 const THROTTLE_TIME: i16 = 3;
 const NO_RETENTION_TIME: i16 = 5;
 const LEADER_EPOCHS: i16 = 6;
@@ -58,6 +58,7 @@ fn read(request: &Request) -> Result<Commit, Malformed> {
     if version < NO_RETENTION_TIME {
         cursor.array::<8>()?;
     }
+
     for _ in 0..cursor.count()? {
         let name = TopicName::new(cursor.required_string()?);
         let mut partitions = Vec::new();
@@ -72,10 +73,12 @@ fn read(request: &Request) -> Result<Commit, Malformed> {
             cursor.skip_tagged_fields()?;
             partitions.push((CommitOffset { partition, offset, leader_epoch, metadata }, ErrorCode::NONE));
         }
+
         let id =
             cursor.tagged_field(PrivateTag::CommitTopicId as usize)?.map(|id| request.body.slice_ref(id));
         commit.topics.push(CommitTopic { name, id, partitions });
     }
+
     cursor.skip_tagged_fields()?;
     Ok(commit)
 }
@@ -86,6 +89,7 @@ pub fn encode_commit(header: &RequestHeader, topics: &[CommitTopic], throttle_ti
     if header.version >= THROTTLE_TIME {
         out.buffer.put_i32(throttle_time_ms);
     }
+
     out.count(topics.len());
     for topic in topics {
         out.text(topic.name.as_str());

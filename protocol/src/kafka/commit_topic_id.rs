@@ -12,9 +12,10 @@ const TAG: i32 = PrivateTag::CommitTopicId as i32;
 
 /// The tagged fields for a topic of the request.
 pub fn fields(topic: TopicId) -> BTreeMap<i32, Bytes> {
-    BTreeMap::from_iter(
-        (topic != TopicId::NONE).then(|| (TAG, Bytes::copy_from_slice(topic.raw().as_bytes()))),
-    )
+    if topic == TopicId::NONE {
+        return BTreeMap::new();
+    }
+    BTreeMap::from([(TAG, Bytes::copy_from_slice(topic.raw().as_bytes()))])
 }
 
 /// The id among a topic's tagged fields.

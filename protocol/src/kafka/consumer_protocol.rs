@@ -14,7 +14,7 @@ use crate::ids::{PartitionId, TopicName};
 
 /// The newest version of a subscription that we read; of a newer one we read what this one has.
 const SUBSCRIPTION_MAX: i16 = 3;
-/// The same of an assignment.
+/// The newest version of an assignment that we read; of a newer one we read what this one has.
 const ASSIGNMENT_MAX: i16 = 3;
 
 /// Partitions by topic.
@@ -23,11 +23,11 @@ pub type Partitions = BTreeMap<TopicName, Vec<PartitionId>>;
 /// A consumer's subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
-    /// Topics.
+    /// The topics that the consumer subscribes to.
     pub topics: Vec<TopicName>,
     /// The partitions that it owns; empty with the eager protocol.
     pub owned: Partitions,
-    /// Its rack.
+    /// The consumer's rack.
     pub rack: Option<String>,
 }
 
@@ -50,6 +50,7 @@ pub fn subscription(bytes: &Bytes) -> Option<Subscription> {
 pub fn assignment(bytes: &Bytes) -> Option<Partitions> {
     let (version, mut body) = versioned(bytes, ASSIGNMENT_MAX)?;
     let read = ConsumerProtocolAssignment::decode(&mut body, version).ok()?;
+
     let mut found = Partitions::new();
     for given in read.assigned_partitions {
         let partitions = found.entry(TopicName::new(given.topic.0.as_str())).or_default();
@@ -66,6 +67,7 @@ pub fn write_assignment(partitions: &Partitions) -> Bytes {
             .with_partitions(partitions.iter().map(|partition| partition.raw()).collect())
     });
     let body = ConsumerProtocolAssignment::default().with_assigned_partitions(given.collect());
+
     let mut out = BytesMut::new();
     out.put_i16(0);
     body.encode(&mut out, 0).expect("names are shorter than 32 KiB");

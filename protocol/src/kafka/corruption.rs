@@ -18,14 +18,14 @@ pub struct MissingOffsets {
     pub topic: TopicName,
     /// The partition.
     pub partition: PartitionId,
-    /// The first of them.
+    /// The first missing offset.
     pub first: Offset,
-    /// The offset after the last.
+    /// The offset after the last missing one.
     pub next: Offset,
 }
 
 impl MissingOffsets {
-    /// Of this partition.
+    /// The missing `offsets` of one topic partition.
     pub const fn new(topic: TopicName, partition: PartitionId, offsets: std::ops::Range<Offset>) -> Self {
         Self { topic, partition, first: offsets.start, next: offsets.end }
     }

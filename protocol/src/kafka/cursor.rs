@@ -98,11 +98,18 @@ impl<'a> Cursor<'a> {
     /// Reads a struct's tagged fields, and returns the last one with this tag.
     #[inline]
     pub fn tagged_field(&mut self, wanted: usize) -> Result<Option<&'a [u8]>, Malformed> {
+        if !self.is_flexible {
+            return Ok(None);
+        }
+
         let mut found = None;
-        for _ in 0..if self.is_flexible { self.varint()? } else { 0 } {
+        for _ in 0..self.varint()? {
             let tag = self.varint()?;
             let len = self.varint()?;
-            found = (tag == wanted).then_some(self.take(len)?).or(found);
+            let value = self.take(len)?;
+            if tag == wanted {
+                found = Some(value);
+            }
         }
         Ok(found)
     }

@@ -35,7 +35,7 @@ impl DiskState {
         matches!(self, Self::Hung | Self::Full | Self::Failed)
     }
 
-    /// Its name in metrics and messages.
+    /// The state's name in metrics and messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -72,11 +72,15 @@ impl DiskHealth {
     /// The health of a log directory. A broker that doesn't know the tag only reports whether it is offline.
     pub fn of(dir: &DescribeLogDirsResult) -> Self {
         let tagged = dir.unknown_tagged_fields.get(&HEALTH_TAG);
-        tagged.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_else(|| {
-            if ErrorCode::new(dir.error_code).is_none() {
-                return Self::default();
-            }
-            Self { state: DiskState::Failed, cause: "a log directory is offline".to_owned() }
-        })
+        if let Some(bytes) = tagged
+            && let Ok(health) = serde_json::from_slice::<Self>(bytes)
+        {
+            return health;
+        }
+
+        if ErrorCode::new(dir.error_code).is_none() {
+            return Self::default();
+        }
+        Self { state: DiskState::Failed, cause: "a log directory is offline".to_owned() }
     }
 }

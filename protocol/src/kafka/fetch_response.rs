@@ -18,9 +18,9 @@ const ENDPOINTS: i16 = 16;
 
 /// Records of a known length.
 pub trait Records {
-    /// Bytes.
+    /// The length of the records in bytes.
     fn len(&self) -> usize;
-    /// Whether there are none.
+    /// Whether there are no records.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -39,7 +39,7 @@ pub struct FetchAnswer<R> {
     pub error: ErrorCode,
     /// The fetch session, or 0.
     pub session_id: i32,
-    /// Its topics.
+    /// The response's topics.
     pub topics: Vec<FetchedTopic<R>>,
     /// The endpoints of the leaders that its partitions name (KIP-951); sent from version 16 on.
     pub endpoints: Vec<NodeEndpoint>,
@@ -48,18 +48,18 @@ pub struct FetchAnswer<R> {
 /// A topic of the response.
 #[derive(Debug)]
 pub struct FetchedTopic<R> {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its identity.
+    /// The topic's identity.
     pub id: TopicId,
-    /// Its partitions.
+    /// The topic's partitions.
     pub partitions: Vec<FetchedPartition<R>>,
 }
 
 /// A partition of the response.
 #[derive(Debug)]
 pub struct FetchedPartition<R> {
-    /// Its id.
+    /// The partition's number within its topic.
     pub partition: PartitionId,
     /// The partition's error.
     pub error: ErrorCode,
@@ -89,9 +89,9 @@ pub struct Transactions {
 /// One part of the encoded response.
 #[derive(Debug)]
 pub enum Part<R> {
-    /// Bytes.
+    /// Encoded bytes in memory.
     Bytes(Bytes),
-    /// Records.
+    /// Records, which the socket's owner sends from where they lie.
     Records(R),
 }
 
@@ -187,11 +187,13 @@ pub fn encode_fetch_with_transactions<R: Records>(
     let mut transactions = transactions.into_iter();
     let version = header.version;
     let mut out = Parts::new(header);
+    // The throttle time.
     out.buffer.put_i32(0);
     if version >= 7 {
         out.buffer.put_i16(response.error.raw());
         out.buffer.put_i32(response.session_id);
     }
+
     out.count(response.topics.len());
     for topic in response.topics {
         if version >= TOPIC_IDS {
@@ -206,6 +208,7 @@ pub fn encode_fetch_with_transactions<R: Records>(
         }
         out.no_tags();
     }
+
     if version >= ENDPOINTS && !response.endpoints.is_empty() {
         put_endpoints(&mut out, &response.endpoints);
     } else {
@@ -229,6 +232,7 @@ pub fn encode_share_fetch<R: Records>(
     out.buffer.put_i16(response.error_code);
     out.nullable_text(response.error_message.as_deref());
     out.buffer.put_i32(response.acquisition_lock_timeout_ms);
+
     out.count(response.responses.len());
     for topic in &response.responses {
         out.buffer.put_slice(topic.topic_id.as_bytes());
@@ -238,6 +242,7 @@ pub fn encode_share_fetch<R: Records>(
         }
         out.no_tags();
     }
+
     out.count(response.node_endpoints.len());
     for endpoint in &response.node_endpoints {
         out.endpoint(endpoint.node_id.0, &endpoint.host, endpoint.port, endpoint.rack.as_deref());
@@ -259,6 +264,7 @@ fn put_share_partition<R: Records>(
     out.buffer.put_i32(partition.current_leader.leader_id);
     out.buffer.put_i32(partition.current_leader.leader_epoch);
     out.no_tags();
+
     let len = |part: &Part<R>| match part {
         Part::Bytes(bytes) => bytes.len(),
         Part::Records(records) => records.len(),
@@ -270,6 +276,7 @@ fn put_share_partition<R: Records>(
             Part::Records(records) => out.records(records),
         }
     }
+
     out.count(partition.acquired_records.len());
     for acquired in &partition.acquired_records {
         out.buffer.put_i64(acquired.first_offset);
@@ -301,6 +308,7 @@ fn put_partition<R: Records>(
     if version >= 5 {
         out.buffer.put_i64(partition.log_start.raw());
     }
+
     match &transactions.aborted {
         Some(aborted) => out.count(aborted.len()),
         None if out.flexible => out.buffer.put_u8(0),
@@ -311,9 +319,11 @@ fn put_partition<R: Records>(
         out.buffer.put_i64(first_offset.raw());
         out.no_tags();
     }
+
     if version >= 11 {
         out.buffer.put_i32(partition.preferred.unwrap_or(BrokerId::NONE).raw());
     }
+
     let len = partition.records.as_ref().map_or(0, Records::len);
     if out.flexible {
         out.uvarint(u32::try_from(len).expect("a fetch is bounded") + 1);
@@ -323,18 +333,22 @@ fn put_partition<R: Records>(
     if let Some(records) = partition.records.filter(|records| !records.is_empty()) {
         out.records(records);
     }
+
     if !out.flexible {
         return;
     }
+
     let tags = u8::from(partition.diverging.is_some()) + u8::from(partition.leader.is_some());
     out.buffer.put_u8(tags);
     if let Some((epoch, end)) = partition.diverging {
+        // Tag 0, and the length of its value.
         out.buffer.put_slice(&[0, 13]);
         out.buffer.put_i32(epoch.raw());
         out.buffer.put_i64(end.raw());
         out.buffer.put_u8(0);
     }
     if let Some((leader, epoch)) = partition.leader {
+        // Tag 1, and the length of its value.
         out.buffer.put_slice(&[1, 9]);
         out.buffer.put_i32(leader.raw());
         out.buffer.put_i32(epoch.raw());
@@ -350,6 +364,8 @@ pub(super) fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEnd
         out.endpoint(endpoint.node_id.0, &endpoint.host, endpoint.port, endpoint.rack.as_deref());
     }
     let field = std::mem::replace(&mut out.buffer, before);
+
+    // One tagged field, with tag 0.
     out.buffer.put_slice(&[1, 0]);
     out.uvarint(u32::try_from(field.len()).expect("fewer than 4 billion bytes of brokers"));
     out.buffer.put_slice(&field);

@@ -124,6 +124,7 @@ impl GuardedBytes {
         if self.excessive || self.varint.left > 0 {
             return Err(TryGetError { requested: 1, available: 0 });
         }
+
         self.fields_left -= 1;
         Ok(())
     }
@@ -134,6 +135,7 @@ impl GuardedBytes {
         if self.is_trusted || announced <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
             return announced;
         }
+
         let served = (left + 1).clamp(HARMLESS, ELEMENTS_LIMIT);
         self.capped = Some(Capped { announced, served, fatal: served <= left });
         served
@@ -144,6 +146,7 @@ impl GuardedBytes {
         if self.varint.left == 0 {
             self.begin_varint()?;
         }
+
         self.varint.left -= 1;
         let low = (self.varint.value & 0x7f) as u8;
         self.varint.value >>= 7;

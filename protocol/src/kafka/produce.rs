@@ -27,6 +27,7 @@ pub fn request<'a>(
         let data = PartitionProduceData::default().with_index(at.partition.raw()).with_records(Some(batch));
         topics.entry(at.topic.as_str()).or_default().push(data);
     }
+
     let topics = topics.into_iter().map(|(name, partitions)| {
         let name = StrBytes::from_string(name.to_owned());
         TopicProduceData::default().with_name(name.into()).with_partition_data(partitions)

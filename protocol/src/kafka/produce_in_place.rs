@@ -12,7 +12,7 @@ use super::{ErrorCode, Request, RequestHeader};
 use crate::error::WireError;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 
-/// The first version with each of these.
+// The first version of Produce with each of these changes.
 const LOG_START: i16 = 5;
 const RECORD_ERRORS: i16 = 8;
 const LEADER_HINTS: i16 = 10;
@@ -65,7 +65,9 @@ impl<'a> ProduceReader<'a> {
         mut of_topic: impl FnMut(Topic<&'a str>) -> T,
         mut of_partition: impl FnMut(&T, PartitionId, Bytes) -> P,
     ) -> Result<Vec<P>, WireError> {
-        let (Self { request, mut cursor, .. }, mut listed) = (self, Vec::with_capacity(1));
+        let Self { request, mut cursor, .. } = self;
+        let mut listed = Vec::with_capacity(1);
+
         for _ in 0..cursor.count().map_err(unreadable)? {
             let topic = if request.header.version >= TOPIC_IDS {
                 cursor.array().map(|id| Topic::Id(TopicId::from_bytes(id)))
@@ -73,6 +75,7 @@ impl<'a> ProduceReader<'a> {
                 cursor.required_string().map(Topic::Name)
             };
             let topic = of_topic(topic.map_err(unreadable)?);
+
             for _ in 0..cursor.count().map_err(unreadable)? {
                 let partition = PartitionId::new(i32::from_be_bytes(cursor.array().map_err(unreadable)?));
                 let records = cursor.bytes().map_err(unreadable)?.unwrap_or_default();
@@ -81,6 +84,7 @@ impl<'a> ProduceReader<'a> {
             }
             cursor.skip_tagged_fields().map_err(unreadable)?;
         }
+
         cursor.skip_tagged_fields().map_err(unreadable)?;
         Ok(listed)
     }
@@ -127,9 +131,12 @@ pub fn encode_produce(
             Topic::Id(id) => out.buffer.put_slice(&id.to_bytes()),
         }
         out.count(partitions.len());
-        partitions.iter().for_each(|result| put_partition(&mut out, header.version, result));
+        for result in partitions {
+            put_partition(&mut out, header.version, result);
+        }
         out.no_tags();
     }
+
     out.buffer.put_i32(throttle_time_ms);
     if header.version >= LEADER_HINTS && !endpoints.is_empty() {
         put_endpoints(&mut out, endpoints);
@@ -149,6 +156,7 @@ fn put_partition(out: &mut Parts<Bytes>, version: i16, (target, result): &Partit
     if version >= LOG_START {
         out.buffer.put_i64(done.map_or(-1, |done| done.log_start.raw()));
     }
+
     if version >= RECORD_ERRORS {
         let records = failed.map_or(&[][..], |failed| &failed.records);
         out.count(records.len());
@@ -159,7 +167,9 @@ fn put_partition(out: &mut Parts<Bytes>, version: i16, (target, result): &Partit
         }
         out.nullable_text(failed.and_then(|failed| failed.message.as_deref()));
     }
-    if let Some((leader, epoch)) = failed.and_then(|failed| failed.leader).filter(|_| version >= LEADER_HINTS)
+
+    if version >= LEADER_HINTS
+        && let Some((leader, epoch)) = failed.and_then(|failed| failed.leader)
     {
         // One tagged field, number 0, whose nine bytes end with the zero below.
         out.buffer.put_slice(&[1, 0, 9]);

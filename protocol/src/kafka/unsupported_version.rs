@@ -46,6 +46,7 @@ fn reject_api_versions(correlation_id: i32) -> Bytes {
 /// Versions 0 to 2, which the message structs no longer have: each partition of the request with the code.
 fn reject_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<Bytes> {
     let mut request = frame.clone();
+    // Skips the key, the version and the correlation id, and then the client id.
     request.try_advance(8)?;
     request.take_text()?;
     let acks = request.try_get_i16().ok()?;
@@ -53,7 +54,9 @@ fn reject_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<By
     if acks == 0 {
         return None;
     }
+    // Skips the timeout.
     request.try_advance(4)?;
+
     let mut out = BytesMut::with_capacity(64);
     out.put_i32(0);
     out.put_i32(correlation_id);
@@ -68,15 +71,19 @@ fn reject_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<By
         for _ in 0..partitions {
             out.put_i32(request.try_get_i32().ok()?);
             out.put_i16(ErrorCode::UNSUPPORTED_VERSION.raw());
+            // The base offset and, from version 2 on, the append time.
             out.put_i64(-1);
             if version >= 2 {
                 out.put_i64(-1);
             }
+
             let length = request.try_get_i32().ok()?;
             request.try_advance(usize::try_from(length).unwrap_or(0))?;
         }
     }
+
     if version >= 1 {
+        // The throttle time.
         out.put_i32(0);
     }
     Some(end_frame(out))
@@ -91,13 +98,20 @@ trait OldFields {
 
 impl OldFields for Bytes {
     fn try_advance(&mut self, count: usize) -> Option<()> {
-        (self.len() >= count).then(|| self.advance(count))
+        if self.len() < count {
+            return None;
+        }
+        self.advance(count);
+        Some(())
     }
 
     fn take_text(&mut self) -> Option<Bytes> {
         // -1 is null: no client id.
         let length = usize::try_from(self.try_get_i16().ok()?).unwrap_or(0);
-        (self.len() >= length).then(|| self.split_to(length))
+        if self.len() < length {
+            return None;
+        }
+        Some(self.split_to(length))
     }
 
     fn take_count(&mut self) -> Option<i32> {

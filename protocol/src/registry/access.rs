@@ -58,6 +58,7 @@ pub fn pattern_at(path: &str) -> Option<ResourcePattern> {
         (PREFIXED_ACLS, type_name) => (PatternType::Prefixed, type_name),
         _ => return None,
     };
+
     let resource_type = *ResourceType::VALUES.iter().find(|known| known.to_string() == type_name)?;
     let name = name.strip_prefix(ENCODED).and_then(decoded).unwrap_or_else(|| name.to_owned());
     Some(ResourcePattern { resource_type, name, pattern_type })
@@ -71,6 +72,7 @@ pub fn acl_notification(pattern: &ResourcePattern) -> (&'static str, String) {
     if pattern.pattern_type == PatternType::Literal {
         return (LITERAL_CHANGES, format!("{resource_type}:{name}"));
     }
+
     let change = serde_json::json!({"version": 1, "resourceType": resource_type, "name": name, "patternType": "PREFIXED"});
     (PREFIXED_CHANGES, change.to_string())
 }
@@ -151,19 +153,19 @@ impl Record for ClientReport {
 /// A client that would be rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Its principal.
+    /// The client's principal.
     pub principal: String,
-    /// Its address.
+    /// The client's address.
     pub host: String,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// Why.
+    /// Why the client would be rejected.
     pub reason: String,
     /// What to do about it.
     pub remedy: String,
-    /// How often.
+    /// How often the client would have been rejected.
     pub count: u64,
-    /// When last.
+    /// When the client would last have been rejected.
     pub last_seen_ms: i64,
 }
 

@@ -9,11 +9,11 @@ use crate::address;
 pub struct Endpoint {
     /// The listener's name.
     pub name: String,
-    /// Its security protocol, such as `SASL_SSL`.
+    /// The listener's security protocol, such as `SASL_SSL`.
     pub protocol: String,
-    /// Its host, without brackets.
+    /// The listener's host, without brackets.
     pub host: String,
-    /// Its port.
+    /// The listener's port.
     pub port: u16,
 }
 
@@ -39,9 +39,9 @@ impl Endpoint {
 /// How a broker is reached and recognised.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoints {
-    /// Its listeners.
+    /// The broker's listeners.
     pub listeners: Vec<Endpoint>,
-    /// The name of the one for other brokers, if it names one.
+    /// The name of the listener for other brokers, if the broker names one.
     pub inter_broker: Option<String>,
     /// The SHA-256 of the token that it shows other brokers. Kafka's brokers and Loggos 0.1.0 have none.
     pub token_digest: Option<String>,

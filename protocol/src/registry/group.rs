@@ -17,7 +17,7 @@ use crate::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, Transactio
 pub enum RunBy {
     /// The broker that `FindCoordinator` names.
     Broker,
-    /// Its members, by claims on `/consumers/<group>/owners`.
+    /// The group's members, by claims on `/consumers/<group>/owners`.
     Members,
 }
 
@@ -65,7 +65,7 @@ pub struct OffsetRecord {
 /// An offset that counts as committed if its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingOffset {
-    /// Whose record holds the decision.
+    /// The transactional id whose record holds the decision.
     pub transactional_id: TransactionalId,
     /// The transaction.
     pub key: TransactionKey,
@@ -76,9 +76,9 @@ pub struct PendingOffset {
 /// Identifies one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TransactionKey {
-    /// Its producer id.
+    /// The transaction's producer id.
     pub producer: ProducerId,
-    /// Its number.
+    /// The transaction's number.
     pub number: i32,
 }
 
@@ -86,10 +86,8 @@ impl TransactionKey {
     /// What to do with this transaction's pending offsets, by a record that was read after them; `None` while
     /// it is ongoing.
     pub fn resolve(self, record: Option<&TransactionRecord>) -> Option<Outcome> {
-        match record
-            .filter(|record| record.number == self.number)
-            .map(|record| (record.state, record.producer.id))
-        {
+        let own_record = record.filter(|record| record.number == self.number);
+        match own_record.map(|record| (record.state, record.producer.id)) {
             Some((TransactionState::Ongoing, producer)) if producer == self.producer => None,
             Some((TransactionState::Prepare(marker), _)) if marker.producer.id == self.producer => {
                 Some(marker.outcome)
@@ -162,7 +160,7 @@ impl OffsetRecord {
         self.pending.last().map_or(self.offset, |last| last.offset.offset)
     }
 
-    /// Roughly the bytes that they take.
+    /// Roughly the bytes that the pending offsets take.
     pub fn pending_bytes(&self) -> usize {
         /// Field names and numbers.
         const FIXED: usize = 200;
@@ -179,6 +177,7 @@ impl OffsetRecord {
         let nothing =
             || Self::new(TopicId::NONE, (Offset::new(-1), LeaderEpoch::NONE), String::new(), Timestamp::NONE);
         let mut record = Self { topic_id: topic_id.clone(), ..current.unwrap_or_else(nothing) };
+
         record.pending.retain(|one| one.key != added.key);
         record.pending.push(added);
         record
@@ -209,7 +208,7 @@ pub struct ConsumerRecord {
     pub subscription: BTreeMap<String, i32>,
     /// `static` for topics by name, `white_list` for a pattern.
     pub pattern: String,
-    /// Since when, in milliseconds since 1970.
+    /// When the consumer registered, in milliseconds since 1970.
     pub timestamp: String,
 }
 

@@ -35,7 +35,7 @@ pub const TOPICS: &str = "/brokers/topics";
 pub const BROKER_LIVES: &str = "/brokers/lives";
 /// For each broker of a combined server, that server's name. Kafka has no such node.
 pub const BROKER_SERVERS: &str = "/brokers/servers";
-/// Its version generates broker ids.
+/// The node whose version generates broker ids.
 pub const SEQID: &str = "/brokers/seqid";
 /// The node that names the controller.
 pub const CONTROLLER: &str = "/controller";

@@ -44,13 +44,13 @@ pub trait Record: Serialize + for<'de> Deserialize<'de> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRecord {
     version: i32,
-    /// Where clients connect.
+    /// The host to which clients connect.
     #[serde(deserialize_with = "or_default")]
     pub host: String,
-    /// And on which port.
+    /// The port to which clients connect.
     #[serde(deserialize_with = "or_default")]
     pub port: u16,
-    /// The same for newer readers.
+    /// The listeners as `NAME://HOST:PORT`, which newer readers use instead of `host` and `port`.
     pub endpoints: Vec<String>,
     #[serde(default)]
     listener_security_protocol_map: BTreeMap<String, String>,
@@ -59,7 +59,7 @@ pub struct BrokerRecord {
     /// When it registered, in milliseconds since 1970.
     #[serde(default)]
     pub timestamp: String,
-    /// Its rack.
+    /// The broker's rack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
     #[serde(default)]
@@ -105,13 +105,13 @@ impl BrokerRecord {
         }
     }
 
-    /// The same broker, with the incarnations whose data its data directory holds completely.
+    /// Sets the incarnations whose data the broker's data directory holds completely.
     pub fn with_lives(mut self, lives: &[String]) -> Self {
         self.lives = lives.to_vec();
         self
     }
 
-    /// The same broker, supporting these features up to these levels (KIP-584).
+    /// Adds features that the broker supports, each up to its level (KIP-584).
     pub fn with_features(mut self, features: &[(&str, i16)]) -> Self {
         for (name, level) in features {
             let range = serde_json::json!({"min_version": 1, "max_version": level});
@@ -125,7 +125,7 @@ impl BrokerRecord {
         self.features.keys().map(String::as_str)
     }
 
-    /// The same broker, reached by other brokers at an address of its own.
+    /// Adds a listener at which other brokers reach this one.
     pub fn with_replication(mut self, host: &str, port: u16) -> Self {
         self.endpoints.push(format!("{REPLICATION}://{}", address::join(host, port)));
         self.listener_security_protocol_map.insert(REPLICATION.to_owned(), "PLAINTEXT".to_owned());
@@ -149,13 +149,17 @@ impl BrokerRecord {
 
     /// Fills a missing host and port, which are all that some readers know.
     fn with_host(self) -> Self {
-        match self.listeners().primary().filter(|_| self.host.is_empty()) {
+        if !self.host.is_empty() {
+            return self;
+        }
+
+        match self.listeners().primary() {
             Some(primary) => Self { host: primary.host.clone(), port: primary.port, ..self },
             None => self,
         }
     }
 
-    /// Its listeners.
+    /// The broker's listeners.
     pub fn listeners(&self) -> Endpoints {
         let parse = |text: &String| Endpoint::parse(text, &self.listener_security_protocol_map);
         Endpoints {
@@ -187,7 +191,7 @@ impl Record for BrokerRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifeRecord {
     version: i32,
-    /// Its name, which its data directory knows.
+    /// The incarnation's name, which its data directory knows.
     pub life: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     features: Vec<String>,
@@ -199,7 +203,7 @@ impl LifeRecord {
         Self { version: 1, life, features: Vec::new() }
     }
 
-    /// The same with the features of this registration, so that they are known while the broker is down.
+    /// Copies the features of a registration, so that they are known while the broker is down.
     #[must_use]
     pub fn with_features_of(self, broker: &BrokerRecord) -> Self {
         Self { features: broker.features().map(str::to_owned).collect(), ..self }
@@ -219,7 +223,7 @@ impl Record for LifeRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicRecord {
     version: i32,
-    /// Its identity; absent in topics of Kafka before 2.8.
+    /// The topic's identity; absent in topics of Kafka before 2.8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     topic_id: Option<String>,
     /// The replicas of each partition, the preferred leader first.
@@ -227,7 +231,7 @@ pub struct TopicRecord {
     /// Replicas that a reassignment under way adds (KIP-455).
     #[serde(default)]
     pub adding_replicas: BTreeMap<PartitionId, Vec<BrokerId>>,
-    /// Replicas that it takes away in the end.
+    /// Replicas that a reassignment under way removes in the end.
     #[serde(default)]
     pub removing_replicas: BTreeMap<PartitionId, Vec<BrokerId>>,
     /// Why the replicas are where they are (ours).
@@ -248,7 +252,7 @@ impl TopicRecord {
         }
     }
 
-    /// Its identity.
+    /// The topic's identity.
     pub fn id(&self) -> Option<TopicId> {
         self.topic_id.as_deref().and_then(TopicId::parse)
     }
@@ -265,7 +269,7 @@ pub struct PartitionState {
     version: i32,
     /// The leader, or -1 for none.
     pub leader: BrokerId,
-    /// In which epoch.
+    /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
     /// The epoch of the controller that wrote it.
     pub controller_epoch: i32,
@@ -284,7 +288,7 @@ pub struct PartitionState {
 /// watermark stands still while there are any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elr {
-    /// Their brokers, in ascending order.
+    /// The brokers of the eligible replicas, in ascending order.
     pub replicas: Vec<BrokerId>,
     /// Where the high watermark stands, if a leader has recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -310,10 +314,12 @@ impl Elr {
         let mut replicas: Vec<BrokerId> = self.replicas.iter().copied().chain(isr).filter(stays).collect();
         replicas.sort_unstable();
         replicas.dedup();
-        Self { high_watermark: self.high_watermark.filter(|_| !replicas.is_empty()), replicas }
+
+        let high_watermark = if replicas.is_empty() { None } else { self.high_watermark };
+        Self { replicas, high_watermark }
     }
 
-    /// Those for which `stays` holds.
+    /// The eligible replicas for which `stays` holds.
     #[must_use]
     pub fn filtered(&self, stays: impl Fn(&BrokerId) -> bool) -> Self {
         self.joined_by([], stays)
@@ -325,7 +331,7 @@ const fn one() -> i32 {
 }
 
 impl PartitionState {
-    /// A state.
+    /// A state without awaited or eligible replicas.
     pub const fn new(
         leader: BrokerId,
         leader_epoch: LeaderEpoch,
@@ -343,13 +349,13 @@ impl PartitionState {
         }
     }
 
-    /// The same state, with eligible leader replicas.
+    /// Sets the eligible leader replicas.
     pub fn with_elr(mut self, elr: Elr) -> Self {
         self.elr = elr;
         self
     }
 
-    /// The same state, with replicas that are awaited.
+    /// Sets the replicas whose data directories are awaited.
     pub fn awaiting(mut self, awaited: BTreeMap<BrokerId, String>) -> Self {
         self.awaited = awaited;
         self
@@ -364,9 +370,9 @@ impl Record for PartitionState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerRecord {
     version: i32,
-    /// Which broker it is.
+    /// The broker that is the controller.
     pub brokerid: BrokerId,
-    /// Since when, in milliseconds since 1970.
+    /// When the broker became the controller, in milliseconds since 1970.
     pub timestamp: String,
     #[serde(rename = "kraftControllerEpoch", default = "minus_one")]
     kraft_controller_epoch: i32,
@@ -391,12 +397,12 @@ impl Record for ControllerRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdRecord {
     version: String,
-    /// 22 characters.
+    /// The cluster id, of 22 characters.
     pub id: String,
 }
 
 impl ClusterIdRecord {
-    /// A name.
+    /// The record of this cluster id.
     pub fn new(id: String) -> Self {
         Self { version: "1".to_owned(), id }
     }
@@ -415,7 +421,7 @@ pub struct ConfigRecord {
 }
 
 impl ConfigRecord {
-    /// Configs.
+    /// The record of these configs.
     pub const fn new(config: BTreeMap<String, String>) -> Self {
         Self { version: 1, config }
     }
@@ -429,12 +435,12 @@ impl Record for ConfigRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigChangeRecord {
     version: i32,
-    /// As `topics/orders`.
+    /// The entity whose configs changed, such as `topics/orders`.
     pub entity_path: String,
 }
 
 impl ConfigChangeRecord {
-    /// A change.
+    /// The notification that the configs of `entity_path` changed.
     pub fn new(entity_path: String) -> Self {
         Self { version: 2, entity_path }
     }
@@ -448,7 +454,7 @@ impl Record for ConfigChangeRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerIdBlock {
     version: i32,
-    /// Which broker.
+    /// The broker that was given the block.
     pub broker: BrokerId,
     block_start: String,
     block_end: String,

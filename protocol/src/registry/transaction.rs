@@ -10,9 +10,9 @@ use crate::ids::{GroupId, PartitionId, ProducerEpoch, ProducerId, Timestamp, Top
 /// One incarnation of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Producer {
-    /// Its producer id.
+    /// The producer's id.
     pub id: ProducerId,
-    /// Its epoch, which fences lower ones.
+    /// The producer's epoch, which fences lower ones.
     pub epoch: ProducerEpoch,
 }
 
@@ -30,9 +30,9 @@ impl Producer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Its records and offsets are discarded.
+    /// The transaction's records and offsets are discarded.
     Abort,
-    /// Its records and offsets take effect.
+    /// The transaction's records and offsets take effect.
     Commit,
 }
 
@@ -135,7 +135,7 @@ pub struct Participants {
 }
 
 impl Participants {
-    /// Adds one, unless it is there.
+    /// Adds a participant, unless it is in the set.
     pub fn insert(&mut self, participant: Participant) {
         match participant {
             Participant::Partition(topic, id) => self.partitions.entry(topic).or_default().insert(id),
@@ -143,11 +143,13 @@ impl Participants {
         };
     }
 
-    /// Removes one, if it is there.
+    /// Removes a participant, if it is in the set.
     pub fn remove(&mut self, participant: &Participant) {
         match participant {
             Participant::Partition(topic, id) => {
-                if self.partitions.get_mut(topic).is_some_and(|ids| ids.remove(id) && ids.is_empty()) {
+                let Some(ids) = self.partitions.get_mut(topic) else { return };
+                let was_present = ids.remove(id);
+                if was_present && ids.is_empty() {
                     self.partitions.remove(topic);
                 }
             }
@@ -157,7 +159,7 @@ impl Participants {
         }
     }
 
-    /// Whether this is one of them.
+    /// Whether `participant` is in the set.
     pub fn contains(&self, participant: &Participant) -> bool {
         match participant {
             Participant::Partition(topic, id) => {
@@ -167,12 +169,12 @@ impl Participants {
         }
     }
 
-    /// Whether there are none.
+    /// Whether there are no participants.
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }
 
-    /// All of them, partitions first.
+    /// All participants, partitions first.
     pub fn iter(&self) -> impl Iterator<Item = Participant> {
         let topics = self.partitions.iter();
         let partitions =
@@ -213,12 +215,12 @@ pub struct TransactionRecord {
     /// The number since which all decisions were commits; `None` if the last was an abort or is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits_since: Option<i32>,
-    /// The state of that transaction.
+    /// The state of the latest transaction.
     pub state: TransactionState,
-    /// Its participants, until it is complete.
+    /// The latest transaction's participants, until it is complete.
     #[serde(default, skip_serializing_if = "Participants::is_empty")]
     pub participants: Participants,
-    /// When it began; -1 in the state `Empty`.
+    /// When the latest transaction began; -1 in the state `Empty`.
     pub started: Timestamp,
     /// When the record last changed.
     pub updated: Timestamp,

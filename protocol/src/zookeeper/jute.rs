@@ -21,7 +21,7 @@ pub enum JuteError {
     /// An invalid length or count.
     #[error("a length of {length} can't be")]
     Length {
-        /// As it was announced.
+        /// The length or count as it was announced.
         length: i32,
     },
     /// An operation that is not allowed in this multi.
@@ -86,6 +86,7 @@ impl Reader {
         if length == -1 {
             return Ok(None);
         }
+
         let count = usize::try_from(length).map_err(|_| JuteError::Length { length })?;
         self.need(count)?;
         Ok(Some(self.bytes.split_to(count)))

@@ -68,9 +68,9 @@ impl ConnectResponse {
 /// The header of every reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyHeader {
-    /// The request's.
+    /// The xid of the request.
     pub xid: i32,
-    /// A write's own, or the newest that a read has seen.
+    /// The zxid of a write, or the newest that a read has seen.
     pub zxid: Zxid,
     /// A body follows only if this is 0.
     pub error: ErrorCode,
@@ -213,6 +213,7 @@ fn encode_part(part: &PartReply, w: &mut Writer<'_>) {
             return;
         }
     };
+
     multi_header(w, code, false, 0);
     match part {
         PartReply::Create(path) => w.string(path),

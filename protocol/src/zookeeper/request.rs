@@ -77,7 +77,7 @@ pub const fn is_meant_session_ms(timeout_ms: i32) -> bool {
 /// The header of every operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
-    /// The client's number for it, echoed in the reply.
+    /// The client's number for the request, echoed in the reply.
     pub xid: i32,
     /// One of [`op`].
     pub op: i32,
@@ -86,17 +86,17 @@ pub struct RequestHeader {
 /// Body of create, create2, createContainer and createTTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Create {
-    /// Which of the four.
+    /// The operation's code: that of create, create2, createContainer or createTTL.
     pub op: i32,
     /// The node; a sequential one gets a suffix.
     pub path: String,
-    /// Its data; null and empty differ.
+    /// The node's data; null and empty differ.
     pub data: Option<Bytes>,
     /// The node's ACL.
     pub acl: Vec<Acl>,
     /// 0 persistent, 1 ephemeral, 2 and 3 the same with a number, 4 container, 5 and 6 with a time to live.
     pub flags: i32,
-    /// Its time to live; createTTL alone carries it.
+    /// The node's time to live; createTTL alone carries it.
     pub ttl_ms: Option<i64>,
 }
 

@@ -59,7 +59,7 @@ pub struct Id {
 pub struct Acl {
     /// Bits of [`perms`].
     pub perms: i32,
-    /// To whom they are given.
+    /// The identity that has these permissions.
     pub id: Id,
 }
 
@@ -74,13 +74,13 @@ impl Acl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i32)]
 pub enum EventType {
-    /// It was made.
+    /// The node was created.
     NodeCreated = 1,
-    /// It was removed.
+    /// The node was deleted.
     NodeDeleted = 2,
-    /// Its data changed.
+    /// The node's data changed.
     NodeDataChanged = 3,
-    /// A child of it was made or removed.
+    /// A child of the node was created or deleted.
     NodeChildrenChanged = 4,
 }
 
@@ -89,6 +89,6 @@ pub enum EventType {
 pub struct WatchEvent {
     /// The event's type.
     pub event: EventType,
-    /// To which node.
+    /// The path of the node that has changed.
     pub path: String,
 }

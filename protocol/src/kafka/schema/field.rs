@@ -192,6 +192,7 @@ fn write_nullable<T: Sequence>(value: Option<&T>, out: &mut impl Output, format:
     } else {
         out.append(&length.to_be_bytes());
     }
+
     value.map_or(Ok(()), |value| value.write_content(out, format))
 }
 
