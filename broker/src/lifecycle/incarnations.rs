@@ -37,6 +37,7 @@ impl Incarnations {
     pub fn in_copy(mut self) -> Self {
         let complete = self.names.iter().rposition(|name| Some(name) == self.complete.as_ref());
         self.names.truncate(complete.map_or(0, |at| at + 1));
+        debug_assert!(!self.is_begun(), "a copy claims an incarnation that may have written after it");
         self
     }
 

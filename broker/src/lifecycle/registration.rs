@@ -91,6 +91,8 @@ impl Registration {
     ) -> Result<Option<(BrokerEpoch, i64)>, RegistryError> {
         let id = self.identity.broker_id;
         let incarnations = &self.identity.incarnations;
+        debug_assert!(incarnations.is_begun(), "a broker registers an unnamed or completed incarnation");
+
         let session = registry.session().id();
         if let Some(file) = self.session_file.clone() {
             let _ = tasks::spawn_blocking(move || file.lock().store(session)).await;
@@ -179,6 +181,8 @@ impl LeaseRenewer {
 
     /// Registers in a new session, and returns it. Leaderships of the previous broker epoch end.
     async fn register_again(&self) -> i64 {
+        debug_assert!(!self.table.lease().holds(clock::moment()), "the lease outlives its session");
+
         let id = self.registration.identity.broker_id;
         let since = Instant::now();
         let mut is_logged = false;

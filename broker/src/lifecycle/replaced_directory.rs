@@ -145,6 +145,10 @@ async fn leave(
                     return None;
                 }
                 let state = decide(&stored.state, me, &|broker| live.contains_key(&broker))?;
+                debug_assert!(
+                    state.leader_epoch == stored.state.leader_epoch.next(),
+                    "a corrupt replica leaves without a new leader epoch"
+                );
                 Some(NewState {
                     topic: name.clone(),
                     topic_id: topic.id,
@@ -177,6 +181,8 @@ pub(crate) async fn disown(
     me: BrokerId,
     number: &BrokerNumber,
 ) -> Result<Option<i32>, RegistryError> {
+    debug_assert!(number.holder.is_none(), "a registered broker is disowned");
+
     // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
     // these writes.
     let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
@@ -229,6 +235,10 @@ async fn disowned_states(
     let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
         let state =
             election::disown(&stored.state, me, last_incarnation, |broker| live.contains_key(&broker))?;
+        debug_assert!(
+            !state.isr.contains(&me) && !state.elr.replicas.contains(&me),
+            "a replaced directory stays electable"
+        );
         Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
     });
     Ok(states.collect())

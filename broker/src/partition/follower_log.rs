@@ -116,6 +116,8 @@ impl FollowerLog {
     }
 
     fn truncate(&self, action: FollowerAction) -> Result<(), LogError> {
+        debug_assert!(!self.replica.leads(), "a leader truncates its log for a fetch response");
+
         let LogId { topic, partition, .. } = self.log.id();
         let end = self.log.log_end();
         match action {

@@ -273,7 +273,9 @@ impl FollowerSession {
         }
 
         // The window declines only a request without news, so no report or start is lost here.
-        let mut terms = self.window.send(news, now)?;
+        let terms = self.window.send(news, now);
+        debug_assert!(terms.is_some() || news == News::None, "a report or a start is never sent");
+        let mut terms = terms?;
         if !self.window.is_pipelined() {
             // Nothing can start before the response.
             let next_start = if self.starting.is_empty() { self.retry_at() } else { Some(now) };

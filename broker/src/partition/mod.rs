@@ -197,6 +197,7 @@ impl Partition {
             return;
         }
 
+        debug_assert!(epoch >= before, "the leader epoch went back");
         let leads = self.leads();
         if leads && epoch > before {
             self.log.begin_epoch(epoch);

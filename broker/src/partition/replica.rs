@@ -226,6 +226,8 @@ impl Replica {
     /// Brings the flushed end and the high watermark in line with a log that was truncated or restarted. The
     /// caller holds the turn exclusively.
     pub(super) fn after_truncation(&self) {
+        debug_assert!(self.turn.is_locked_exclusive(), "a truncation can race with appends and role changes");
+
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
         // A fetcher may wait for the flush of records that are gone.

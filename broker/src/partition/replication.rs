@@ -341,6 +341,9 @@ impl Replication {
 
     /// The records before `end` are acknowledged without the followers.
     pub fn acknowledges_alone(&mut self, end: Offset) {
+        debug_assert!(self.leads(), "a follower acknowledges records");
+        debug_assert!(end <= self.own_end, "records are acknowledged before their append");
+
         self.leader_acknowledged = self.leader_acknowledged.max(end);
     }
 
@@ -354,6 +357,8 @@ impl Replication {
 
     /// Our own log was replaced from the tier before we served, and ends at `end`.
     pub fn inherits(&mut self, end: Offset) {
+        debug_assert!(self.leads(), "a follower replaces its log from the tier");
+
         self.epoch_start = end;
         self.inherited_end = end;
     }
@@ -463,8 +468,40 @@ impl Replication {
         }
 
         let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
+        self.assert_safe(&change);
         self.pending = Some(change.clone());
         Some(change)
+    }
+
+    /// Asserts that a proposal makes no replica electable that lacks a committed record.
+    fn assert_safe(&self, change: &IsrChange) {
+        let has_committed = |broker: &BrokerId| {
+            self.followers.get(broker).is_some_and(|known| known.flushed >= self.high_watermark)
+        };
+        debug_assert!(
+            change.isr.iter().all(|broker| self.role.is_electable(*broker) || has_committed(broker)),
+            "a replica joins the ISR without all committed records"
+        );
+        debug_assert!(
+            change.elr.replicas.iter().all(|broker| self.role.is_electable(*broker)),
+            "a replica becomes eligible without having been in sync"
+        );
+        debug_assert!(
+            change.elr.replicas.iter().all(|broker| !change.isr.contains(broker)),
+            "a replica is in both the ISR and the ELR"
+        );
+        debug_assert!(
+            change.elr.is_empty() || change.isr.len() < self.min_in_sync(),
+            "replicas stay eligible beside an ISR that is large enough"
+        );
+
+        if change.leader != self.me {
+            debug_assert!(self.role.is_electable(change.leader), "the successor may lack committed records");
+            debug_assert!(
+                self.leader_acknowledged <= self.high_watermark,
+                "a handover would truncate records that were acknowledged with acks=1"
+            );
+        }
     }
 
     /// The eligible leader replicas that go with a new ISR.
@@ -617,6 +654,19 @@ impl Replication {
             self.leads() || (self.pending.is_none() && self.followers.is_empty()),
             "a follower keeps a leader's state"
         );
+        debug_assert!(
+            self.announced <= self.own_end.max(Offset::ZERO),
+            "an announced high watermark would commit records that are yet to be copied"
+        );
+        debug_assert!(
+            self.pending.as_ref().is_none_or(|pending| pending.version == self.role.version),
+            "an ISR change outlives the state that it is based on"
+        );
+        debug_assert!(
+            self.leads() || self.comparison != Comparison::Waived,
+            "a waived comparison outlives its leadership"
+        );
+        debug_assert!(!self.followers.contains_key(&self.me), "a leader counts itself as a follower");
     }
 }
 

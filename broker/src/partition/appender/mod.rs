@@ -190,6 +190,10 @@ impl Appender {
 
         let exposes_appended = self.log.exposes_appended(&config);
         self.replica.progress.change(|replication| {
+            debug_assert!(
+                replication.leads() && replication.role().leader_epoch == epoch,
+                "the leadership changed during an append"
+            );
             replication.expose_appended(exposes_appended);
             replication.appended(appended.end, clock::moment());
             if acks == Acks::Leader {

@@ -275,6 +275,12 @@ impl Table {
     /// connection. A replica that is merely absent from a view proves nothing, since the registry may have
     /// lost data. Its log becomes a stray, unless it is empty.
     fn delete(&self, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
+        debug_assert!(self.applying.is_locked(), "replicas are deleted while another view can be applied");
+        debug_assert!(
+            logs.iter().all(|log| !self.is_assigned(view, log.id().topic_id, log.id().partition)),
+            "an assigned replica is deleted"
+        );
+
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let (deleted, strays): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| {
             (is_watched && self.is_assigned(last, log.id().topic_id, log.id().partition)) || log.size() == 0
