@@ -28,7 +28,12 @@ impl Buffer {
         let mut free = FREE.lock();
         let reused = free.iter().rposition(|memory| memory.len() == size).and_then(|at| free.remove(at));
         drop(free);
-        Ok(Self { memory: Some(reused.map_or_else(|| MmapMut::map_anon(size), Ok)?), len })
+
+        let memory = match reused {
+            Some(memory) => memory,
+            None => MmapMut::map_anon(size)?,
+        };
+        Ok(Self { memory: Some(memory), len })
     }
 }
 
@@ -50,8 +55,12 @@ impl DerefMut for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let Some(memory) = self.memory.take().filter(|memory| memory.len() <= FREE_BYTES_MAX) else { return };
-        // Declared first, so that they are unmapped after the lock is released.
+        let Some(memory) = self.memory.take() else { return };
+        if memory.len() > FREE_BYTES_MAX {
+            return;
+        }
+
+        // Declared first, so that the evicted buffers are unmapped after the lock is released.
         let mut evicted = Vec::new();
         let mut free = FREE.lock();
         free.push_back(memory);

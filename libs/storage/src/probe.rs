@@ -38,6 +38,7 @@ impl AppendCost {
         if self.small < Some(OVERLAP_FROM) {
             return Ok(());
         }
+
         let scratch = (0..files).map(|_| ScratchFile::create(disk, path)).collect::<io::Result<Vec<_>>>()?;
         let began = Instant::now();
         std::thread::scope(|scope| {
@@ -48,6 +49,7 @@ impl AppendCost {
                 .into_iter()
                 .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
         })?;
+
         keep_fastest(&mut self.overlapped, began.elapsed() / (files * SAMPLES) as u32);
         Ok(())
     }
@@ -102,6 +104,7 @@ impl ScratchFile {
     pub fn append(&mut self, bytes: Bytes) -> io::Result<Duration> {
         let len = bytes.len() as u64;
         self.file.reserve(self.len, len)?;
+
         let began = Instant::now();
         self.file.enqueue([bytes], self.len);
         self.len += len;
@@ -122,12 +125,12 @@ fn create_unlinked(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>
 pub struct WriteProbe(Arc<dyn DiskFile>);
 
 impl WriteProbe {
-    /// Creates one in `dir`.
+    /// Creates a probe in `dir`.
     pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         Self::create_at(disk, &dir.join("write-probe"))
     }
 
-    /// Creates one by way of `path`, which no other thread may use meanwhile.
+    /// Creates a probe by way of `path`, which no other thread may use meanwhile.
     pub(crate) fn create_at(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         create_unlinked(disk, path).map(Self)
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-/// In bytes. Blocks that are reserved for root are neither used nor available.
+/// A file system's space in bytes. Blocks that are reserved for root are neither used nor available.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {
     pub total: u64,

@@ -24,9 +24,11 @@ pub fn with<T>(len: usize, write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io
     if len < SMALL_BYTES {
         return write(aligned(&mut vec![0; len + DIRECT_ALIGNMENT], DIRECT_ALIGNMENT, len));
     }
+
     let reused = FREE.lock().pop();
     let mut memory = reused.map_or_else(map, Ok)?;
     let written = write(aligned(&mut memory, HUGE_PAGE, len.min(HUGE_PAGE)));
+
     let mut free = FREE.lock();
     if free.len() < FREE_MAX {
         free.push(memory);

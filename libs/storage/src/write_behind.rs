@@ -52,10 +52,12 @@ impl Queue {
 
     /// Copies the bytes from `position` on; returns how many there were.
     fn copy_to(&self, buffer: &mut [u8], position: u64) -> usize {
-        self.slices(position..position + buffer.len() as u64).fold(0, |copied, slice| {
+        let mut copied = 0;
+        for slice in self.slices(position..position + buffer.len() as u64) {
             buffer[copied..][..slice.len()].copy_from_slice(slice);
-            copied + slice.len()
-        })
+            copied += slice.len();
+        }
+        copied
     }
 
     fn truncate(&mut self, len: u64) {
@@ -103,6 +105,7 @@ impl WriteBehind {
             if pages.is_empty() {
                 return self.write_buffered(queue, range);
             }
+
             self.write_buffered(queue, range.start..pages.start)?;
             self.write_pages(queue, pages.clone())?;
             self.write_buffered(queue, pages.end..range.end)
@@ -122,10 +125,12 @@ impl WriteBehind {
         if !self.has_queued() {
             return Ok(());
         }
+
         let _writing = self.writing.lock();
         let taken = self.queue.lock().clone();
         let Some(range) = taken.range() else { return Ok(()) };
         write(&taken, range)?;
+
         let mut queue = self.queue.lock();
         queue.parts = queue.parts.split_off(taken.parts.len());
         Ok(())

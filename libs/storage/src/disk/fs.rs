@@ -48,6 +48,7 @@ impl Disk for FsDisk {
         if mode.direct {
             options.custom_flags(platform::durable_direct_flags()?);
         }
+
         let file = options.open(path)?;
         if mode.unshared {
             let metadata = file.metadata()?;
@@ -80,6 +81,7 @@ impl Disk for FsDisk {
                 found.push(DirEntry { name, is_dir: kind.is_dir(), len: 0, modified: 0 });
                 continue;
             }
+
             let metadata = match entry.metadata() {
                 // It was removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -90,6 +92,7 @@ impl Disk for FsDisk {
             let modified = since_1970.map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
             found.push(DirEntry { name, is_dir: metadata.is_dir(), len, modified });
         }
+
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
@@ -203,6 +206,7 @@ impl FsFile {
                 // A read of pages that are requested already starts no read-ahead.
                 platform::will_need(&self.0, at, step.len() as u64);
             }
+
             let count = self.0.read_at(step, at)?;
             read += count;
             if count < step.len() {
@@ -244,6 +248,7 @@ impl DiskFile for FsFile {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
+
             position += written as u64;
             while part < parts.len() && written >= parts[part].len() - within {
                 written -= parts[part].len() - within;
@@ -263,7 +268,8 @@ impl DiskFile for FsFile {
             Ok(Ok(())) => Ok(()),
             // No direct I/O here, or not at this alignment, or no descriptor to spare.
             Ok(Err(error)) | Err(error) => {
-                if DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0 && platform::HAS_DIRECT_IO {
+                let is_first_fallback = DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0;
+                if is_first_fallback && platform::HAS_DIRECT_IO {
                     tracing::warn!(%error, "direct I/O is unavailable; large appends go through the page cache");
                 }
                 self.0.write_all_at(bytes, position)

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 pub struct OpenMode {
     pub create: bool,
     pub read_only: bool,
-    /// Truncate it first.
+    /// Truncate the file first.
     pub truncate: bool,
     /// Bypass the page cache, each write durable when it returns (`O_DIRECT | O_DSYNC`). Positions, lengths
     /// and memory must then be multiples of [`DIRECT_ALIGNMENT`].
@@ -32,10 +32,10 @@ pub const DIRECT_ALIGNMENT: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
-    /// Its name without the path.
+    /// The entry's name, without the path.
     pub name: String,
     pub is_dir: bool,
-    /// Its length in bytes; 0 for a directory.
+    /// The file's length in bytes; 0 for a directory.
     pub len: u64,
     /// When its bytes were last changed, in milliseconds since 1970.
     pub modified: i64,
@@ -62,6 +62,7 @@ pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::
         Err(error) if is_unreadable(&error) => {}
         read => return read.map(|()| Vec::new()),
     }
+
     let mut lost: Vec<Range<usize>> = Vec::new();
     let mut at: usize = 0;
     while at < buffer.len() {
@@ -70,9 +71,9 @@ pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::
         match file.read_exact_at(&mut buffer[at..end], position + at as u64) {
             Err(error) if is_unreadable(&error) => {
                 buffer[at..end].fill(0);
-                match lost.last_mut().filter(|last| last.end == at) {
-                    Some(last) => last.end = end,
-                    None => lost.push(at..end),
+                match lost.last_mut() {
+                    Some(last) if last.end == at => last.end = end,
+                    _ => lost.push(at..end),
                 }
             }
             read => read?,
@@ -113,7 +114,8 @@ pub trait Disk: Debug + Send + Sync {
     }
     /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
-    /// The same, but only the names that are `measured` need a length and a time, which cost an inode each.
+    /// Like [`Disk::list`], but only the names that are `measured` need a length and a time, which cost an
+    /// inode each.
     fn list_measuring(&self, path: &Path, _measured: fn(&str) -> bool) -> io::Result<Vec<DirEntry>> {
         self.list(path)
     }

@@ -67,13 +67,16 @@ pub(super) fn encode<'a>(
     let text_len = TEXT_HEAD + entries_len;
     let total = disk_len(entries_len);
     let out = &mut out[..total];
+
     let mut text = SectorWriter { out, at: SECTOR_HEAD };
     text.put(&MAGIC.to_be_bytes());
     text.put(&len_bytes(text_len));
+    // The checksum is filled in last.
     text.put(&[0; 4]);
     text.put(&len_bytes(entries.clone().count()));
     text.put(&header.previous.to_be_bytes());
     text.put(&header.position.to_be_bytes());
+
     let mut crc = crc32fast::Hasher::new();
     for entry in entries {
         let lengths = [len_bytes(entry.head.len()), len_bytes(entry.body.len())];
@@ -83,9 +86,11 @@ pub(super) fn encode<'a>(
         }
     }
     text.pad();
+
     crc.update(&header.number.to_be_bytes());
     crc.update(&header.previous.to_be_bytes());
     crc.update(&header.position.to_be_bytes());
+
     let out = &mut out[..total];
     for sector in out.chunks_exact_mut(SECTOR) {
         sector[..4].copy_from_slice(&header.journal_id.to_be_bytes());
@@ -111,6 +116,7 @@ impl SectorWriter<'_> {
             if self.at.is_multiple_of(SECTOR) {
                 self.at += SECTOR_HEAD;
             }
+
             let capacity = (SECTOR - self.at % SECTOR).min(bytes.len());
             self.out[self.at..self.at + capacity].copy_from_slice(&bytes[..capacity]);
             self.at += capacity;
@@ -150,6 +156,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     if number <= last.group {
         return Found::Nothing;
     }
+
     let head: Vec<u8> = text(bytes, 0, TEXT_HEAD);
     let word = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let long = |at: usize| u64::from(word(at)) << 32 | u64::from(word(at + 4));
@@ -159,6 +166,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     if word(0) != MAGIC || text_len < TEXT_HEAD {
         return Found::Corrupt { number };
     }
+
     let total = disk_len(text_len - TEXT_HEAD);
     if total > bytes.len() {
         // A file that was never written in full ends inside a group that was being written.
@@ -168,6 +176,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     if sectors.into_iter().any(|sector| sector_number(sector, journal_id) != Some(number)) {
         return Found::Torn { number };
     }
+
     let entries = Bytes::from(text(bytes, TEXT_HEAD, text_len - TEXT_HEAD));
     let mut crc = crc32fast::Hasher::new();
     crc.update(&entries);
@@ -176,6 +185,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     if crc.finalize() != expected_crc || long(16) != last.group || long(24) != position {
         return Found::Corrupt { number };
     }
+
     match split_entries(&entries, count) {
         Some(entries) => Found::Group { number, disk_len: total, entries },
         None => Found::Corrupt { number },
@@ -191,30 +201,43 @@ pub(super) fn decode_by_checksum(
     last: Lsn,
     position: u64,
 ) -> Option<(u64, Found)> {
+    // The first sector's head may be the corrupt one, so the second one's number is tried too.
     let numbers = [0, SECTOR]
         .map(|at| sector_number(bytes.get(at..)?, journal_id).filter(|number| *number > last.group));
-    numbers.iter().flatten().next()?;
+    if numbers.iter().all(Option::is_none) {
+        return None;
+    }
     let previous = previous_of(bytes).filter(|previous| *previous >= last.group)?;
+
+    // The stored length of the text is not trusted: the entries' lengths add up to it.
     let capacity = bytes.len() / SECTOR * SECTOR_TEXT;
     let word = |at: usize| text(bytes, at, 4).iter().fold(0usize, |sum, byte| sum << 8 | usize::from(*byte));
     let count = word(12);
     let mut text_len = TEXT_HEAD;
     for _ in 0..count {
-        (text_len + ENTRY_HEAD <= capacity).then_some(())?;
+        if text_len + ENTRY_HEAD > capacity {
+            return None;
+        }
         text_len += ENTRY_HEAD + word(text_len) + word(text_len + 4);
     }
+
     let total = disk_len(text_len - TEXT_HEAD);
-    let entries = Bytes::from((total <= bytes.len()).then(|| text(bytes, TEXT_HEAD, text_len - TEXT_HEAD))?);
+    if total > bytes.len() {
+        return None;
+    }
+    let entries = Bytes::from(text(bytes, TEXT_HEAD, text_len - TEXT_HEAD));
+
     let number = numbers.into_iter().flatten().find(|number| {
         let mut crc = crc32fast::Hasher::new();
         crc.update(&entries);
-        [*number, previous, position].iter().for_each(|field| crc.update(&field.to_be_bytes()));
+        for field in [*number, previous, position] {
+            crc.update(&field.to_be_bytes());
+        }
         crc.finalize() as usize == word(8)
     })?;
-    Some((
-        previous,
-        Found::Group { number, disk_len: total, entries: split_entries(&entries, count as u32)? },
-    ))
+
+    let entries = split_entries(&entries, count as u32)?;
+    Some((previous, Found::Group { number, disk_len: total, entries }))
 }
 
 /// Whether a sector can be what was in its position before group `number` was written: zeros, or an older
@@ -255,6 +278,7 @@ pub(super) fn previous_of(bytes: &[u8]) -> Option<u64> {
     if bytes.len() < SECTOR {
         return None;
     }
+
     let head = text(bytes, 0, TEXT_HEAD);
     let magic = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
     (magic == MAGIC).then(|| head[16..24].iter().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte)))
@@ -282,14 +306,17 @@ fn split_entries(text: &Bytes, count: u32) -> Option<Vec<Bytes>> {
         let lengths: &[u8; ENTRY_HEAD] = text.get(at..)?.first_chunk()?;
         let head = u32::from_be_bytes([lengths[0], lengths[1], lengths[2], lengths[3]]) as usize;
         let body = u32::from_be_bytes([lengths[4], lengths[5], lengths[6], lengths[7]]) as usize;
+
         let start = at + ENTRY_HEAD;
         let end = at + ENTRY_HEAD + head + body;
         if end > text.len() {
             return None;
         }
+
         entries.push(text.slice(start..end));
         at = end;
     }
+
     (at == text.len()).then_some(entries)
 }
 

@@ -28,6 +28,7 @@ impl Journal {
             // The disk refuses even an overwrite, and a simulation has no other thread to change that.
             self.write_queued(false);
         }
+
         receiver.recv().unwrap_or(Err(JournalError::Closed))
     }
 

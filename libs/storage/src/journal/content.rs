@@ -16,7 +16,7 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
 
 pub(super) struct Content {
     pub bytes: Vec<u8>,
-    /// Which of them the disk can't read; they are zero in `bytes`.
+    /// The ranges that the disk can't read; they are zero in `bytes`.
     pub unreadable: Vec<Range<usize>>,
 }
 

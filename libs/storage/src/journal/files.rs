@@ -35,7 +35,7 @@ pub(super) struct JournalFile {
     /// Whether a write is durable when it returns; otherwise it needs a sync.
     pub durable_writes: bool,
     pub prepared: bool,
-    /// Its path, for messages.
+    /// The file's path, for messages.
     pub path: PathBuf,
 }
 
@@ -96,21 +96,25 @@ impl Files {
         options: JournalOptions,
     ) -> Result<Self, JournalError> {
         assert!(options.file_bytes.is_multiple_of(4096) && options.file_bytes > 0, "files consist of pages");
+
         let failed = |what| move |source| JournalError::io(what, dir, source);
         if !disk.exists(dir).map_err(failed("look for"))? {
             disk.create_dir_durably(dir).map_err(failed("make"))?;
             // Otherwise a full disk would stop writes into prepared files.
             disk.prefer_in_place(dir);
         }
+
         let entries = disk.list(dir).map_err(failed("list"))?;
         if entries.iter().any(|entry| entry.name == PREPARED) {
             // Its preparation may be incomplete.
             disk.remove_file(&dir.join(PREPARED)).map_err(failed("tidy up"))?;
         }
+
         let live: Vec<u64> = entries.iter().filter_map(|entry| number_of(&entry.name)).collect();
         let Layout { id, file_bytes } = Layout::open(disk.as_ref(), dir, &entries, options)?;
         let options = JournalOptions { file_bytes, ..options };
         let direct = options.direct && can_go_direct(disk.as_ref(), dir);
+
         Ok(Self {
             disk,
             dir: dir.to_owned(),
@@ -169,6 +173,7 @@ impl Files {
         let failed = |source| self.failed("open", number, source);
         let plain = self.disk.open(&path, OpenMode::default()).map_err(failed)?;
         let prepared = plain.len().map_err(failed)? == self.options.file_bytes;
+
         if prepared && self.direct {
             let file =
                 self.disk.open(&path, OpenMode { direct: true, ..OpenMode::default() }).map_err(failed)?;
@@ -177,30 +182,36 @@ impl Files {
         Ok(JournalFile { number, file: plain, durable_writes: false, prepared, path })
     }
 
-    /// Opens the file of `position`, to continue writing. Later files hold nothing and are removed.
-    /// Only a chain creates a missing one.
+    /// Opens the file of `position`, to continue writing. Only a chain creates a missing one.
+    ///
+    /// Later files are removed. `position` is where the replay has ended, so they hold no group that it has
+    /// accepted. The record of the newest file is lowered first, or a crash would make them look lost.
     pub(super) fn resume_at(&mut self, position: u64) -> Result<Option<JournalFile>, JournalError> {
         let number = position / self.options.file_bytes;
         let is_boundary = position.is_multiple_of(self.options.file_bytes);
+
         let kept = || self.live.iter().copied().filter(|live| *live <= number);
         let extend = |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
-        let noted = kept()
-            .try_for_each(extend)
-            .and_then(|()| newest::write(self.disk.as_ref(), &self.dir, kept().next_back()));
-        // A start on a full disk skips the check that this record allows.
-        noted
-            .or_else(|error| {
-                if is_full(&error) { newest::write(self.disk.as_ref(), &self.dir, None) } else { Err(error) }
-            })
-            .map_err(|source| self.failed("resume", number, source))?;
+        let mut recorded = kept().try_for_each(extend);
+        if recorded.is_ok() {
+            recorded = newest::write(self.disk.as_ref(), &self.dir, kept().next_back());
+        }
+        if recorded.as_ref().is_err_and(is_full) {
+            // A start on a full disk skips the check that this record allows.
+            recorded = newest::write(self.disk.as_ref(), &self.dir, None);
+        }
+        recorded.map_err(|source| self.failed("resume", number, source))?;
+
         while let Some(later) = self.live.pop_if(|last| *last > number) {
             let path = self.path(later);
             self.disk.remove_file(&path).map_err(|source| self.failed("remove", later, source))?;
         }
+
         if self.is_chain() && !self.live.contains(&number) && (self.live.is_empty() || !is_boundary) {
             // Otherwise every later replay would miss this file.
             return self.make_plain(number).map(Some);
         }
+
         if self.live.contains(&number) { self.reopen(number).map(Some) } else { Ok(None) }
     }
 
@@ -209,7 +220,8 @@ impl Files {
         if file.len()? >= self.options.file_bytes {
             return Ok(());
         }
-        file.set_len(self.options.file_bytes + PLAIN_EXCESS).and_then(|()| file.sync_data())
+        file.set_len(self.options.file_bytes + PLAIN_EXCESS)?;
+        file.sync_data()
     }
 
     /// The number of the newest file that must exist, if that is recorded.
@@ -262,6 +274,7 @@ impl Files {
         if !matches!(self.preparation, Preparation::Ready) {
             return;
         }
+
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         let path = self.path(number);
@@ -286,6 +299,7 @@ impl Files {
         let work = move || {
             let _ = sender.send(work());
         };
+
         if self.options.inline {
             work();
         } else if thread::Builder::new().name(name.to_owned()).spawn(work).is_err() {
@@ -307,6 +321,7 @@ impl Files {
             Some(reserve) => reserve.spend_on(attempt),
             None => attempt(),
         };
+
         match opened {
             Err(error) if error.is_full() || error.is_out_of_descriptors() => Ok(None),
             opened => opened,
@@ -323,16 +338,19 @@ impl Files {
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("make", &dir, source);
         let path = self.path(number);
+
         if self.live.last() == Some(&number) {
             // The last attempt created it, and had no descriptor left to open it.
             return self.reopen(number).map(Some);
         }
+
         self.poll_preparation();
-        let named = matches!(self.preparation, Preparation::Naming(..) | Preparation::Recording(_));
-        if named || (matches!(self.preparation, Preparation::Running(_)) && self.is_full()) {
+        let is_renaming = matches!(self.preparation, Preparation::Naming(..) | Preparation::Recording(_));
+        if is_renaming || (matches!(self.preparation, Preparation::Running(_)) && self.is_full()) {
             // There is no alternative, and it will be ready shortly.
             self.await_preparation();
         }
+
         match std::mem::replace(&mut self.preparation, Preparation::None) {
             Preparation::Named(name) => {
                 assert_eq!(name, number, "a file is named after the last one");
@@ -355,6 +373,7 @@ impl Files {
             Preparation::None if self.is_full() && !exceeds_ring => return self.recycle(number, released),
             other => self.preparation = other,
         }
+
         match self.make_plain(number) {
             Err(error) if error.is_full() => {
                 self.lacked_space.store(true, Ordering::Relaxed);
@@ -372,6 +391,7 @@ impl Files {
     /// A plain file as file `number`. Neither the prepared file nor any before it is used again.
     pub(super) fn erase_before(&mut self, number: u64) -> Result<JournalFile, JournalError> {
         debug_assert!(number >= self.erased_before, "an erased file stays erased");
+
         self.await_preparation();
         // A prepared file that is already named is truncated.
         self.live.pop_if(|last| *last == number);
@@ -382,6 +402,7 @@ impl Files {
             }
             _ => {}
         }
+
         let file = self.make_plain(number)?;
         self.erased_before = number;
         Ok(file)
@@ -393,16 +414,26 @@ impl Files {
         self.remove_oldest(count);
     }
 
+    /// Removes the first `count` files in the background. Callers count only released files, whose entries
+    /// are durable elsewhere.
     fn remove_oldest(&mut self, count: usize) {
         if count == 0 {
             return;
         }
+
         let paths: Vec<_> = self.live.drain(..count).map(|number| path(&self.dir, number)).collect();
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         self.in_background("journal-erase", move || {
-            let removed = paths.iter().try_for_each(|path| disk.remove_file(path)).and_then(|()| disk.sync_dir(&dir));
-            removed.inspect_err(|error| tracing::warn!(%error, "can't remove a released journal file; it stays until a restart"))
+            let remove = || -> io::Result<()> {
+                for path in &paths {
+                    disk.remove_file(path)?;
+                }
+                disk.sync_dir(&dir)
+            };
+            remove().inspect_err(|error| {
+                tracing::warn!(%error, "can't remove a released journal file; it stays until a restart");
+            })
         });
     }
 
@@ -410,18 +441,22 @@ impl Files {
         let dir = self.dir.clone();
         let path = self.path(number);
         let failed = |source| JournalError::io("make", &dir, source);
+
         if self.newest()? >= Some(number) {
             // An earlier attempt has recorded the file that is emptied now.
             newest::write(self.disk.as_ref(), &self.dir, self.live.last().copied()).map_err(failed)?;
         }
+
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
         let file = self.disk.open(&path, mode).map_err(failed)?;
+
         // A full disk shows now, when waiting for space is still possible, and not in the middle of a write.
         if let Err(error) = file.reserve(0, self.options.file_bytes).and_then(|()| self.extend(file.as_ref()))
         {
             self.disk.remove_file(&path).map_err(failed)?;
             return Err(failed(error));
         }
+
         self.disk.sync_dir(&self.dir).map_err(failed)?;
         self.add(number)?;
         Ok(JournalFile { number, file, durable_writes: false, prepared: false, path })
@@ -431,10 +466,12 @@ impl Files {
     fn recycle(&mut self, number: u64, released: u64) -> Result<Option<JournalFile>, JournalError> {
         let Some(free) = self.take_free(released) else { return Ok(None) };
         assert!(free < released, "only a released file is overwritten");
+
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("recycle a file of", &dir, source);
         let from = self.path(free);
         let path = self.path(number);
+
         prepare(self.disk.as_ref(), &dir, Some(&from), self.preparing(false)).map_err(failed)?;
         self.disk.rename(&dir.join(PREPARED), &path).map_err(failed)?;
         self.disk.sync_dir(&dir).map_err(failed)?;
@@ -448,11 +485,13 @@ impl Files {
         if !matches!(self.preparation, Preparation::None) {
             return;
         }
+
         let free = self.take_free(released).map(|free| self.path(free));
         let has_failed = self.preparation_failed_at == self.live.last().copied();
         if free.is_none() && (self.is_full() || has_failed) {
             return;
         }
+
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         let how = self.preparing(!self.options.inline);
@@ -482,7 +521,10 @@ impl Files {
     /// Removes the oldest file from the sequence, if it is before file `released`.
     fn take_free(&mut self, released: u64) -> Option<u64> {
         let oldest = *self.live.first()?;
-        (oldest < released && self.live.len() > 1).then(|| self.live.remove(0))
+        if oldest >= released || self.live.len() == 1 {
+            return None;
+        }
+        Some(self.live.remove(0))
     }
 
     /// Removes the released files that are not kept for reuse. A ring has such files after it has exceeded
@@ -499,7 +541,7 @@ impl Files {
 
 #[derive(Clone, Copy)]
 struct Preparing {
-    /// Its bytes.
+    /// The file's length in bytes.
     len: u64,
     /// Whether zeros go around the page cache.
     direct: bool,
@@ -514,10 +556,12 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
     if let Some(from) = from {
         disk.rename(from, &path)?;
     }
+
     let file = disk.open(&path, OpenMode { create: true, ..OpenMode::default() })?;
     if file.len()? == how.len {
         return file.sync_data();
     }
+
     // A plain file keeps its blocks, which a full disk might not give back.
     if file.len()? < how.len
         && let Err(error) = file.reserve(0, how.len)
@@ -526,12 +570,14 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
         file.set_len(0)?;
         return Err(error);
     }
+
     // A burst of dirty pages would delay the appends when it is synced.
     let writer = if how.direct {
         disk.open(&path, OpenMode { direct: true, ..OpenMode::default() })?
     } else {
         Arc::clone(&file)
     };
+
     let zeros = MmapMut::map_anon(ZEROS.min(how.len as usize))?;
     let mut written = 0;
     while written < how.len {
@@ -542,6 +588,7 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
             thread::sleep(PAUSE);
         }
     }
+
     file.set_len(how.len)?;
     file.sync_data()
 }

@@ -26,6 +26,7 @@ impl Inline {
         let claim = append.claim;
         let mut group =
             Group { ticket: 0, in_flight: 0, appends: vec![append], claim: None, exceeds_ring: false };
+
         let mut placed = retry(|| self.writer.place(&group, released));
         if claim.is_some() && matches!(placed, Err(JournalError::Closed)) {
             group.claim = claim;
@@ -50,12 +51,14 @@ impl Inline {
                 shared.queue.lock().space_waiters = usize::from(!has_space);
                 return;
             }
+
             while let Some((group, placed)) = self.unwritten.pop() {
                 let result = placed.encode(&group.appends).and_then(|bytes| placed.write(&bytes)).transpose();
                 let mut queue = shared.queue.lock();
                 if result.is_none() && can_wait {
                     queue.space_waiters = 1;
-                    return self.unwritten.push((group, placed));
+                    self.unwritten.push((group, placed));
+                    return;
                 }
                 shared.finish(&mut queue, group, result.unwrap_or(Err(JournalError::Closed)));
             }
@@ -65,6 +68,7 @@ impl Inline {
     /// Returns false if a group waits for space.
     fn begin_groups(&mut self, shared: &Shared, can_wait: bool) -> bool {
         assert!(self.unwritten.is_empty(), "earlier groups are written before more begin");
+
         let mut queue = shared.queue.lock();
         while queue.can_begin(DEPTH) {
             let is_last = queue.in_flight() + 1 == DEPTH;
@@ -83,6 +87,8 @@ impl Inline {
                 Some(Err(error)) => shared.finish(&mut queue, group, Err(error)),
             }
         }
+
+        // Varies the order of the writes, in a way that a simulation can repeat.
         if let Some((first, _)) = self.unwritten.first() {
             let turn = first.ticket as usize % self.unwritten.len();
             self.unwritten.rotate_left(turn);

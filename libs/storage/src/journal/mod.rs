@@ -349,8 +349,9 @@ impl Journal {
         Ok(())
     }
 
-    /// The same for a `done` that also stands for earlier ones, as an end offset does. Among such neighbours
-    /// in one write the newest is called first, so that it completes all their requests together.
+    /// Like [`Journal::append`], for a `done` that also stands for earlier ones, as an end offset does. Among
+    /// such neighbours in one write the newest is called first, so that it completes all their requests
+    /// together.
     pub fn append_cumulative(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
         self.enqueue(Append { is_cumulative: true, ..self.checked_append(entries, done)? });
         Ok(())
@@ -368,13 +369,18 @@ impl Journal {
     /// them. `done` gets the end of the new file's first group, or `None` if there was no space for it.
     pub fn erase(&self, done: impl FnOnce(Option<Lsn>) + Send + 'static) {
         let has_moved = Arc::new(AtomicBool::new(false));
-        let theirs = Arc::clone(&has_moved);
-        let done: Done = Box::new(move |end| done(end.ok().filter(|_| theirs.load(Ordering::Relaxed))));
+        let set_by_writer = Arc::clone(&has_moved);
+        let done: Done = Box::new(move |result| match result {
+            Ok(end) if set_by_writer.load(Ordering::Relaxed) => done(Some(end)),
+            _ => done(None),
+        });
         self.enqueue(Append { has_moved: Some(has_moved), ..Append::new(Vec::new(), done) });
     }
 
     fn enqueue(&self, append: Append) {
-        if let Some(writer) = self.inline.as_ref().filter(|_| !self.is_deferred.load(Ordering::Relaxed)) {
+        if let Some(writer) = &self.inline
+            && !self.is_deferred.load(Ordering::Relaxed)
+        {
             let released = self.shared.queue.lock().released;
             let (append, result) = writer.lock().write_now(append, released);
             match &result {
@@ -382,23 +388,29 @@ impl Journal {
                 Err(JournalError::Closed | JournalError::NoRoom) => {}
                 Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
-            return (append.done)(result);
+            (append.done)(result);
+            return;
         }
+
         let mut queue = self.shared.queue.lock();
         if let Some(error) = queue.end() {
             drop(queue);
-            return (append.done)(Err(error));
+            (append.done)(Err(error));
+            return;
         }
+
         queue.bytes += append.bytes;
         self.shared.over_capacity.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
         if append.claim.is_some() {
             // A writer that waits for room has to write or refuse the change.
             self.shared.space.notify_all();
         }
+
         match append.order {
             Order::Last => queue.appends.push_back(append),
             Order::First => queue.appends.push_front(append),
         }
+
         let needs_thread = queue.appends.len() == 1 && queue.needs_thread();
         drop(queue);
         if needs_thread {
@@ -437,10 +449,12 @@ impl Journal {
         }
     }
 
-    /// Calls all who wait in [`Journal::on_capacity`], although there is none.
+    /// Calls all who wait in [`Journal::on_capacity`], although the queue is still over its bound.
     pub fn dismiss_capacity_waiters(&self) {
         let waiters = std::mem::take(&mut self.shared.queue.lock().capacity_waiters);
-        waiters.into_iter().for_each(|wake| wake());
+        for wake in waiters {
+            wake();
+        }
     }
 
     /// The end of what is durable.
@@ -454,7 +468,7 @@ impl Journal {
         (queue.bytes > 0).then_some(queue.durable_end)
     }
 
-    /// The failure after which it writes nothing more.
+    /// The failure after which the journal writes nothing more.
     pub fn failure(&self) -> Option<JournalError> {
         let queue = self.shared.queue.lock();
         queue.failed.clone().filter(|error| !(queue.closed && matches!(error, JournalError::Closed)))
@@ -487,9 +501,11 @@ impl Journal {
     /// Writes what was appended, and stops the writer. Later appends fail.
     pub fn close(&self) {
         self.write_queued(false);
+
         self.shared.queue.lock().closed = true;
         self.shared.work.notify_all();
         self.shared.space.notify_all();
+
         if let Some(thread) = self.thread.lock().take() {
             // A writer that panicked has acknowledged nothing that isn't durable.
             let _ = thread.join();

@@ -10,12 +10,12 @@ use crate::disk::{Disk, OpenMode};
 
 const SUFFIX: &str = ".newest";
 
-/// `None` in a journal that an earlier version wrote.
+/// The recorded number; `None` in a journal that an earlier version wrote.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<u64>> {
     Ok(disk.list(dir)?.iter().find_map(|entry| entry.name.strip_suffix(SUFFIX)?.parse().ok()))
 }
 
-/// Changes it durably.
+/// Records `number` durably, or removes the record for `None`.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, number: Option<u64>) -> io::Result<()> {
     let path = |number: u64| dir.join(format!("{number:012}{SUFFIX}"));
     match (read(disk, dir)?, number) {

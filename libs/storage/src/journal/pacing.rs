@@ -43,11 +43,13 @@ impl Pacing {
         if self.samples.len() < WINDOW {
             return;
         }
+
         let median = *self.samples.select_nth_unstable(WINDOW / 2).1;
         self.samples.clear();
         if self.depth == 1 || median < self.unqueued {
             self.unqueued = median;
         }
+
         if median > self.unqueued * 5 / 4 {
             self.depth /= 2;
             self.backoff = BACKOFF;
@@ -56,6 +58,7 @@ impl Pacing {
         } else {
             self.depth *= 2;
         }
+
         let useful = self.unqueued.div_duration_f32(INTERVAL_MIN) as u32;
         self.depth = self.depth.min(useful).clamp(1, DEPTH_MAX);
     }

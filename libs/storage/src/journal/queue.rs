@@ -47,11 +47,11 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct Queue {
     pub appends: VecDeque<Append>,
-    /// Of all appends that are not acknowledged.
+    /// The bytes of all appends that are not acknowledged.
     pub bytes: usize,
-    /// Oldest first.
+    /// The groups that have begun and are not acknowledged, oldest first.
     in_flight: VecDeque<InFlight>,
-    /// The ticket of the oldest.
+    /// The ticket of the oldest group in flight.
     first_ticket: u64,
     /// The group that holds back later ones: until it has its position, and if it must be written alone,
     /// until it is acknowledged.
@@ -117,6 +117,7 @@ impl Queue {
     pub(super) fn begin(&mut self, capacity: usize) -> Group {
         assert!(self.barrier.is_none(), "groups get their positions one at a time");
         assert!(!self.appends.is_empty(), "a group has an append");
+
         let is_unbounded = |append: &Append| append.claim == Some(Claim::Unbounded);
         let exceeds_ring = self.is_starved && self.appends.iter().any(is_unbounded);
         let claim = if self.is_starved { self.appends[0].claim } else { None };
@@ -208,15 +209,19 @@ impl Queue {
         assert!(group.ticket >= self.first_ticket, "a group is acknowledged after its write");
         let index = (group.ticket - self.first_ticket) as usize;
         assert!(self.in_flight[index].finished.is_none(), "a group finishes once");
+
         if let Err(error) = &result {
             // The file's state after a failed write is unknown, so the journal never writes again.
             self.failed.get_or_insert_with(|| error.clone());
             for later in self.in_flight.range_mut(index + 1..) {
                 later.earlier_failure = Some(error.clone());
             }
+
+            // The waiting appends fail too, as one more group, so that their callbacks keep their order.
             let finished = Some((self.appends.drain(..).collect(), result.clone()));
             self.in_flight.push_back(InFlight { finished, earlier_failure: None });
         }
+
         self.in_flight[index].finished = Some((group.appends, result));
     }
 
@@ -225,14 +230,19 @@ impl Queue {
         let oldest = self.in_flight.pop_front_if(|oldest| oldest.finished.is_some())?;
         let (appends, result) = oldest.finished?;
         let result = oldest.earlier_failure.map_or(result, Err);
-        self.barrier.take_if(|barrier| *barrier == self.first_ticket);
+
+        if self.barrier == Some(self.first_ticket) {
+            self.barrier = None;
+        }
         self.first_ticket += 1;
         self.bytes -= appends.iter().map(|append| append.bytes).sum::<usize>();
+
         if let Ok(end) = result {
             debug_assert!(end.group > self.durable_end.group, "groups are acknowledged in order");
             debug_assert!(end.position > self.durable_end.position, "the durable end only advances");
             self.durable_end = end;
         }
+
         assert!(self.bytes == 0 || self.in_flight() + self.appends.len() > 0, "no pending byte leaks");
         Some((appends, result))
     }
@@ -240,6 +250,10 @@ impl Queue {
 
 impl Shared {
     /// Notes a group's result, and runs the callbacks that are due unless another thread is doing that.
+    ///
+    /// A replay ends at the first torn group, so a group's own write does not make it safe. It is
+    /// acknowledged only once it is the oldest in flight, and fails if an earlier one has failed. One thread
+    /// at a time runs callbacks, which keeps their order although the lock is released meanwhile.
     pub(super) fn finish(
         &self,
         queue: &mut MutexGuard<'_, Queue>,
@@ -247,18 +261,28 @@ impl Shared {
         result: Result<Lsn, JournalError>,
     ) {
         queue.finish(group, result);
-        if std::mem::replace(&mut queue.is_acknowledging, true) {
+        if queue.is_acknowledging {
             return;
         }
+        queue.is_acknowledging = true;
+
         while let Some((mut appends, result)) = queue.take_finished() {
             let over_capacity = queue.bytes > self.pending_bytes_max && queue.failed.is_none();
             self.over_capacity.store(over_capacity, Ordering::Relaxed);
             let waiters =
                 if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
+
             unlocked(queue, || {
-                appends.split_mut(|append| !append.is_cumulative).for_each(<[Append]>::reverse);
-                appends.into_iter().for_each(|append| (append.done)(result.clone()));
-                waiters.into_iter().for_each(|wake| wake());
+                // In each run of cumulative appends, the newest is called first.
+                for run in appends.split_mut(|append| !append.is_cumulative) {
+                    run.reverse();
+                }
+                for append in appends {
+                    (append.done)(result.clone());
+                }
+                for wake in waiters {
+                    wake();
+                }
             });
         }
         queue.is_acknowledging = false;

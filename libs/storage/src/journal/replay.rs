@@ -50,13 +50,17 @@ pub(super) fn replay(
     // A chain that was never released begins with its first group; a ring may have been written over.
     let known = from.is_some() || files.is_chain();
     let mut scan = Scan::new(files.id(), last, known, visit);
+
     // In a ring, the file with the last released group stays until all of it is released.
-    let mut anchor = Some(last.position / file_bytes);
     let within = (last.position % file_bytes) as usize;
-    anchor.take_if(|_| within == 0 || files.is_chain());
-    if let Some(number) = anchor.filter(|number| !files.numbers().contains(number)) {
+    let anchor = if within == 0 || files.is_chain() { None } else { Some(last.position / file_bytes) };
+    if let Some(number) = anchor
+        && !files.numbers().contains(&number)
+    {
         (scan.visit)(Replayed::Corruption { path: files.path(number), position: 0 });
     }
+
+    // Every file up to the recorded newest one must exist, and have its full length.
     let newest = files.newest()?;
     let mut expected = last.position / file_bytes;
     let lost = |number| Replayed::Corruption { path: files.path(number), position: 0 };
@@ -65,18 +69,21 @@ pub(super) fn replay(
         if start + file_bytes <= scan.last.position {
             continue;
         }
+
         if expected < number && Some(expected) <= newest {
             (scan.visit)(lost(expected));
         }
         expected = number + 1;
+
         let content = files.read(number)?;
         // Without this, an emptied file would pass for one in which nothing more was written.
-        let released =
+        let last_released_page =
             || content.bytes.get(within.saturating_sub(DIRECT_ALIGNMENT)..within).unwrap_or_default();
         let is_released = |sector| block::sector_number(sector, files.id()) == Some(last.group);
-        if anchor == Some(number) && !released().chunks_exact(SECTOR).any(is_released) {
+        if anchor == Some(number) && !last_released_page().chunks_exact(SECTOR).any(is_released) {
             (scan.visit)(Replayed::Corruption { path: files.path(number), position: within as u64 });
         }
+
         scan.file(&content, start, &files.path(number));
         if Some(number) <= newest && (content.bytes.len() as u64) < file_bytes {
             (scan.visit)(Replayed::Corruption {
@@ -85,6 +92,7 @@ pub(super) fn replay(
             });
         }
     }
+
     // A chain has a file from its first start on, and only then a release position.
     if Some(expected) <= newest || (files.is_chain() && from.is_some() && files.numbers().is_empty()) {
         (scan.visit)(lost(expected));
@@ -168,6 +176,7 @@ impl<'a> Scan<'a> {
                                 Some(Suspect { path: path.to_owned(), position: at as u64, certain });
                         }
                     }
+
                     self.note_highest(rest);
                     at += DIRECT_ALIGNMENT;
                 }
@@ -178,15 +187,18 @@ impl<'a> Scan<'a> {
     /// Replays the group at `position` of a file, unless it may have overtaken a torn one.
     fn take(&mut self, group: Intact, path: &Path, position: u64) {
         self.highest = self.highest.max(group.end.group);
+
         let suspect = self.suspect.take();
         if self.known && group.previous != self.last.group {
             let suspect = suspect.unwrap_or(Suspect { path: path.to_owned(), position, certain: false });
             if !suspect.certain && number::may_overtake(group.end.group, self.last.group) {
                 self.suspect = Some(suspect);
-                return self.overtaking.push(group);
+                self.overtaking.push(group);
+                return;
             }
             (self.visit)(Replayed::Corruption { path: suspect.path, position: suspect.position });
         }
+
         // Only its own predecessors count: other groups may have been dropped by an earlier replay.
         let mut previous = group.previous;
         let mut groups = vec![group];
@@ -196,6 +208,7 @@ impl<'a> Scan<'a> {
                 groups.push(earlier);
             }
         }
+
         for Intact { end, entries, .. } in groups.into_iter().rev() {
             self.last = end;
             self.known = true;
@@ -208,6 +221,7 @@ impl<'a> Scan<'a> {
         self.intact_group_at(rest, position).or_else(|| {
             let (previous, found) = block::decode_by_checksum(rest, self.journal_id, self.last, position)?;
             let Found::Group { number, disk_len, .. } = found else { return None };
+
             // The last group before a crash can be complete but for its padding.
             let is_own = |sector| block::sector_number(sector, self.journal_id) == Some(number);
             let sectors = || rest[..disk_len].chunks_exact(SECTOR);
@@ -218,7 +232,10 @@ impl<'a> Scan<'a> {
     }
 
     fn intact_group_at(&self, rest: &[u8], position: u64) -> Option<(u64, Found)> {
-        block::sector_number(rest, self.journal_id).filter(|number| *number > self.last.group)?;
+        if block::sector_number(rest, self.journal_id)? <= self.last.group {
+            return None;
+        }
+
         let previous = block::previous_of(rest).filter(|previous| *previous >= self.last.group)?;
         let found = block::decode(rest, self.journal_id, Lsn { group: previous, position }, position);
         matches!(found, Found::Group { .. }).then_some((previous, found))

@@ -81,10 +81,12 @@ impl Journal {
         if last >= end {
             return Ok(finished(0, None));
         }
+
         let listed = reader.first_after(last.position);
         let Some(number) = listed.map_err(|source| JournalError::io("list", &reader.dir, source))? else {
             return Ok(finished(0, Some((reader.dir.clone(), 0))));
         };
+
         let start = number * reader.options.file_bytes;
         let path = content::path(&reader.dir, number);
         let mut content = match content::read(reader.disk.as_ref(), &path, reader.options.file_bytes) {
@@ -97,6 +99,7 @@ impl Journal {
         };
         // Beyond the durable end a write may be in flight.
         content.bytes.truncate(usize::try_from(end.position.saturating_sub(start)).unwrap_or(usize::MAX));
+
         let mut corruption = None;
         let mut visit = |replayed| {
             if let Replayed::Corruption { path, position } = &replayed {
@@ -104,18 +107,21 @@ impl Journal {
             }
             visit(replayed);
         };
+
         // All unreleased groups must be present, from the first one on.
         let mut scan = Scan::new(reader.journal_id, last, true, &mut visit);
         scan.is_strict = is_strict;
         scan.file(&content, start, &path);
         let reached = scan.end();
         let read = content.bytes.len() as u64;
+
         if end.position <= start + reader.options.file_bytes {
             if reached.group != end.group {
                 corruption.get_or_insert((path, reached.position.saturating_sub(start)));
             }
             return Ok(finished(read, corruption));
         }
+
         let next = Lsn { group: reached.group, position: start + reader.options.file_bytes };
         Ok(Scrubbed { next: Some(next), bytes: read, corruption })
     }

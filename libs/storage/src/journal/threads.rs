@@ -46,6 +46,7 @@ impl Threads<'_> {
             let released = queue.released;
             let depth = queue.pacing.depth();
             queue.last_begun = Some(began);
+
             let result = unlocked(&mut queue, || {
                 self.grow_to(depth, scope);
                 self.write(&group, released)
@@ -70,6 +71,7 @@ impl Threads<'_> {
             }
             self.shared.finish(&mut queue, group, result.map(|(end, _)| end));
         }
+
         self.shared.work.notify_all();
     }
 
@@ -80,8 +82,11 @@ impl Threads<'_> {
                 self.shared.work.wait(queue);
                 continue;
             }
-            let due = queue.last_begun.filter(|_| queue.in_flight() > 0);
-            match due.map(|last| last + queue.pacing.interval()).filter(|due| *due > Instant::now()) {
+
+            // The interval spaces out writes that overlap. With none in flight, a group begins at once.
+            let last_begun = if queue.in_flight() > 0 { queue.last_begun } else { None };
+            let due = last_begun.map(|last| last + queue.pacing.interval());
+            match due.filter(|due| *due > Instant::now()) {
                 None => return Some(queue.begin(self.group_capacity)),
                 Some(_) if queue.has_timer => self.shared.work.wait(queue),
                 Some(due) => {
@@ -121,7 +126,8 @@ impl Threads<'_> {
         let began = Instant::now();
         loop {
             if let Some(end) = placed.write(&bytes)? {
-                return Ok(Some((end, (!placed.is_alone).then(|| began.elapsed()))));
+                let took = if placed.is_alone { None } else { Some(began.elapsed()) };
+                return Ok(Some((end, took)));
             }
 
             // A copy-on-write file system is full. The group may be on the disk already, so it can't be taken

@@ -61,6 +61,7 @@ impl Placed {
     /// Returns the group's end once it is durable; `None` if the disk is full.
     pub(super) fn write(&self, bytes: &[u8]) -> Result<Option<Lsn>, JournalError> {
         assert_eq!(bytes.len(), block::disk_len(self.entries_len), "a group is written as a whole");
+
         let JournalFile { file, durable_writes, path, .. } = self.file.as_ref();
         let write = || {
             file.write_all_at(&[IoSlice::new(bytes)], self.at)?;
@@ -125,15 +126,18 @@ impl Writer {
         let entries_len = group.appends.iter().map(|append| append.bytes).sum();
         let len = block::disk_len(entries_len) as u64;
         assert!(len <= file_bytes, "a group fits into a file");
+
         self.files.remove_erased(released.position / file_bytes);
         for has_moved in group.appends.iter().filter_map(|append| append.has_moved.as_ref()) {
             if !has_moved.load(Ordering::Relaxed) {
                 has_moved.store(self.move_to_new_file()?, Ordering::Relaxed);
             }
         }
+
         if !self.ensure_space(group, len, released)? {
             return Ok(None);
         }
+
         self.highest = number::after(self.highest, group.in_flight);
         let header = GroupHeader {
             journal_id: self.files.id(),
@@ -146,13 +150,16 @@ impl Writer {
         assert!(at + len <= file_bytes, "a group never spans two files");
         debug_assert_eq!(self.last.position / file_bytes, file.number, "a position names its file");
         debug_assert!(header.number > header.previous, "replay tells new sectors from stale ones by number");
+
         if at + len > PREPARE_AFTER.min(file_bytes / 4) {
             self.files.prepare_next(released.position / file_bytes);
             self.files.name_ready(file.number + 1);
         }
+
         // A later group counts its predecessors by their numbers. And of two syncs of a file, only one is
         // told of an error.
-        let is_alone = std::mem::take(&mut self.has_gap) || !file.durable_writes;
+        let is_alone = self.has_gap || !file.durable_writes;
+        self.has_gap = false;
         let placed =
             Placed { header, file, at, entries_len, is_alone, disk_reserve: self.disk_reserve.clone() };
         self.last = placed.end();
