@@ -23,12 +23,12 @@ impl Activity {
         }
     }
 
-    /// Whether there was any since the last call.
+    /// Whether there was any activity since the last call.
     pub(super) fn take(&self) -> bool {
         self.is_noted.swap(false, Ordering::AcqRel)
     }
 
-    /// Returns once there was any since the last [`Activity::take`], or after `timeout`.
+    /// Returns once there was any activity since the last [`Activity::take`], or after `timeout`.
     pub(super) fn wait(&self, timeout: Duration) {
         self.noted.wait_while_for(
             &mut self.waiting.lock(),

@@ -36,6 +36,7 @@ impl Log {
         let failed = |error| LogError::io("put records aside in", &target, error);
         let disk = self.core.disk();
         disk.create_dir_all(&target).map_err(failed)?;
+
         while self.log_end() > offset {
             self.compaction.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
@@ -46,9 +47,11 @@ impl Log {
             if segment != last.base || position >= last.len() {
                 break;
             }
+
             copy(&last, position..last.len(), &target, end).map_err(failed)?;
             self.truncate_to(end)?;
         }
+
         self.truncate_to(offset)?;
         if let Err(error) = remove_excess(disk, &all) {
             tracing::debug!(%error, "can't remove older copies of truncated records");
@@ -82,6 +85,7 @@ fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::
         let piece = scanner.bytes(position, PIECE.min(bytes.end - position) as usize)?.unwrap_or_default();
         copy.write_all_at(&[IoSlice::new(&piece)], position - bytes.start)?;
     }
+
     copy.sync_data()?;
     sync_names(from.disk(), target)
 }
@@ -100,6 +104,7 @@ fn remove_excess(disk: &dyn Disk, all: &Path) -> io::Result<()> {
         let bytes: u64 = disk.list(&target)?.iter().map(|file| file.len).sum();
         copies.push((bytes, target));
     }
+
     copies.sort();
     let excess = copies.len().saturating_sub(COPIES_MAX);
     copies.iter().take(excess).try_for_each(|(_, target)| disk.remove_dir_all(target))

@@ -59,14 +59,15 @@ impl BreakEven {
         backlog >= self.bytes.load(Ordering::Relaxed)
     }
 
-    /// In bytes; 0 while the disk is not measured.
+    /// The disk's bandwidth-delay product in bytes; 0 while the disk is not measured.
     pub(super) fn bandwidth_delay_product(&self) -> usize {
         self.bandwidth_delay_product.load(Ordering::Relaxed)
     }
 
     /// Measures the disk under `dir` for so many `syncs` in flight, if that is due. Waits for the disk.
     pub(super) fn refresh(&self, disk: &dyn Disk, dir: &Path, syncs: usize) {
-        let Some(mut history) = self.history.as_ref().map(Mutex::lock) else { return };
+        let Some(history) = &self.history else { return };
+        let mut history = history.lock();
         let History { cost, last, pause } = &mut *history;
         if last.is_some_and(|last| last.elapsed() < *pause) {
             return;
@@ -75,6 +76,7 @@ impl BreakEven {
         if last.is_some() && !is_needed {
             return;
         }
+
         let path = dir.join(FILE);
         let mut measured = cost.measure_latency(disk, &path, syncs);
         if is_needed && measured.is_ok() {
@@ -83,12 +85,14 @@ impl BreakEven {
         if let Err(error) = measured {
             tracing::debug!(%error, "can't measure the disk; retrying later");
         }
+
         if let Some(bytes) = cost.break_even_bytes() {
             self.bytes.store(bytes.clamp(BYTES_MIN, BYTES_MAX), Ordering::Relaxed);
         }
         let product = cost.bandwidth_delay_product().unwrap_or(0);
         self.bandwidth_delay_product.store(product.min(BYTES_MAX), Ordering::Relaxed);
         JOURNAL_BYPASS_THRESHOLD_BYTES.set(self.bytes.load(Ordering::Relaxed) as f64);
+
         *last = Some(Instant::now());
         *pause = (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
     }

@@ -67,6 +67,7 @@ impl PartFiles {
             empty_pairs: EmptyPairs::default(),
             has_times: true,
         };
+
         if in_memory {
             writer.memory.try_reserve_exact(len as usize)?;
         } else {
@@ -91,7 +92,7 @@ pub struct PartWriter {
     len: u64,
     written: u64,
     next_batch: u64,
-    /// What has arrived of that batch's header.
+    /// What has arrived of the next batch's header.
     header: Vec<u8>,
     offsets: Option<Range<Offset>>,
     indexed: Indexed,
@@ -107,7 +108,9 @@ impl PartWriter {
         let end = self.written + bytes.len() as u64;
         let mut unwritten = bytes;
         let aligned_end = if end < self.len { end - end % WRITE_ALIGNMENT } else { end };
-        if let Some(file) = self.file.as_ref().filter(|_| aligned_end > self.written) {
+        if let Some(file) = &self.file
+            && aligned_end > self.written
+        {
             let (aligned, rest) = bytes.split_at((aligned_end - self.written) as usize);
             let position = self.written - self.memory.len() as u64;
             file.write_all_at(&[IoSlice::new(&self.memory), IoSlice::new(aligned)], position)?;
@@ -115,6 +118,7 @@ impl PartWriter {
             unwritten = rest;
         }
         self.memory.extend_from_slice(unwritten);
+
         // An invalid header ends the indexing, which `finish` notices.
         while self.header.len() < HEADER_LEN
             && let at = self.next_batch + self.header.len() as u64 - self.written
@@ -128,6 +132,7 @@ impl PartWriter {
                 self.note(&BatchPosition { position: self.next_batch, header });
             }
         }
+
         self.written += bytes.len() as u64;
         Ok(())
     }
@@ -138,6 +143,7 @@ impl PartWriter {
         if header.base_offset != offsets.end {
             return;
         }
+
         offsets.end = header
             .base_offset
             .raw()
@@ -146,6 +152,7 @@ impl PartWriter {
         self.indexed.note(offsets.start, located, header.max_timestamp, INDEX_INTERVAL);
         self.empty_pairs.note(located);
         self.has_times &= header.has_max_timestamp() || header.record_count == 0;
+
         self.next_batch = located.end();
         self.header.clear();
     }
@@ -157,22 +164,26 @@ impl PartWriter {
         end: Offset,
         aborted: Vec<AbortedTransaction>,
     ) -> Option<Arc<CachedPart>> {
-        let base = self
-            .offsets
-            .take()
-            .filter(|offsets| {
-                offsets.end == end && self.next_batch == self.written && self.written == self.len
-            })?
-            .start;
+        let offsets = self.offsets.take()?;
+        let is_complete = offsets.end == end && self.next_batch == self.written && self.written == self.len;
+        if !is_complete {
+            return None;
+        }
+
         let file = SegmentFile::new(Arc::clone(&self.files), self.path.clone(), self.written);
         let is_on_disk = self.file.take().is_some();
         if !is_on_disk {
             file.hold(Arc::new(MemoryFile(std::mem::take(&mut self.memory))));
         }
-        let segment = Segment::over(&self.files, base, file);
+
+        let segment = Segment::over(&self.files, offsets.start, file);
         std::mem::swap(&mut *segment.index.lock(), &mut self.indexed);
         std::mem::swap(&mut *segment.empty_pairs.lock(), &mut self.empty_pairs);
-        let is_bad = AtomicBool::new(!self.has_times && segment.rebuild_index(INDEX_INTERVAL).is_err());
+        let mut is_bad = false;
+        if !self.has_times {
+            is_bad = segment.rebuild_index(INDEX_INTERVAL).is_err();
+        }
+        let is_bad = AtomicBool::new(is_bad);
         Some(Arc::new(CachedPart { segment: Arc::new(segment), end, aborted, crc, is_on_disk, is_bad }))
     }
 }
@@ -185,12 +196,12 @@ impl Drop for PartWriter {
     }
 }
 
-/// Each error of a read makes it [bad](CachedPart::is_bad).
+/// A complete local copy of a part. Each error of a read makes it [bad](CachedPart::is_bad).
 #[derive(Debug)]
 pub struct CachedPart {
     segment: Arc<Segment>,
     end: Offset,
-    /// In the order of their first offsets.
+    /// The part's aborted transactions, in the order of their first offsets.
     aborted: Vec<AbortedTransaction>,
     crc: u32,
     is_on_disk: bool,
@@ -219,8 +230,8 @@ impl CachedPart {
         Ok(found.map(|found| found.header.base_offset.max(from)))
     }
 
-    /// As [`crate::Log::read`], of `offsets`. With the slice comes whether it has all of them that are here.
-    /// Records are taken to follow the part.
+    /// Reads `offsets`, as [`crate::Log::read`] does. Also returns whether the slice has all of those offsets
+    /// that this part has. Records are taken to follow the part.
     ///
     /// # Errors
     /// `Io`.
@@ -235,18 +246,25 @@ impl CachedPart {
             let found = segment.find(offset, segment.len(), INDEX_INTERVAL).map_err(failed)?;
             found.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))
         };
+
         let first = find(offsets.start)?;
         let position = first.position;
         let first_len = first.header.total_len() as u64;
         if first_len > max_bytes as u64 && !at_least_one {
             return Ok(None);
         }
+
         let readable = if offsets.end < self.end { find(offsets.end)?.position } else { segment.len() };
         let mut end = readable.min(position.saturating_add(max_bytes as u64)).max(first.end());
         if first_len >= LARGE_BATCH_BYTES && first.end() < end && end < readable {
             let last = segment.find_ending_at(end, INDEX_INTERVAL).map_err(failed)?;
-            end = last.filter(|last| last.end() > end).map_or(end, |last| last.position.max(first.end()));
+            if let Some(last) = last
+                && last.end() > end
+            {
+                end = last.position.max(first.end());
+            }
         }
+
         let slice = LogSlice {
             file: segment.file().map_err(failed)?,
             position,
@@ -308,6 +326,7 @@ impl CachedPart {
         let len = self.segment.len();
         let failed = |error| self.failed(error);
         let file = self.segment.file().map_err(failed)?;
+
         let mut crc = crc32fast::Hasher::new();
         let mut buffer = vec![0; VERIFY_BYTES.min(len) as usize];
         for position in (0..len).step_by(VERIFY_BYTES as usize) {
@@ -315,6 +334,7 @@ impl CachedPart {
             file.read_exact_at(step, position).map_err(failed)?;
             crc.update(step);
         }
+
         if crc.finalize() != self.crc {
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch")));
         }

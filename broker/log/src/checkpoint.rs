@@ -130,7 +130,7 @@ mod hex_lsn {
 }
 
 impl Checkpoint {
-    /// Writes one so that a crash leaves either this one or the one before.
+    /// Writes a checkpoint, so that a crash leaves either this one or the one before.
     pub(super) fn write<'a>(
         disk: &dyn Disk,
         dir: &Path,
@@ -141,15 +141,20 @@ impl Checkpoint {
         let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let mut crc = crc32fast::Hasher::new();
         let mut position = 0;
+
+        // The records are streamed into the empty list of a checkpoint without logs.
         let mut text = serde_json::to_vec(&Self { version: VERSION, lsn, logs: Vec::new() })?;
-        let end = text.split_off(text.len() - "]}".len());
+        let closing_brackets = text.split_off(text.len() - "]}".len());
         for (at, log) in logs.into_iter().enumerate() {
-            text.extend((at > 0).then_some(b','));
+            if at > 0 {
+                text.push(b',');
+            }
             if log.since <= lsn && !is_unset(&log.since) {
                 serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
             } else {
                 serde_json::to_writer(&mut text, log)?;
             }
+
             if text.len() >= PIECE_BYTES {
                 crc.update(&text);
                 file.write_all_at(&[IoSlice::new(&text)], position)?;
@@ -157,31 +162,36 @@ impl Checkpoint {
                 text.clear();
             }
         }
-        text.extend(end);
+
+        text.extend(closing_brackets);
         text.push(b'\n');
         crc.update(&text);
         let crc = format!("{:08x}\n", crc.finalize());
         file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], position)?;
+
         file.sync_data()?;
         disk.rename(&temporary, &dir.join(FILE))?;
         disk.sync_dir(dir)
     }
 
-    /// Reads it; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`] inside the
-    /// error if it is intact but of a later format.
+    /// Reads the checkpoint; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`]
+    /// inside the error if it is intact but of a later format.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE);
         if !disk.exists(&path)? {
             return Ok(None);
         }
+
         let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
         let mut bytes = vec![0; file.len()? as usize];
         file.read_exact_at(&mut bytes, 0)?;
+
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is corrupt");
         let (text, crc) = bytes.split_at_checked(bytes.len().saturating_sub(9)).ok_or_else(corrupt)?;
         if format!("{:08x}\n", crc32fast::hash(text)).as_bytes() != crc {
             return Err(corrupt());
         }
+
         match serde_json::from_slice::<Self>(text) {
             Ok(checkpoint) if checkpoint.version == VERSION => Ok(Some(checkpoint)),
             _ if serde_json::from_slice::<Versioned>(text)?.version > VERSION => {

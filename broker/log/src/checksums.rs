@@ -40,11 +40,13 @@ impl<'a> Checksums<'a> {
             Err(BatchError::Cut { .. }) => return Ok(Checked::End),
             Err(_) => return Ok(Checked::Corrupt),
         };
+
         let mut at = start + CRC_START as u64;
         let end = start + header.total_len() as u64;
         if end > self.left.end {
             return Ok(Checked::End);
         }
+
         let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
         while at < end {
             let bytes = self.bytes_from(at, 1)?;
@@ -52,6 +54,7 @@ impl<'a> Checksums<'a> {
             crc.update(bytes);
             at += bytes.len() as u64;
         }
+
         self.left.start = end;
         Ok(if crc.finalize() as u32 == header.crc { Checked::Intact(header) } else { Checked::Corrupt })
     }
@@ -67,6 +70,7 @@ impl<'a> Checksums<'a> {
             }
             self.buffered = position..position + len as u64;
         }
+
         let Range { start, end } = self.buffered;
         Ok(&self.buffer[(position - start) as usize..(end - start) as usize])
     }

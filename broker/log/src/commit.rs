@@ -111,6 +111,7 @@ impl Commit {
             JournalMode::None => Some(0),
             JournalMode::Journal => options.bypass_bytes.or(options.inline.then_some(usize::MAX)),
         };
+
         Ok(Self {
             path: path.to_owned(),
             is_inline: options.inline,
@@ -157,6 +158,7 @@ impl Commit {
         if !self.break_even.is_reached_by(backlog) {
             return false;
         }
+
         let is_checkpointed = self.is_checkpointed(reset_at);
         if !is_checkpointed {
             self.want_checkpoint();
@@ -184,6 +186,7 @@ impl Commit {
     pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.journalled_total.increment(bytes as u64);
+
         let mut entries = Vec::with_capacity(batches.len());
         for written in batches {
             written.copy_into(&mut entries, &core.id, PIECE_BYTES);
@@ -197,38 +200,49 @@ impl Commit {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
         self.bypassed.fetch_add(bytes, Ordering::Relaxed);
+
         let entries: Vec<_> = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
         let backlog = entries.iter().map(|entry| entry.head.len()).sum();
         self.append(core, entries, end, backlog);
     }
 
     /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
+    ///
+    /// Only the last piece advances the flushed end, which acknowledges the records. The journal reports an
+    /// append as durable only when all earlier ones are, so the other pieces are durable by then.
     fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
         assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
+
         // A journal that has failed rejects the append by itself.
         let failed = self.failed.lock().clone();
         if let Some(error) = failed {
-            return core.fail(&error);
+            core.fail(&error);
+            return;
         }
+
         core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
         self.activity.note();
+
         while !entries.is_empty() {
             let rest = entries.split_off(first_piece(&entries));
-            let theirs = Arc::clone(core);
-            let is_last = rest.is_empty();
+            let piece = std::mem::replace(&mut entries, rest);
+            let is_last = entries.is_empty();
+            let log_core = Arc::clone(core);
             let done: journal::Done = Box::new(move |result| match result {
                 Ok(_) if is_last => {
-                    let before = theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
+                    let before = log_core.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
                     assert!(before >= backlog, "journalled bytes leave the backlog once");
-                    theirs.advance(end);
+                    log_core.advance(end);
                 }
                 Ok(_) => {}
-                Err(error) => theirs.fail(&error.into()),
+                Err(error) => log_core.fail(&error.into()),
             });
-            if let Err(error) = self.journal.append_cumulative(std::mem::replace(&mut entries, rest), done) {
-                return core.fail(&error.into());
+
+            if let Err(error) = self.journal.append_cumulative(piece, done) {
+                core.fail(&error.into());
+                return;
             }
         }
     }
@@ -242,6 +256,7 @@ impl Commit {
     pub(super) fn tick(&self) -> bool {
         let mut waiting = std::mem::take(&mut *self.watched.lock());
         waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick()));
+
         let mut watched = self.watched.lock();
         watched.append(&mut waiting);
         !watched.is_empty()
@@ -253,14 +268,25 @@ impl Commit {
         self.activity.note();
     }
 
-    /// Performs those writebacks for about `time`, so that a checkpoint finds little to do. `None` if there
-    /// were none, or else whether some are left.
+    /// Performs the requested writebacks for about `time`, so that a checkpoint finds little to do. `None` if
+    /// there were none, or else whether some are left.
     pub(super) fn write_back(&self, time: Duration) -> Option<bool> {
-        let (began, count) = (Instant::now(), self.dirty.lock().len());
-        let in_time = (0..count).take_while(|_| began.elapsed() < time);
-        let logs = in_time.filter_map(|_| self.dirty.lock().pop_front()?.upgrade());
-        logs.for_each(|log| log.write_back());
-        (count > 0).then(|| !self.dirty.lock().is_empty())
+        let began = Instant::now();
+        let count = self.dirty.lock().len();
+        if count == 0 {
+            return None;
+        }
+
+        for _ in 0..count {
+            if began.elapsed() >= time {
+                break;
+            }
+            let next = self.dirty.lock().pop_front().and_then(|log| log.upgrade());
+            if let Some(log) = next {
+                log.write_back();
+            }
+        }
+        Some(!self.dirty.lock().is_empty())
     }
 
     /// Notes what the error of a write says about the disk. After a failure nothing is written any more.

@@ -30,7 +30,8 @@ struct Reservation(usize);
 impl Reservation {
     fn new(bytes: usize) -> Option<Self> {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= MEMORY_BYTES_MAX);
-        MEMORY_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| Self(bytes))
+        MEMORY_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Self(bytes))
     }
 }
 
@@ -69,16 +70,24 @@ impl ReadAhead {
         self.0.len
     }
 
-    /// The same as a direct read, if that is better and there is memory for it.
+    /// This read-ahead as a direct read, if that is better and there is memory for it.
     pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
         let LogSlice { segment, file, position, len, .. } = &self.0;
         let probe = position + PROBE_DISTANCE;
         let is_cold = || segment.is_synced_at(probe) && file.is_cached(probe, 1) == Some(false);
         let is_better = *len >= SLICE_BYTES_MIN
             && *position < segment.len()
-            && (previous.prefetched.is_some() || is_cold())
-            && segment.read_directly_at.fetch_max(*position, Ordering::Relaxed) < *position;
-        is_better.then(|| DirectRead::of(&self.0))?
+            && (previous.prefetched.is_some() || is_cold());
+        if !is_better {
+            return None;
+        }
+
+        // Only the first consumer to get this far reads around the page cache.
+        let furthest = segment.read_directly_at.fetch_max(*position, Ordering::Relaxed);
+        if furthest >= *position {
+            return None;
+        }
+        DirectRead::of(&self.0)
     }
 }
 
@@ -104,13 +113,16 @@ impl DirectRead {
 
     fn read(self) -> Option<Prefetched> {
         let Self(LogSlice { segment, log, position, len, upto, .. }, reservation) = self;
-        let (log, truncations) = (log.upgrade()?, segment.index.lock().truncations);
+        let log = log.upgrade()?;
+        let truncations = segment.index.lock().truncations;
+
         // These lookups also cache the pages that those of the fetch need.
         let first = segment.find_ending_at(position + 1, log.core.index_interval()).ok()??;
         let mut slice = log.read(first.header.base_offset, upto, (len, false)).ok()??;
         if slice.first_len >= LARGE_BATCH_BYTES {
             log.drop_partial_batch(&mut slice);
         }
+
         let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
         let file = segment.disk().open(segment.path(), mode).ok()?;
         // The path of a retired segment names the file that has replaced it.
@@ -118,9 +130,11 @@ impl DirectRead {
         if !is_current || !segment.is_synced_at(slice.position + slice.len as u64 - 1) {
             return None;
         }
+
         let start = slice.position as usize % DIRECT_ALIGNMENT;
         let mut buffer = Buffer::new((start + slice.len).next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
         let read = file.read_at(&mut buffer, slice.position - start as u64).ok()?;
+
         let epochs = log.epochs();
         let mut next = slice.base;
         let mut end = start;
@@ -133,6 +147,7 @@ impl DirectRead {
             next = view.header.next_offset();
             end += view.bytes.len();
         }
+
         let bytes = Bytes::from_owner(Filled { buffer, _reservation: reservation }).slice(start..end);
         (end > start).then_some(Prefetched { slice, bytes, truncations })
     }
@@ -151,7 +166,7 @@ impl LogSlice {
         }
     }
 
-    /// Its checked bytes, if they are in memory.
+    /// The slice's checked bytes, if they are in memory.
     pub fn prefetched(&self) -> Option<Bytes> {
         self.prefetched.as_ref().map(|bytes| bytes.slice(..self.len))
     }

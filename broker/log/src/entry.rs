@@ -58,12 +58,12 @@ pub(super) enum Change {
         end: Offset,
         /// The segment that is the last one since then.
         segment: Offset,
-        /// Its length since then.
+        /// That segment's length since then.
         position: u64,
     },
     /// The log start moved to this offset.
     LogStart(Offset),
-    /// It was created; the topic's name follows.
+    /// The log was created, for the topic of this name.
     Create(String),
     Delete,
 }
@@ -79,12 +79,14 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Adds the entries from which replay can restore it, none with a body above `body_max` bytes.
+    /// Adds the entries from which replay can restore the batch, none with a body above `body_max` bytes.
     pub(super) fn copy_into(self, entries: &mut Vec<journal::Entry>, id: &LogId, body_max: usize) {
         let payload = &self.batch.payload;
         if payload.len() <= body_max {
-            return entries.push(self.into_append(id));
+            entries.push(self.into_append(id));
+            return;
         }
+
         let header = Bytes::copy_from_slice(&self.batch.header.encode());
         let mut position = self.position;
         for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
@@ -93,6 +95,7 @@ impl Written {
             entries.push(change(id, &Change::Fragment { segment: self.segment, position, bytes }));
             position += len;
         }
+
         debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
         entries.push(self.into_reference(id));
     }
@@ -153,6 +156,7 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
     bytes.extend_from_slice(&id.incarnation.to_be_bytes());
     bytes.extend_from_slice(&a.to_be_bytes());
     bytes.extend_from_slice(&b.to_be_bytes());
+
     debug_assert_eq!(bytes.len(), HEAD, "replay finds the body after the head");
     debug_assert!(!is_newer(&bytes), "this version replays every kind that it writes");
     bytes
@@ -188,6 +192,7 @@ pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let a = Offset::new(head.try_get_i64().ok()?);
     let b = head.try_get_u64().ok()?;
     let rest = bytes.slice(HEAD..);
+
     let change = match kind {
         APPEND => Change::Append { segment: a, position: b, batch: rest },
         FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },

@@ -14,7 +14,7 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// From what a checkpoint holds; pairs that are out of order are dropped.
+    /// Builds the cache from a checkpoint's pairs; those that are out of order are dropped.
     pub fn new(pairs: impl IntoIterator<Item = (LeaderEpoch, Offset)>) -> Self {
         let mut epochs = Self::default();
         for (epoch, start) in pairs {
@@ -36,6 +36,7 @@ impl Epochs {
         if epoch.raw() < 0 || self.latest().is_some_and(|latest| epoch <= latest) {
             return;
         }
+
         // An epoch that got no record before the next one began is removed.
         self.starts.pop_if(|(_, last)| *last >= start);
         self.starts.push((epoch, start));
@@ -50,6 +51,7 @@ impl Epochs {
         if self.latest() != Some(header.leader_epoch) {
             self.exact_from = header.next_offset();
         }
+
         debug_assert!(
             header.leader_epoch.raw() < 0 || self.latest() >= Some(header.leader_epoch),
             "no batch has a later epoch than the latest"

@@ -31,21 +31,23 @@ impl Cleaner<'_> {
         if let Some(hole) = segment.holes().pop() {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
+
         let first = segment.find_records(segment.base, interval).map_err(|error| scan_error(&segment, error));
-        if first
-            .inspect_err(|error| log.integrity.report(error))?
-            .is_none_or(|first| first.header.base_offset >= start)
-        {
+        let first = first.inspect_err(|error| log.integrity.report(error))?;
+        if first.is_none_or(|first| first.header.base_offset >= start) {
             segment.erased_before.store(start.raw(), Ordering::Relaxed);
             return Ok(true);
         }
+
         if log.segments.base_after(&segment).is_none() {
             log.close_active(Offset::new(i64::MAX))?;
         }
         let end = log.segments.base_after(&segment).ok_or(LogError::Closed)?;
         if end <= start {
-            return log.segments.drop_before(start).map(|()| true);
+            log.segments.drop_before(start)?;
+            return Ok(true);
         }
+
         let truncated_at = match log.compaction.allow_swap_before(end) {
             Err(LogError::Closed) => {
                 log.writer.lock().changes += 1;
@@ -54,6 +56,7 @@ impl Cleaner<'_> {
             }
             allowed => allowed?,
         };
+
         let output = self
             .copy_from(&segment, start..end, throttle)
             .inspect_err(|error| log.integrity.report(error))?;
@@ -73,6 +76,7 @@ impl Cleaner<'_> {
     ) -> Result<Output, LogError> {
         let failed = |error| LogError::io("erase deleted records from", segment.path(), error);
         let mut output = Output::create(self.log, segment.base).map_err(failed)?;
+
         let mut scanner = Scanner::new(segment, segment.len());
         let mut position = 0;
         let mut next = segment.base;
@@ -91,12 +95,14 @@ impl Cleaner<'_> {
             } else {
                 output.keep(&batch).map_err(failed)?;
             }
+
             if (position + batch.len() as u64) / THROTTLED_BYTES > position / THROTTLED_BYTES {
                 throttle(batch.len().max(THROTTLED_BYTES as usize));
             }
             position += batch.len() as u64;
             next = header.next_offset();
         }
+
         output.finish(segment.facts().changed).map_err(failed)?;
         Ok(output)
     }

@@ -35,7 +35,7 @@ pub enum LogError {
     #[error("{} is damaged at byte {position}", path.display())]
     Corrupt {
         path: PathBuf,
-        /// Where, in bytes.
+        /// Where in the file the corruption begins, in bytes.
         position: u64,
     },
     /// An intact checkpoint or journal entry that this version can't read.
@@ -44,7 +44,7 @@ pub enum LogError {
     /// These offsets are known to be corrupt or missing.
     #[error("the offsets from {first} up to {next} are corrupt or missing")]
     Missing {
-        /// The first of them.
+        /// The first missing offset.
         first: Offset,
         /// The offset after the last.
         next: Offset,

@@ -49,6 +49,7 @@ impl FileSystemSync {
         if is_complete() {
             return true;
         }
+
         let _running = self.running.lock();
         if !is_complete() && !self.has_failed() {
             let begun = self.begun.fetch_add(1, Ordering::SeqCst) + 1;

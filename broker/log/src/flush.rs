@@ -42,7 +42,7 @@ pub(super) struct Unflushed {
     since: Option<Instant>,
     /// Whether a flush was requested and has not begun.
     is_due: bool,
-    /// Whether it is registered for timed flushes.
+    /// Whether the log is registered for timed flushes.
     is_watched: bool,
     /// Bytes journalled since the last writeback.
     dirty_bytes: usize,
@@ -51,7 +51,7 @@ pub(super) struct Unflushed {
     gap: Option<Offset>,
     /// Whether appends wait in memory for a direct write.
     pub is_direct: bool,
-    /// Its share of the sync pool's backlog.
+    /// The log's share of the sync pool's backlog.
     charged: usize,
     /// Where the journal has the log's creation or last truncation. Replaying either discards all that
     /// follows in the segments, so nothing bypasses the journal before a checkpoint has passed this position.
@@ -64,7 +64,7 @@ enum SegmentSync {
     #[default]
     Idle,
     Queued,
-    /// It covers this many of the held batches.
+    /// The sync covers this many of the held batches.
     Running(usize),
 }
 
@@ -101,7 +101,9 @@ impl Unflushed {
         assert!(self.held.is_empty(), "no batch is journalled after its truncation");
         debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
         self.reset_at = lsn;
-        self.gap = self.gap.map(|_| end);
+        if self.gap.is_some() {
+            self.gap = Some(end);
+        }
         log.core.is_reset_in_journal.store(true, Ordering::Release);
     }
 
@@ -133,10 +135,12 @@ impl Unflushed {
         let header = &written.batch.header;
         debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
         if config.never_flushes() && log.exposes_appended(config) {
-            return self.leave_to_checkpoint(header.next_offset());
+            self.leave_to_checkpoint(header.next_offset());
+            return;
         }
+
         if self.records == 0 {
-            self.since = (!config.flushes_each_append()).then(Instant::now);
+            self.since = if config.flushes_each_append() { None } else { Some(Instant::now()) };
         }
         // A batch that compaction has emptied must be flushed too.
         self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
@@ -148,13 +152,15 @@ impl Unflushed {
         if self.records == 0 {
             return;
         }
+
         if config.exposes_appended() && !log.exposes_appended(config) {
             // Only a checkpoint lets this log be as lazy as its config says.
             log.commit.want_checkpoint();
             self.start_flush(log);
         } else if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
             self.start_flush(log);
-        } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut self.is_watched, true) {
+        } else if config.flush_ms != i64::MAX && !self.is_watched {
+            self.is_watched = true;
             log.commit.watch(log.me.clone());
         }
     }
@@ -163,6 +169,7 @@ impl Unflushed {
     fn start_flush(&mut self, log: &Log) {
         self.records = 0;
         self.is_due = !self.held.is_empty();
+
         if self.gap.is_some() {
             if self.bytes > HELD_BYTES_MAX {
                 self.leave_to_checkpoint(log.log_end());
@@ -175,6 +182,7 @@ impl Unflushed {
                 self.journal_held(log);
             }
         }
+
         debug_assert!(
             !self.is_due || self.gap.is_some() || self.sync != SegmentSync::Idle,
             "no flush is lost"
@@ -189,13 +197,16 @@ impl Unflushed {
         }
         if self.gap.is_some() {
             self.leave_to_checkpoint(log.log_end());
-            return log.commit.want_checkpoint();
+            log.commit.want_checkpoint();
+            return;
         }
+
         if let Some(active) = log.segments.active()
             && let Err(error) = active.drain()
         {
             log.note_failure(&LogError::io("append to", active.path(), error));
         }
+
         self.note_dirty(log, self.bytes);
         log.commit.journal_batches(&log.core, self.take());
     }
@@ -210,7 +221,8 @@ impl Unflushed {
 
     fn charge(&mut self, log: &Log) {
         let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
-        log.commit.syncs().change_backlog(std::mem::replace(&mut self.charged, bytes), bytes);
+        log.commit.syncs().change_backlog(self.charged, bytes);
+        self.charged = bytes;
     }
 
     fn check_invariants(&self) {
@@ -264,45 +276,58 @@ impl Log {
 
     /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
     pub(super) fn sync_held(&self) -> Result<(), LogError> {
-        let first = {
+        let first_segment = {
             let unflushed = &mut self.writer.lock().unflushed;
             assert_eq!(unflushed.sync, SegmentSync::Queued, "a log has one bypass at a time");
-            // It may have been truncated, or have left batches to a checkpoint, since it was queued.
+            // The log may have been truncated, or have left batches to a checkpoint, since it was queued.
             let is_allowed = unflushed.gap.is_none() && self.commit.is_checkpointed(unflushed.reset_at);
-            let Some(first) = unflushed.held.first().filter(|_| is_allowed) else { return Ok(()) };
-            let first = first.segment;
+            if !is_allowed {
+                return Ok(());
+            }
+            let Some(first) = unflushed.held.first() else { return Ok(()) };
+            let first_segment = first.segment;
+
             unflushed.sync = SegmentSync::Running(unflushed.held.len());
             unflushed.records = 0;
             unflushed.is_due = false;
-            if let Some(active) = self.segments.active().filter(|_| unflushed.is_direct) {
+            if let Some(active) = self.segments.active()
+                && unflushed.is_direct
+            {
                 let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
                 active.reserve_ahead(bytes as u64, self.config().segment_bytes);
             }
-            first
+            first_segment
         };
+
         let segments = {
             let segments = self.segments.read();
-            segments[segments.partition_point(|segment| segment.base < first)..].to_vec()
+            segments[segments.partition_point(|segment| segment.base < first_segment)..].to_vec()
         };
-        segments.iter().try_for_each(|segment| {
-            segment.sync().map(drop).map_err(|error| LogError::io("sync", segment.path(), error))
-        })
+        for segment in &segments {
+            segment.sync().map_err(|error| LogError::io("sync", segment.path(), error))?;
+        }
+        Ok(())
     }
 
-    /// The second half: journals references to the synced batches, and starts the next flush.
+    /// The second half of a bypass: journals references to the synced batches, and starts the next flush.
+    ///
+    /// A reference acknowledges its batch without a copy in the journal. So only the batches that were held
+    /// when the sync began get one. Whoever has taken the held batches since has set that count to zero.
     pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
         assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
         unflushed.check_invariants();
+
         match (synced, std::mem::take(&mut unflushed.sync)) {
             (Ok(()), SegmentSync::Running(covered)) => {
                 debug_assert!(covered == 0 || unflushed.gap.is_none(), "no reference overtakes a gap");
                 let later = unflushed.held.split_off(covered);
                 unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
-                self.commit.journal_references(&self.core, std::mem::replace(&mut unflushed.held, later));
+                let durable = std::mem::replace(&mut unflushed.held, later);
+                self.commit.journal_references(&self.core, durable);
             }
             (Ok(()), _) => {}
-            // It was deleted, with its directory.
+            // The log was deleted, with its directory.
             (Err(LogError::Io { source, .. }), _)
                 if self.is_closed() && source.kind() == ErrorKind::NotFound =>
             {
@@ -315,6 +340,7 @@ impl Log {
                 unflushed.journal_held(self);
             }
         }
+
         if unflushed.is_due {
             unflushed.start_flush(self);
         }
@@ -338,8 +364,11 @@ impl Log {
         if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
             self.core.is_reset_in_journal.store(false, Ordering::Release);
             self.core.advance(recorded.record.end);
-            unflushed.gap.take_if(|gap| *gap <= recorded.record.end);
+            if unflushed.gap.is_some_and(|gap| gap <= recorded.record.end) {
+                unflushed.gap = None;
+            }
         }
+
         if unflushed.is_due {
             unflushed.start_flush(self);
         }
@@ -351,7 +380,10 @@ impl Log {
         for segment in self.segments.dirty() {
             match segment.write_back() {
                 Ok(false) => {}
-                Ok(true) => return self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES),
+                Ok(true) => {
+                    self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES);
+                    return;
+                }
                 Err(error) => self.note_failure(&LogError::io("write back", segment.path(), error)),
             }
         }

@@ -71,6 +71,7 @@ impl Index {
         let file = disk.open(path, OpenMode::default()).ok()?;
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
         file.read_exact_at(&mut bytes, 0).ok()?;
+
         let whole = bytes.len() / ENTRY * ENTRY;
         if !is_ascending(&bytes[..whole], len) {
             return None;
@@ -117,18 +118,21 @@ impl Index {
         if self.stored == 0 && (!self.sealed || self.checked) {
             return Ok(None);
         }
+
         let file = self.open(disk)?;
         if self.sealed && !self.checked {
             self.stored = sealed_entries(file.as_ref(), len)?;
             self.checked = true;
         }
         debug_assert!(self.checked || !self.sealed, "a sealed file is checked before it is searched");
+
         let mut low = 0;
         let mut high = self.stored;
         while high - low > ENTRIES_PER_READ {
             let middle = low.midpoint(high);
             if before(&stored_entry(file.as_ref(), middle)?) { low = middle } else { high = middle }
         }
+
         let entries = &mut [[0; ENTRY]; ENTRIES_PER_READ][..high - low];
         file.read_exact_at(entries.as_flattened_mut(), (low * ENTRY) as u64)?;
         let count = entries.partition_point(|entry| before(&IndexEntry::decode(entry)));
@@ -140,10 +144,12 @@ impl Index {
         if self.sealed || self.tail.is_empty() {
             return Ok(());
         }
+
         let mode = OpenMode { create: true, truncate: self.stored == 0, ..OpenMode::default() };
         let file = disk.open(&self.path, mode)?;
         let bytes: Vec<u8> = self.tail.iter().flat_map(|entry| entry.encode()).collect();
         file.write_all_at(&[IoSlice::new(&bytes)], (self.stored * ENTRY) as u64)?;
+
         self.stored += self.tail.len();
         self.tail = Vec::new();
         Ok(())
@@ -154,12 +160,14 @@ impl Index {
         if self.sealed {
             return Ok(());
         }
+
         self.store(disk)?;
         assert!(self.tail.is_empty(), "the seal covers every entry");
         let mode = OpenMode { create: true, truncate: self.stored == 0, ..OpenMode::default() };
         let file = disk.open(&self.path, mode)?;
         let mut bytes = vec![0; self.stored * ENTRY];
         file.read_exact_at(&mut bytes, 0)?;
+
         let seal = [
             SEAL_MAGIC.to_be_bytes(),
             u32::try_from(self.stored).unwrap_or(u32::MAX).to_be_bytes(),
@@ -170,6 +178,7 @@ impl Index {
         .concat();
         file.write_all_at(&[IoSlice::new(&seal)], bytes.len() as u64)?;
         file.set_len((bytes.len() + seal.len()) as u64)?;
+
         self.sealed = true;
         self.checked = true;
         Ok(())
@@ -184,6 +193,7 @@ impl Index {
             file.read_exact_at(&mut bytes, 0).map(|()| bytes)
         };
         let bytes = self.open(disk).and_then(read).unwrap_or_default();
+
         self.tail.splice(..0, bytes.chunks_exact(ENTRY).map(IndexEntry::decode));
         self.stored = 0;
         self.sealed = true;
@@ -214,6 +224,7 @@ fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
 fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
     let mut bytes = vec![0; file.len()? as usize];
     file.read_exact_at(&mut bytes, 0)?;
+
     let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "an index file is corrupt");
     let at = bytes.len().checked_sub(ENTRY).ok_or_else(corrupt)?;
     let (entries, seal) = bytes.split_at(at);

@@ -72,18 +72,18 @@ impl LogIntegrity {
         self.known.lock()
     }
 
-    /// Whether it is suspect, has holes, or has a segment to survey.
+    /// Whether the log is suspect, has holes, or has a segment to survey.
     pub fn needs_repair(&self) -> bool {
         !self.lock().is_sound()
     }
 
-    /// Whether it is known to lack records, or may. Its replica must not be elected while there is another
-    /// candidate.
+    /// Whether the log is known to lack records, or may. Its replica must not be elected while there is
+    /// another candidate.
     pub fn is_corrupt(&self) -> bool {
         self.is_suspect() || !self.holes().is_empty()
     }
 
-    /// Whether it may have lost its end.
+    /// Whether the log may have lost its end.
     #[inline]
     pub fn is_suspect(&self) -> bool {
         self.lock().certain_end.is_some()
@@ -130,6 +130,7 @@ impl LogIntegrity {
             }
             _ => return,
         };
+
         let base = self.segments.read().iter().find(|segment| segment.path() == path).map(|found| found.base);
         self.lock().reported.extend(base);
         self.request_repair();

@@ -40,6 +40,7 @@ impl JournalErasure {
             }
             *state = ErasureProgress { is_requested: false, step: Step::Moving };
         }
+
         let shared = Arc::clone(&self.0);
         journal.erase(move |moved| {
             let mut state = shared.lock();
@@ -56,7 +57,9 @@ impl JournalErasure {
         if journal.released() < end {
             return true;
         }
+
         self.0.lock().step = Step::Idle;
+        // Any write removes the released files, so an empty one does.
         let _ = journal.append(Vec::new(), Box::new(drop));
         false
     }

@@ -167,7 +167,7 @@ pub struct Appended {
 #[derive(Clone)]
 struct Recorded {
     record: LogRecord,
-    /// How often it had changed by then.
+    /// How often the log had changed by then.
     changes: u64,
 }
 
@@ -280,7 +280,7 @@ impl Log {
         self.segments.size()
     }
 
-    /// Why it can't be written, if so.
+    /// Why the log can't be written, if so.
     pub fn failure(&self) -> Option<LogError> {
         self.core.failure()
     }
@@ -324,7 +324,7 @@ impl Log {
         self.writer.lock().epochs.latest()
     }
 
-    /// Whether it takes no appends any more.
+    /// Whether the log takes no appends any more.
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.core.is_closed()
@@ -344,7 +344,9 @@ impl Log {
         let Some(mut writer) = self.writer.try_lock() else { return };
         let latest = writer.epochs.latest();
         writer.epochs.truncate(self.log_end());
-        writer.changes += u64::from(writer.epochs.latest() != latest);
+        if writer.epochs.latest() != latest {
+            writer.changes += 1;
+        }
     }
 
     /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to
@@ -361,10 +363,12 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
+
         if let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)? {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
+
         let next = self.log_end();
         let given = batch.header.base_offset;
         match (config.offsets_given(), batch.header.has_given_offset()) {
@@ -383,6 +387,7 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
+
         writer.unflushed.plan_append(self, batches.iter().map(Batch::len).sum(), &config);
         let written = batches.iter().try_for_each(|batch| writer.follow(self, batch, &config, now));
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
@@ -403,6 +408,7 @@ impl Log {
         if end > upto {
             return Ok(None);
         }
+
         // Only a closed segment can be deleted, and closing it writes its index.
         self.commit.reserve.spend_on(|| self.segments.roll())?;
         Ok(Some(end))

@@ -121,10 +121,11 @@ impl Core {
         self.flushed.fetch_min(end.raw(), Ordering::AcqRel);
     }
 
-    /// Everything before `end` is flushed.
+    /// Notes that everything before `end` is flushed, and tells the listener if that is news.
     pub(super) fn advance(&self, end: Offset) {
         debug_assert!(end <= self.end(), "only appended records are flushed");
-        if self.flushed.fetch_max(end.raw(), Ordering::AcqRel) < end.raw()
+        let flushed_before = self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
+        if flushed_before < end.raw()
             && let Some(listener) = self.listener.get()
         {
             listener.flushed(end);

@@ -37,7 +37,7 @@ pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
     pub file_system: Option<FileSystemSync>,
     limit: AtomicUsize,
-    /// In eviction order; some may have been closed or removed meanwhile.
+    /// The open files in eviction order; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
     /// Files that have left the queue, and stay open until their sync returns.
     closing: AtomicUsize,
@@ -61,7 +61,7 @@ pub(super) struct SegmentFile {
     synced: AtomicU64,
     /// The bytes before this are written back.
     written_back: AtomicU64,
-    /// Whether it was truncated or overwritten since the last sync.
+    /// Whether the file was truncated or overwritten since the last sync.
     rewritten: AtomicBool,
     /// Whether a sync has failed, so that the result of a later one can't be trusted.
     broken: AtomicBool,
@@ -113,7 +113,8 @@ impl OpenFiles {
 
     /// Changes the limit, and closes what is over it.
     pub(super) fn set_limit(&self, limit: usize) {
-        if self.limit.swap(limit.max(1), Ordering::Relaxed) > limit {
+        let old_limit = self.limit.swap(limit.max(1), Ordering::Relaxed);
+        if old_limit > limit {
             self.close_down_to(self.limit());
         }
     }
@@ -144,11 +145,13 @@ impl OpenFiles {
                 queue.push_back(oldest);
                 continue;
             }
+
             self.closing.fetch_add(1, Ordering::Relaxed);
             drop(queue);
             let closed = file.close();
             queue = self.queue.lock();
             self.closing.fetch_sub(1, Ordering::Relaxed);
+
             if !closed {
                 queue.push_back(oldest);
             }
@@ -176,7 +179,7 @@ impl SegmentFile {
         })
     }
 
-    /// Makes it read `file`, which has no path and is never closed.
+    /// Makes all reads go to `file`, which has no path and is never closed.
     pub(super) fn hold(&self, file: Arc<dyn DiskFile>) {
         *self.slot.lock() = Some(Arc::new(WriteBehind::new(file)));
     }
@@ -209,7 +212,7 @@ impl SegmentFile {
         if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
     }
 
-    /// Whether it was shared when it was last opened.
+    /// Whether the file was shared when it was last opened.
     pub(super) fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Acquire)
     }
@@ -226,13 +229,21 @@ impl SegmentFile {
                 read_lossy(shared, &mut bytes, position)?;
                 copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
             }
+
             copy.sync_data()?;
             disk.rename(&temporary, &self.path)?;
             // No later sync of the copy would make its name durable.
-            self.path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))?;
+            if let Some(dir) = self.path.parent() {
+                disk.sync_dir(dir)?;
+            }
             Ok(copy)
         };
-        let copy = Arc::new(WriteBehind::new(replace().inspect_err(|_| drop(disk.remove_file(&temporary)))?));
+
+        let replaced = replace();
+        if replaced.is_err() {
+            let _ = disk.remove_file(&temporary);
+        }
+        let copy = Arc::new(WriteBehind::new(replaced?));
         *self.slot.lock() = Some(Arc::clone(&copy));
         self.is_shared.store(false, Ordering::Release);
         Ok(copy)
@@ -265,11 +276,13 @@ impl SegmentFile {
         if let Some(file) = self.if_open() {
             return Ok(file);
         }
+
         self.files.close_down_to(self.files.limit() - 1);
         let mut slot = self.slot.lock();
         if let Some(file) = &*slot {
             return Ok(Arc::clone(file));
         }
+
         let opened = self.open_own(&self.path, mode);
         // A link keeps its owner after Kafka has deleted its own name.
         let is_shared = opened.as_ref().is_err_and(|error| {
@@ -279,6 +292,7 @@ impl SegmentFile {
         let read_only = OpenMode { read_only: true, ..OpenMode::default() };
         let opened = if is_shared { self.files.open(&self.path, read_only) } else { opened };
         let opened = Arc::new(WriteBehind::new(opened?));
+
         self.is_shared.store(is_shared, Ordering::Release);
         *slot = Some(Arc::clone(&opened));
         self.files.queue.lock().push_back(Arc::downgrade(self));
@@ -289,23 +303,24 @@ impl SegmentFile {
         self.slot.lock().clone()
     }
 
-    /// Closes it unless it is in use; whether it is closed now.
+    /// Closes the file unless it is in use; returns whether it is closed now.
     fn close(&self) -> bool {
         let Some(slot) = self.slot.try_lock().map(|slot| slot.clone()) else { return false };
         let Some(file) = slot else { return true };
         // The slot is free during the sync, so that no reader or writer waits for it.
+        // The two references to an idle file are the slot's and this function's.
         let is_idle = || Arc::strong_count(&file) == 2;
         if !is_idle() {
             return false;
         }
+
         if let Some(file_system) = &self.files.file_system
             && self.is_unsynced()
             && !file.has_queued()
             && self.is_covered_by(file_system)
         {
-            let (Some(_syncing), Some(mut slot)) = (self.syncing.try_lock(), self.slot.try_lock()) else {
-                return false;
-            };
+            let Some(_syncing) = self.syncing.try_lock() else { return false };
+            let Some(mut slot) = self.slot.try_lock() else { return false };
             let is_closed = is_idle() && !file.has_queued() && self.check().is_ok();
             if is_closed {
                 self.awaited_sync.store(file_system.next(), Ordering::Release);
@@ -313,15 +328,20 @@ impl SegmentFile {
             }
             return is_closed;
         }
+
         if self.is_unsynced() && self.files.blocking(|| self.sync()).is_err() {
             return false;
         }
         let Some(mut slot) = self.slot.try_lock() else { return false };
-        // No other thread can get it while the slot is locked, so all writes through it are recorded.
-        slot.take_if(|_| is_idle() && !self.is_unsynced() && self.check().is_ok()).is_some()
+        // No other thread can get the file while the slot is locked, so all writes through it are recorded.
+        let may_close = slot.is_some() && is_idle() && !self.is_unsynced() && self.check().is_ok();
+        if may_close {
+            *slot = None;
+        }
+        may_close
     }
 
-    /// Whether a sync of the file system can make it durable. Its path is looked up once.
+    /// Whether a sync of the file system can make this file durable. Its path is looked up once.
     pub(super) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
         // Only a file that was covered has ever awaited such a sync.
         let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
@@ -338,13 +358,13 @@ impl SegmentFile {
         self.synced.load(Ordering::Acquire)
     }
 
-    /// Bytes up to `len` are in it.
+    /// Notes that an append has extended the file to `len` bytes.
     pub(super) fn appended(&self, len: u64) {
         debug_assert!(len > self.len(), "an append extends the file");
         self.len.store(len, Ordering::Release);
     }
 
-    /// It has `len` bytes, which were written and synced through another descriptor.
+    /// Notes that the file has `len` bytes, which were written and synced through another descriptor.
     pub(super) fn set_synced(&self, len: u64) {
         for position in [&self.len, &self.synced, &self.written_back] {
             position.store(len, Ordering::Release);
@@ -366,6 +386,7 @@ impl SegmentFile {
         *rewrites += 1;
         self.len.store(len, Ordering::Release);
         file.set_len(len)?;
+
         // A shorter file is a change to be synced like any other, even an empty one.
         self.rewritten.store(true, Ordering::Release);
         self.synced.fetch_min(len, Ordering::AcqRel);
@@ -386,19 +407,22 @@ impl SegmentFile {
             || self.synced.load(Ordering::Acquire) < self.len()
     }
 
-    /// Makes all that is in it now durable.
+    /// Makes all that is in the file now durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         if !self.is_unsynced() {
             return Ok(());
         }
-        // It isn't closed while this is held.
+
+        // The file isn't closed while this lock is held.
         let _syncing = self.syncing.lock();
         self.check()?;
         let len = self.len();
         self.sync_while_closed()?;
-        if !self.rewritten.swap(false, Ordering::AcqRel) && self.synced.load(Ordering::Acquire) >= len {
+        let was_rewritten = self.rewritten.swap(false, Ordering::AcqRel);
+        if !was_rewritten && self.synced.load(Ordering::Acquire) >= len {
             return Ok(());
         }
+
         if let Some(file) = self.if_open() {
             file.drain_direct()
                 .and_then(|()| file.sync_data())
@@ -408,12 +432,14 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Makes the bytes durable that it was closed with. If that fails, they have to be written again.
+    /// Makes the bytes durable that the file was closed with. If that fails, they have to be written again.
     pub(super) fn sync_while_closed(&self) -> io::Result<()> {
         let number = self.awaited_sync.load(Ordering::Acquire);
-        if self.files.file_system.as_ref().is_none_or(|file_system| file_system.complete(number)) {
+        let Some(file_system) = &self.files.file_system else { return Ok(()) };
+        if file_system.complete(number) {
             return Ok(());
         }
+
         // Whether this file's write has failed shows when it is synced by itself afterwards.
         let lost = io::ErrorKind::StorageFull.into();
         self.invalidate(&lost);
@@ -438,7 +464,7 @@ impl SegmentFile {
         Some(Unsynced { len, rewrites: *rewrites })
     }
 
-    /// After that sync has succeeded; false if the file needs one of its own nevertheless.
+    /// Notes that a sync of the file system has succeeded; false if the file still needs one of its own.
     pub(super) fn end_shared_sync(&self, before: Unsynced) -> bool {
         let rewrites = self.syncing.lock();
         let is_covered = *rewrites == before.rewrites && self.check().is_ok();
@@ -454,7 +480,8 @@ impl SegmentFile {
     pub(super) fn invalidate(&self, error: &io::Error) {
         self.rewritten.store(true, Ordering::Release);
         // Only a full disk is transient.
-        if is_full(error) { &self.lost } else { &self.broken }.store(true, Ordering::Release);
+        let flag = if is_full(error) { &self.lost } else { &self.broken };
+        flag.store(true, Ordering::Release);
     }
 
     /// Fails if a sync has failed.
@@ -482,7 +509,11 @@ impl SegmentFile {
 
     /// Writes back the unsynced bytes and waits, so that the following sync is short.
     pub(super) fn write_out(&self) -> io::Result<()> {
-        let Some(file) = self.if_open().filter(|_| self.is_unsynced()) else { return Ok(()) };
+        let Some(file) = self.if_open() else { return Ok(()) };
+        if !self.is_unsynced() {
+            return Ok(());
+        }
+
         let _syncing = self.syncing.lock();
         self.check()?;
         file.write_out(self.len()).inspect_err(|error| self.invalidate(error))
@@ -498,11 +529,14 @@ impl SegmentFile {
             .next_power_of_two()
             .clamp(STEP_BYTES as u64, WRITEBACK_STEP_BYTES_MAX);
         let mut ends = (begun / step + 1..=len / step).map(|count| count * step);
+
         for end in ends.by_ref().take(WRITEBACK_STEPS as usize) {
             // A sync in progress writes it anyway.
-            let Some(_syncing) = self.syncing.try_lock().filter(|_| self.check().is_ok()) else {
+            let Some(_syncing) = self.syncing.try_lock() else { return Ok(false) };
+            if self.check().is_err() {
                 return Ok(false);
-            };
+            }
+
             file.write_out(end).inspect_err(|error| self.invalidate(error))?;
             self.written_back.fetch_max(end.min(self.len()), Ordering::AcqRel);
         }

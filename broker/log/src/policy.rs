@@ -35,7 +35,7 @@ impl FlushPolicy for TopicConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentFacts {
     pub base: Offset,
-    /// Its bytes.
+    /// The segment's length in bytes.
     pub len: u64,
     /// The time of its first batch that has one.
     pub first_timestamp: Option<Timestamp>,
@@ -59,6 +59,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
     if active.len == 0 {
         return false;
     }
+
     let age = match active.first_timestamp {
         // A batch without a time says nothing of how long ago the first one was made.
         Some(_) if batch.timestamp.raw() < 0 => 0,
@@ -74,7 +75,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
 /// The properties of a batch that the rules use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchFacts {
-    /// Its bytes.
+    /// The batch's length in bytes.
     pub len: u64,
     pub last_offset: Offset,
     /// The greatest time of its records, or `NONE`.
@@ -94,6 +95,7 @@ pub(super) fn expired(
     if !config.cleanup_policy.delete {
         return 0;
     }
+
     let mut excess = match config.retention_bytes {
         Some(limit) => segments.iter().map(|segment| segment.len).sum::<u64>().saturating_sub(limit),
         None => 0,
@@ -110,12 +112,14 @@ pub(super) fn expired(
             // The age of lost records is unknown: their segment goes with the next one.
             continue;
         }
+
         let age = segment.newest().map(|newest| now.raw().saturating_sub(newest.raw()));
-        let old = age.zip(config.retention_ms).is_some_and(|(age, limit)| age > limit);
-        let too_many = excess >= segment.len;
-        if !old && !too_many {
+        let is_old = age.zip(config.retention_ms).is_some_and(|(age, limit)| age > limit);
+        let is_excess = excess >= segment.len;
+        if !is_old && !is_excess {
             break;
         }
+
         excess = excess.saturating_sub(segment.len);
         count = index + 1;
     }
@@ -133,12 +137,12 @@ pub struct LocalRetention {
 const EVICTED_MIN: (u64, i64) = (1 << 20, 1_000);
 
 impl LocalRetention {
-    /// -2 stands for the topic's whole retention.
+    /// A topic's local retention. In its configs, -2 stands for the topic's whole retention.
     pub fn of(config: &TopicConfig) -> Self {
         let ms = config.local_retention_ms;
         let bytes = config.local_retention_bytes;
         Self {
-            ms: if ms == -2 { config.retention_ms } else { Some(ms).filter(|ms| *ms >= 0) },
+            ms: if ms == -2 { config.retention_ms } else { (ms >= 0).then_some(ms) },
             bytes: if bytes == -2 { config.retention_bytes } else { u64::try_from(bytes).ok() },
         }
     }
@@ -160,15 +164,22 @@ impl LocalRetention {
         now: Timestamp,
     ) -> Option<Offset> {
         let mut bytes: u64 = segments.iter().map(|segment| segment.len).sum();
-        let evicted = segments.windows(2).take_while(|pair| {
+        let mut evictable_end = None;
+        for pair in segments.windows(2) {
+            let segment = &pair[0];
+            let end = pair[1].base;
             // A timestamp in the future must not keep a segment that the tier has.
-            let newest = pair[0].newest().map_or(pair[0].changed, |newest| newest.min(pair[0].changed));
+            let newest = segment.newest().map_or(segment.changed, |newest| newest.min(segment.changed));
             let is_old = self.ms.is_some_and(|limit| now.raw().saturating_sub(newest.raw()) > limit);
             let is_excess = self.bytes.is_some_and(|limit| bytes > limit);
-            bytes -= pair[0].len;
-            pair[1].base <= upto && (is_old || is_excess)
-        });
-        evicted.last().map(|pair| pair[1].base)
+            if end > upto || !(is_old || is_excess) {
+                break;
+            }
+
+            bytes -= segment.len;
+            evictable_end = Some(end);
+        }
+        evictable_end
     }
 }
 

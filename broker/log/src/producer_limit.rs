@@ -81,21 +81,21 @@ impl Rank {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
         // A state from a clock that was ahead must not outlast all others.
         let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
+
         let batch = state.batches.back();
         let marker = state.last_marker.map(|marker| marker.offset);
         let last_offset = marker.max(batch.map(|batch| batch.last_offset)).unwrap_or(Offset::ZERO);
         let must_stay = state.transaction.is_some()
             || last_offset >= replica.high_watermark
             || (marker.is_some() && idle_ms < MARKER_MS);
+        if must_stay {
+            return None;
+        }
+
         // A replica that catches up has just seen long-gone producers, which must evict no live ones.
         let idle_ms = if replica.is_in_sync { idle_ms } else { idle_ms.saturating_add(RETRY_MS) };
         let is_active = idle_ms < RETRY_MS && batch.is_some_and(|batch| batch.first.raw() > 0);
-        (!must_stay).then_some(Self {
-            is_active,
-            idle_ms,
-            last_offset: Reverse(last_offset),
-            log: log as u32,
-        })
+        Some(Self { is_active, idle_ms, last_offset: Reverse(last_offset), log: log as u32 })
     }
 }
 
@@ -106,6 +106,7 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
     if remaining <= limit {
         return census;
     }
+
     let rank = |state: &ProducerState, index: usize| Rank::of(state, index, logs[index].1, now);
     let mut others = Vec::new();
     let mut active = Vec::new();
@@ -114,11 +115,14 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
             if rank.is_active { active.push(rank) } else { others.push(rank) }
         }
     }
+
+    // For each of the two kinds, the lowest rank that is evicted, if the kind is over its limit.
     let cutoffs = [(others, limit), (active, limit.saturating_mul(ACTIVE_FACTOR))]
         .map(|(mut ranks, limit)| (ranks.len() > limit).then(|| *ranks.select_nth_unstable(limit).1));
     if cutoffs.iter().all(Option::is_none) {
         return census;
     }
+
     let is_excess = |rank: &Rank| cutoffs[usize::from(rank.is_active)].is_some_and(|cutoff| *rank >= cutoff);
     for (index, (log, _)) in logs.iter().enumerate() {
         let mut writer = log.writer.lock();
@@ -128,7 +132,9 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
             census.has_evicted_recent |= excess.is_some_and(|rank| rank.idle_ms < RETRY_MS);
             excess.is_some()
         });
-        writer.changes += u64::from(evicted > 0);
+        if evicted > 0 {
+            writer.changes += 1;
+        }
         census.evicted += evicted;
     }
     ProducerCensus { remaining: remaining.saturating_sub(census.evicted), ..census }

@@ -57,6 +57,7 @@ impl ProducerFiles {
         let index = producers.aborted_index();
         self.aborted = index.files.iter().map(|file| file.id).collect();
         self.aborted_start = index.start;
+
         let inline = producers.to_inline();
         if inline.is_some() {
             self.snapshot = None;
@@ -65,6 +66,7 @@ impl ProducerFiles {
             self.snapshot = Some(self.next_id(&content));
             self.unwritten = Some(content.into());
         }
+
         debug_assert_ne!(
             inline.is_some(),
             self.snapshot.is_some(),
@@ -92,7 +94,7 @@ impl ProducerFiles {
     }
 }
 
-/// Apart from the writer, so that readers never wait for the disk.
+/// A log's producer state. It is locked apart from the writer, so that readers never wait for the disk.
 pub struct ProducerStore {
     core: Arc<Core>,
     commit: Arc<Commit>,
@@ -105,8 +107,13 @@ pub struct ProducerStore {
 
 impl ProducerStore {
     pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
-        let (state, from, files) = Default::default();
-        Self { core: Arc::clone(core), commit: Arc::clone(commit), state, from, files }
+        Self {
+            core: Arc::clone(core),
+            commit: Arc::clone(commit),
+            state: Mutex::default(),
+            from: AtomicI64::new(0),
+            files: Mutex::default(),
+        }
     }
 
     pub(super) fn restore(&self, producers: Producers, from: Offset, snapshot: Option<FileId>) {
@@ -159,7 +166,8 @@ impl ProducerStore {
     /// them, or has rebuilt the state without them.
     #[inline]
     pub fn producers_from(&self) -> Option<Offset> {
-        Some(Offset::new(self.from.load(Ordering::Acquire))).filter(|from| *from > Offset::ZERO)
+        let from = Offset::new(self.from.load(Ordering::Acquire));
+        (from > Offset::ZERO).then_some(from)
     }
 
     /// What the batches before `end` have left of the producer state, for the tier; `None` if nothing.
@@ -194,6 +202,7 @@ impl ProducerStore {
         let files: Vec<_> = index.files_in(&range).collect();
         let recent = producers.aborted(range.clone());
         drop(producers);
+
         let mut found = Vec::new();
         for file in files {
             let entries = self.read_aborted_file(file)?.into_iter();
@@ -250,7 +259,7 @@ impl ProducerStore {
         files.snapshot.zip(files.unwritten.clone())
     }
 
-    /// Writes that snapshot for a sync of the file system, after which it counts as synced.
+    /// Writes the running checkpoint's snapshot, which a sync of the file system then has to make durable.
     pub(super) fn write_snapshot_unsynced(&self) -> io::Result<()> {
         let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
@@ -280,14 +289,16 @@ impl ProducerStore {
     pub(super) fn read_aborted_file(&self, id: FileId) -> Result<Vec<AbortedTransaction>, LogError> {
         let path = self.core.dir.join(file_name(id, ABORTED_SUFFIX));
         let content = read_file(self.core.disk(), &path, id)?;
-        content.as_deref().and_then(producers::decode_aborted).ok_or_else(|| {
-            let mut producers = self.lock();
-            if producers.aborted_index().files.iter().any(|file| file.id == id) {
-                producers.invalidate();
-                self.commit.want_checkpoint();
-            }
-            LogError::io("read", &path, io::ErrorKind::InvalidData.into())
-        })
+        if let Some(entries) = content.as_deref().and_then(producers::decode_aborted) {
+            return Ok(entries);
+        }
+
+        let mut producers = self.lock();
+        if producers.aborted_index().files.iter().any(|file| file.id == id) {
+            producers.invalidate();
+            self.commit.want_checkpoint();
+        }
+        Err(LogError::io("read", &path, io::ErrorKind::InvalidData.into()))
     }
 
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
@@ -308,6 +319,7 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> 
         let file = disk.open(&dir.join(name), OpenMode { create: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(content)], 0)
     };
+
     let mut files = ProducerFiles::default();
     while let Some(entries) = producers.aborted_to_spill().map(<[_]>::to_vec) {
         let content = producers::encode_aborted(&entries);
@@ -315,8 +327,11 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> 
         write(file_name(id, ABORTED_SUFFIX), &content)?;
         producers.spilled(&entries, id);
     }
+
     let recorded = files.record(producers);
-    if let Some((id, content)) = files.snapshot.zip(files.unwritten) {
+    if let Some(id) = files.snapshot
+        && let Some(content) = files.unwritten
+    {
         write(file_name(id, SNAPSHOT_SUFFIX), &content)?;
     }
     Ok(recorded)
@@ -343,6 +358,7 @@ pub(super) fn rebuild(
     if let Some(dir) = segments.first().and_then(|segment| segment.path().parent()) {
         tracing::warn!(dir = %dir.display(), "a file of producer state is lost, or a replicated marker was truncated; rebuilding the state from the segments");
     }
+
     let mut producers = Producers::default();
     for segment in segments {
         let mut read = Ok(());
@@ -358,6 +374,7 @@ pub(super) fn rebuild(
             }
             read.is_ok()
         });
+
         match read.and(end) {
             Ok(position) if position == segment.len() && is_intact => {}
             Err(error) if !is_corruption(&error) => return Err(LogError::io("read", segment.path(), error)),

@@ -41,9 +41,9 @@ pub struct LogSlice {
     pub(super) avoids_empty_pairs: bool,
     /// The bytes of its first batch.
     pub(super) first_len: u64,
-    /// The cached part that it is of; it has no log then.
+    /// The cached part that the slice is of; it has no log then.
     pub(super) part: Option<Arc<CachedPart>>,
-    /// Its checked bytes, and maybe more, if they were read around the page cache.
+    /// The slice's checked bytes, and maybe more, if they were read around the page cache.
     pub(super) prefetched: Option<Bytes>,
 }
 
@@ -52,8 +52,8 @@ pub struct LogSlice {
 pub struct ReadAhead(pub(super) LogSlice);
 
 impl ReadAhead {
-    /// Brings them into the page cache and checks them. Waits for the disk. The fetch that reaches an error
-    /// reports it.
+    /// Brings the bytes into the page cache and checks them. Waits for the disk. The fetch that reaches an
+    /// error reports it.
     pub fn run(self) {
         let LogSlice { segment, log, position, len, .. } = self.0;
         let Some(log) = log.upgrade() else { return };
@@ -80,13 +80,13 @@ impl LogSlice {
         &self.file
     }
 
-    /// Where the range begins in it, in bytes.
+    /// Where the slice begins in its file, in bytes.
     #[inline]
     pub const fn position(&self) -> u64 {
         self.position
     }
 
-    /// Its bytes.
+    /// The slice's length in bytes.
     #[inline]
     pub const fn len(&self) -> usize {
         self.len
@@ -105,7 +105,10 @@ impl LogSlice {
 
     /// The offset after its last batch, if it ends before the read's limit and the lookup succeeds.
     pub(super) fn end_offset(&self, interval: u64) -> Option<Offset> {
-        let end = self.has_more.then_some(self.position + self.len as u64)?;
+        if !self.has_more {
+            return None;
+        }
+        let end = self.position + self.len as u64;
         Some(self.segment.find_ending_at(end, interval).ok()??.header.next_offset())
     }
 
@@ -130,6 +133,7 @@ impl LogSlice {
         {
             return false;
         }
+
         // The lookup may just have read the first page, so the last one counts too.
         let probed = if segment.is_synced_at(end.saturating_sub(1)) { self.len as u64 } else { 1 };
         if segment.is_synced_at(self.position) && self.file.is_cached(self.position, probed) == Some(false) {
@@ -146,20 +150,26 @@ impl LogSlice {
         if self.prefetched.is_some() {
             return true;
         }
+
         let lengths = self.first_len..self.len as u64;
-        let unchecked = self.has_more.then(|| self.segment.unchecked.lock().first_from(self.position));
-        let checked = unchecked.flatten().map(|end| end - self.position).filter(|len| lengths.contains(len));
-        self.len = checked.map_or(self.len, |len| len as usize);
+        let first_unchecked =
+            if self.has_more { self.segment.unchecked.lock().first_from(self.position) } else { None };
+        let checked_len = first_unchecked.map(|end| end - self.position).filter(|len| lengths.contains(len));
+        if let Some(len) = checked_len {
+            self.len = len as usize;
+        }
+
         if !self.is_checked() {
             return false;
         }
-        if checked.is_none()
+
+        if checked_len.is_none()
             && self.first_len >= LARGE_BATCH_BYTES
             && let Some(log) = self.log.upgrade()
         {
             log.drop_partial_batch(self);
         }
-        // A read-ahead may have found one since the slice was made.
+        // A read-ahead may have found a pair of empty batches since the slice was made.
         self.end_before_empty_pair();
         true
     }
@@ -169,10 +179,14 @@ impl LogSlice {
         if !self.has_more || self.part.is_some() {
             return None;
         }
+
         let position = self.position + self.len as u64;
         let in_segment = self.segment.len().saturating_sub(position).min(bytes as u64) as usize;
         let next = Self { position, len: in_segment, prefetched: None, ..self.clone() };
-        (in_segment == 0 || !next.is_checked()).then(|| ReadAhead(Self { len: bytes, ..next }))
+        if in_segment > 0 && next.is_checked() {
+            return None;
+        }
+        Some(ReadAhead(Self { len: bytes, ..next }))
     }
 
     /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.
@@ -200,6 +214,7 @@ impl LogSlice {
         let epochs = log.epochs();
         let range = self.position..self.position + self.len as u64;
         let mut checksums = Checksums::new(self.file.as_ref(), self.segment.path(), range);
+
         let mut intact = 0;
         let mut next = self.base;
         let mut empty_pairs = EmptyPairs::default();
@@ -216,10 +231,12 @@ impl LogSlice {
                 checked => break checked != Checked::End,
             }
         };
+
         debug_assert!(intact <= self.len, "a check never extends a slice");
         let end = self.position + intact as u64;
         self.segment.empty_pairs.lock().merge(empty_pairs, end);
         self.segment.unchecked.lock().note(self.position, end);
+
         if is_corrupt || intact == 0 {
             self.segment.unchecked.lock().invalidate(end, self.position + self.len as u64);
             let error = corrupt(&self.segment, end);
@@ -228,6 +245,7 @@ impl LogSlice {
                 return Err(error);
             }
         }
+
         self.has_more = self.has_more || intact < self.len;
         self.len = intact;
         Ok(next)
@@ -241,8 +259,9 @@ impl LogSlice {
 
     fn end_before_empty_pair(&mut self) {
         let pair = self.segment.empty_pairs.lock().first_after(self.position);
-        if let Some(end) =
-            pair.filter(|end| self.avoids_empty_pairs && *end < self.position + self.len as u64)
+        if self.avoids_empty_pairs
+            && let Some(end) = pair
+            && end < self.position + self.len as u64
         {
             debug_assert!(end > self.position, "a slice keeps its first batch");
             self.len = (end - self.position) as usize;
@@ -257,7 +276,7 @@ pub struct ReadLimit {
     pub upto: Offset,
     /// At most so many bytes.
     pub max_bytes: usize,
-    /// But the first batch as a whole in any case.
+    /// Whether the first batch is returned as a whole even if it exceeds `max_bytes`.
     pub at_least_one: bool,
 }
 
@@ -280,6 +299,7 @@ impl Log {
         if !slice.has_more {
             return Some(slice.upto);
         }
+
         let end = slice.position + slice.len as u64;
         let last = slice.segment.find_ending_at(end, self.core.index_interval()).ok()??;
         (last.end() == end).then(|| last.header.next_offset())
@@ -309,11 +329,13 @@ impl Log {
         if from >= upto || (limit.max_bytes == 0 && !limit.at_least_one) {
             return Ok(None);
         }
+
         let Some((segment, first)) = self.segments.locate(from)? else { return Ok(None) };
         let BatchLocation { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
             return Ok(None);
         }
+
         let next = self.segments.base_after(&segment);
         let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
         let readable = self.segments.end_of_readable(&segment, next, upto)?;
@@ -329,6 +351,7 @@ impl Log {
         debug_assert!(base <= from, "a read skips no record");
         debug_assert!(len >= first_len, "a slice begins with a whole batch");
         debug_assert!(len <= first_len.max(limit.max_bytes as u64), "only the first batch exceeds the limit");
+
         let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
         let has_more = position + len < readable || next.is_some_and(|next| next < upto);
         Ok(Some(LogSlice {
@@ -348,8 +371,8 @@ impl Log {
         }))
     }
 
-    /// The same for a consumer. Some clients stall on a response without a record from `from` on, so the
-    /// slice starts with the next batch that has one, if there is one before `upto`.
+    /// Like [`Log::read`], for a consumer. Some clients stall on a response without a record from `from` on,
+    /// so the slice starts with the next batch that has one, if there is one before `upto`.
     ///
     /// # Errors
     /// As [`Log::read`].
@@ -359,16 +382,18 @@ impl Log {
         upto: Offset,
         limit: (usize, bool),
     ) -> Result<Option<LogSlice>, LogError> {
-        let mut found = self.read(from, upto, limit)?;
-        if found.as_ref().is_some_and(|slice| slice.starts_sparse)
-            && let next =
-                self.segments.next_with_records(from).inspect_err(|error| self.integrity.report(error))?
-            && let Some(next) = next.filter(|next| *next < upto)
-        {
-            debug_assert!(next >= from, "a consumer never gets an earlier batch");
-            found = self.read(next, upto, limit)?;
+        let found = self.read(from, upto, limit)?;
+        if !found.as_ref().is_some_and(|slice| slice.starts_sparse) {
+            return Ok(found);
         }
-        Ok(found)
+
+        match self.segments.next_with_records(from).inspect_err(|error| self.integrity.report(error))? {
+            Some(next) if next < upto => {
+                debug_assert!(next >= from, "a consumer never gets an earlier batch");
+                self.read(next, upto, limit)
+            }
+            _ => Ok(found),
+        }
     }
 
     /// The bytes from the batch with `offset` to the log end. May wait for the disk.

@@ -34,6 +34,7 @@ impl Repairer<'_> {
     /// The disk's, and `Closed` after a truncation. The log stays usable.
     pub fn repair(&self, dir: &LogDir, now: Timestamp, supply: &mut Supply<'_>) -> Result<bool, LogError> {
         self.log.core.check()?;
+
         let mut has_rewritten = false;
         for segment in self.log.integrity.segments_with_holes() {
             // A segment is rewritten only if that gains something.
@@ -50,6 +51,7 @@ impl Repairer<'_> {
                 }
             }
         }
+
         self.refresh_integrity(now)?;
         Ok(has_rewritten)
     }
@@ -70,6 +72,7 @@ impl Repairer<'_> {
             }
             batches.truncate(batches.iter().take_while(|batch| !batch.header.is_sparse()).count());
         }
+
         if let Some(first) = batches.first_mut()
             && first.header.base_offset < missing.start
             && (first.header.record_count == 0 || missing.start == self.log.log_start())
@@ -77,12 +80,13 @@ impl Repairer<'_> {
         {
             *first = rest;
         }
+
         let epochs = self.log.epochs();
         let mut expected = missing.start;
         let fits = |Batch { header, .. }: &Batch| {
-            std::mem::replace(&mut expected, header.next_offset()) == header.base_offset
-                && header.next_offset() <= missing.end
-                && epochs.identifies(header, missing.end)
+            let is_next = header.base_offset == expected;
+            expected = header.next_offset();
+            is_next && header.next_offset() <= missing.end && epochs.identifies(header, missing.end)
         };
         batches.into_iter().take_while(fits).collect()
     }
@@ -91,10 +95,13 @@ impl Repairer<'_> {
     pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
         let epochs = self.log.epochs();
         let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);
+
         // Without its marker, an aborted transaction would hide or join its producer's next one.
         let Ok(aborted) = self.log.producers.aborted_transactions(missing.clone()) else { return Vec::new() };
         let abort = aborted.iter().find(|aborted| missing.contains(&aborted.last_offset));
-        if let Some(abort) = abort.filter(|abort| abort.last_offset == missing.start) {
+        if let Some(abort) = abort
+            && abort.last_offset == missing.start
+        {
             let producer_id = abort.producer_id;
             let producer_epoch =
                 self.log.producers().state(producer_id).map(|state| state.epoch).unwrap_or_default();
@@ -104,6 +111,7 @@ impl Repairer<'_> {
             batch.header.leader_epoch = epoch;
             return vec![batch];
         }
+
         let next_epoch = epochs.pairs().iter().map(|(_, start)| *start).find(|start| *start > missing.start);
         let end =
             next_epoch.into_iter().chain(abort.map(|abort| abort.last_offset)).fold(missing.end, Ord::min);
@@ -118,6 +126,7 @@ impl Repairer<'_> {
         if !(HEADER_LEN as u64..=RESTAMPED_BYTES_MAX).contains(&len) {
             return None;
         }
+
         let mut scanner = Scanner::new(segment, hole.bytes.end);
         let payload_at = hole.bytes.start + HEADER_LEN as u64;
         let mut head = BytesMut::from(scanner.bytes(hole.bytes.start, HEADER_LEN).ok()??);
@@ -126,12 +135,19 @@ impl Repairer<'_> {
         head[MAGIC_POSITION] = MAGIC as u8;
         let header = BatchHeader { base_offset: hole.offsets.start, ..BatchHeader::decode(&head).ok()? };
         let header = BatchHeader { leader_epoch: self.log.epoch_of(header.last_offset())?, ..header };
-        (header.next_offset() == hole.offsets.end).then_some(())?;
+        if header.next_offset() != hole.offsets.end {
+            return None;
+        }
+
         let batch = Batch { header, payload: scanner.bytes(payload_at, len as usize - HEADER_LEN).ok()?? };
         debug_assert_eq!(batch.len() as u64, len, "a restamped batch fills its hole");
         batch.check_crc().is_ok().then_some(batch)
     }
 
+    /// Replaces `segment` by a copy whose holes are filled as far as possible.
+    ///
+    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, its corrupt
+    /// bytes are put aside before the swap.
     fn rewrite(
         &self,
         dir: &LogDir,
@@ -148,6 +164,7 @@ impl Repairer<'_> {
         dir.checkpoint()?;
         let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
         let truncated_at = log.compaction.allow_swap_before(end)?;
+
         let config = log.config();
         let failed = |error| LogError::io("repair", segment.path(), error);
         let mut output = Output::create(log, segment.base).map_err(failed)?;
@@ -155,6 +172,7 @@ impl Repairer<'_> {
         let mut position = 0;
         let mut expected = segment.base;
         let mut holes = segment.holes().into_iter().peekable();
+
         while expected < end || holes.peek().is_some() {
             let Some(hole) = holes.next_if(|hole| hole.bytes.start == position) else {
                 let batch = scanner.following(position, expected, failed)?;
@@ -163,12 +181,14 @@ impl Repairer<'_> {
                 expected = batch.header.next_offset();
                 continue;
             };
+
             let mut missing = self.missing(&hole);
             let mut has_records = true;
             if let Some(batch) = self.restamped(segment, &hole) {
                 output.keep(&batch).map_err(failed)?;
                 missing.start = missing.end;
             }
+
             while !missing.is_empty() {
                 if missing.end == end && missing.start > segment.base && output.len() >= config.segment_bytes
                 {
@@ -178,6 +198,7 @@ impl Repairer<'_> {
                     missing.end = missing.start;
                     break;
                 }
+
                 let batches = supply(missing.clone());
                 if batches.is_empty() {
                     output.leave_hole(missing.clone());
@@ -186,12 +207,14 @@ impl Repairer<'_> {
                 has_records &= batches.iter().all(|batch| batch.header.record_count > 0);
                 output.fill(&mut missing, &batches).map_err(failed)?;
             }
+
             if !has_records || !missing.is_empty() {
                 aside::keep_hole(&log.core.dir, segment, &hole, now)?;
             }
             position = hole.bytes.end;
             expected = hole.offsets.end;
         }
+
         output.finish(segment.facts().changed.max(segment.facts().begun)).map_err(failed)?;
         let swap = output.swap_for(segment, end);
         log.compaction.commit_swap(&output.path, swap, truncated_at)?;
@@ -207,6 +230,7 @@ impl Repairer<'_> {
         if missing.start <= self.log.log_start() {
             return Err(LogError::Closed);
         }
+
         self.log.segments.insert_hole(missing.clone(), |previous| {
             let mut integrity = self.log.integrity.lock();
             integrity.with_holes.insert(missing.start);

@@ -39,6 +39,7 @@ impl ReplicaFile {
             }
             opened => opened?,
         };
+
         let mut bytes = vec![0; file.len()? as usize];
         match file.read_exact_at(&mut bytes, 0) {
             Err(error) if is_unreadable(&error) => return Ok(None),
@@ -65,6 +66,7 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<Path
         // Two topics were created at once whose names this file system doesn't distinguish.
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another replica's directory is there"));
     }
+
     disk.create_dir_all(&path)?;
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
     let file = disk.open(&path.join(REPLICA_FILE), mode)?;
@@ -108,10 +110,14 @@ fn write_identity(file: &dyn DiskFile, id: &LogId) -> io::Result<()> {
 /// new path for a retry if it can't be removed yet, as on NFS while its files are open; the old name is free
 /// anyway.
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
-    Ok(mark_deleted(disk, path)?.filter(|renamed| disk.remove_dir_all(renamed).is_err()))
+    let Some(renamed) = mark_deleted(disk, path)? else { return Ok(None) };
+    match disk.remove_dir_all(&renamed) {
+        Ok(()) => Ok(None),
+        Err(_) => Ok(Some(renamed)),
+    }
 }
 
-/// Only renames it, and returns the new path if it existed.
+/// Renames a directory so that its name marks it as deleted, and returns the new path if it existed.
 pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
@@ -135,6 +141,7 @@ pub(super) fn clear(
     if !disk.exists(path)? {
         return Ok(None);
     }
+
     match ReplicaFile::read(disk, path) {
         Ok(Some(identity)) if identity.replica().is_some_and(|replica| in_use(&replica)) => {
             let why = format!("the directory of {}-{} is there", identity.topic, identity.partition);
@@ -155,7 +162,8 @@ pub(super) fn clear(
 /// Renames a file or directory, so that its name is free; returns the new one.
 pub(super) fn move_aside(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
     let aside = free_name(disk, path, ASIDE_SUFFIX)?;
-    disk.rename(path, &aside).map(|()| aside)
+    disk.rename(path, &aside)?;
+    Ok(aside)
 }
 
 /// Whether a directory is named like a replica's, and has a segment with bytes.
@@ -185,6 +193,7 @@ fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> 
         // The end is kept, because only the partition number tells a wide topic's directories apart.
         let excess = name.len().saturating_sub(max_len);
         let start = (excess..name.len()).find(|at| name.is_char_boundary(*at)).unwrap_or(name.len());
+
         let found = path.with_file_name(format!("{}{end}", &name[start..]));
         if !disk.exists(&found)? {
             return Ok(found);

@@ -27,7 +27,8 @@ impl Retention<'_> {
     /// # Errors
     /// `OutOfRange` after the log end, `Full`, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
-        Log::move_starts(&[(self.log, offset)]).remove(0).map(|()| self.log.log_start())
+        Log::move_starts(&[(self.log, offset)]).remove(0)?;
+        Ok(self.log.log_start())
     }
 
     /// Replaces the active segment if all its records are deleted. Waits for the disk.
@@ -60,7 +61,10 @@ impl Retention<'_> {
     pub fn expire_producers(&self, now: Timestamp) {
         let oldest = Timestamp::new(now.raw().saturating_sub(self.log.config().producer_id_expiration_ms));
         let mut writer = self.log.writer.lock();
-        writer.changes += u64::from(self.log.producers.lock().expire(oldest));
+        let has_expired = self.log.producers.lock().expire(oldest);
+        if has_expired {
+            writer.changes += 1;
+        }
     }
 
     /// The end of the segments that [`Retention::expire`] would delete under `config`, if there are any.
@@ -80,6 +84,7 @@ impl Retention<'_> {
         if count == 0 {
             return Ok(None);
         }
+
         assert!(config.cleanup_policy.delete, "only the delete policy expires records");
         assert!(facts.get(count).is_none_or(|next| next.base <= upto), "only exposed records expire");
         Ok(Some(match facts.get(count) {
@@ -95,10 +100,9 @@ impl Retention<'_> {
         let config = self.log.config();
         let segments = self.log.segments.read();
         let [oldest, _, ..] = segments.as_slice() else { return None };
-        oldest
-            .facts()
-            .max_timestamp
-            .filter(|time| *time > horizon && config.cleanup_policy.delete && config.retention_ms.is_some())
+        let max_timestamp = oldest.facts().max_timestamp?;
+        let expires_by_time = config.cleanup_policy.delete && config.retention_ms.is_some();
+        (expires_by_time && max_timestamp > horizon).then_some(max_timestamp)
     }
 
     /// Deletes the segments before `tiered_end` that `retention` doesn't keep, and rolls the active one so
@@ -118,6 +122,7 @@ impl Retention<'_> {
             log.close_active(Offset::new(i64::MAX))?;
             log.segments.drop_before(start)?;
         }
+
         let upto = tiered_end.min(log.flushed_end());
         match retention.evictable_before(&log.segments.facts(), upto, now) {
             // The tier may have records whose tombstones are gone here, from when the topic was compacted.
@@ -140,6 +145,7 @@ impl Writer {
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }
+
         if offset > log.flushed_end() {
             self.unflushed.journal_held(log);
         }
@@ -207,6 +213,7 @@ impl Log {
         if !entries.is_empty() {
             room.write(entries, order)?;
         }
+
         for (mut writer, log, offset) in moving {
             writer.set_start(log, offset);
         }

@@ -62,10 +62,13 @@ impl Repairer<'_> {
             }
             corrupt_from = Some(slice.position + bytes as u64);
         }
+
         // This reports the corruption and ends the slice there, unless the page cache has an intact copy.
         let next = slice.verify()?;
         let bytes = slice.len();
-        if let Some(from) = corrupt_from.filter(|from| *from < slice.position + bytes as u64) {
+        if let Some(from) = corrupt_from
+            && from < slice.position + bytes as u64
+        {
             self.rewrite_from_cache(&slice, from)?;
         }
         Ok(Scrubbed::Intact { next, bytes })
@@ -92,7 +95,9 @@ impl Repairer<'_> {
         let segment = &slice.segment;
         let path = slice.path();
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
-        let locks = (self.log.writer.lock(), self.log.segments.lock_files()?);
+
+        let writer = self.log.writer.lock();
+        let files = self.log.segments.lock_files()?;
         self.log.core.check()?;
         // A direct write may be in flight to the last page, and a replaced segment's path names another file.
         let synced = segment.synced_len();
@@ -101,11 +106,14 @@ impl Repairer<'_> {
         if len == 0 || !self.log.segments.contains(segment) {
             return Ok(());
         }
+
         let cached = LogSlice { position, len, ..slice.clone() }.read().map_err(failed)?;
         let file =
             segment.disk().open(path, OpenMode { unshared: true, ..OpenMode::default() }).map_err(failed)?;
         file.write_all_at(&[IoSlice::new(&cached)], position).map_err(failed)?;
-        drop(locks);
+        drop(writer);
+        drop(files);
+
         file.sync_data().map_err(failed)?;
         tracing::warn!(
             log = %self.log.id(), path = %path.display(), position,
@@ -124,12 +132,14 @@ fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
     if len < slice.first_len || slice.first_len > BATCH_BYTES_MAX {
         return None;
     }
+
     let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
     let file = segment.disk().open(segment.path(), mode).ok()?;
     let start = position as usize % DIRECT_ALIGNMENT;
     let from = position - start as u64;
     let end = start + len as usize;
     let mut buffer = Buffer::new(end.next_multiple_of(DIRECT_ALIGNMENT)).ok()?;
+
     let read = match file.read_at(&mut buffer, from) {
         Err(error) if is_unreadable(&error) => {
             let pages = buffer.chunks_mut(DIRECT_ALIGNMENT).zip((from..).step_by(DIRECT_ALIGNMENT));
@@ -137,6 +147,7 @@ fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
         }
         read => read.ok()?,
     };
+
     slice.len = len as usize;
     Some((buffer, start..read.clamp(start, end)))
 }

@@ -43,8 +43,13 @@ pub(super) struct TruncationPoint {
 
 impl Segments {
     pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
-        let (list, tail, swap) = Default::default();
-        Self { core: Arc::clone(core), commit: Arc::clone(commit), list, tail, swap }
+        Self {
+            core: Arc::clone(core),
+            commit: Arc::clone(commit),
+            list: RwLock::default(),
+            tail: Mutex::default(),
+            swap: Mutex::default(),
+        }
     }
 
     pub(super) fn restore(&self, segments: Vec<Arc<Segment>>) {
@@ -89,6 +94,7 @@ impl Segments {
         assert!(!offsets.is_empty(), "a segment is inserted only for missing offsets");
         let segment = self.create(offsets.start)?;
         segment.holes.lock().push(Hole { offsets, bytes: 0..0 });
+
         let mut segments = self.list.write();
         let at = segments.partition_point(|other| other.base < segment.base);
         segments.insert(at, segment);
@@ -114,7 +120,7 @@ impl Segments {
         self.read().iter().filter(|segment| segment.is_dirty()).cloned().collect()
     }
 
-    /// Whether a full disk has lost something of it.
+    /// Whether a full disk has lost bytes of a segment, and the log has not failed.
     pub(super) fn has_lost(&self) -> bool {
         self.core.failure().is_none() && self.read().iter().any(|segment| segment.lost_from().is_some())
     }
@@ -127,7 +133,8 @@ impl Segments {
 
     /// The base offset of the first segment, if it may have records from before the log start.
     pub fn partly_deleted_segment(&self) -> Option<Offset> {
-        let (start, segments) = (self.core.start(), self.read());
+        let start = self.core.start();
+        let segments = self.read();
         let first = segments.first().filter(|first| first.len() > 0 && first.base < start)?;
         (first.erased_before.load(Ordering::Relaxed) < start.raw()).then_some(first.base)
     }
@@ -146,12 +153,14 @@ impl Segments {
         {
             return Ok(Arc::clone(active));
         }
+
         if let Some(active) = &active
             && active.len() > 0
         {
             let sealed = self.core.files.blocking(|| active.seal());
             sealed.map_err(|error| LogError::io("close", active.path(), error))?;
         }
+
         let segment = self.core.files.blocking(|| self.create(base))?;
         let mut segments = self.list.write();
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
@@ -164,20 +173,24 @@ impl Segments {
     }
 
     /// Removes the segments that lie before `offset` as a whole.
+    ///
+    /// Callers pass a log start that is durable, so neither a reader nor a recovery needs these records. A
+    /// segment goes only if its successor begins at or before `offset`, so the active one always stays.
     pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
         let _files = self.lock_files()?;
         let gone: Vec<Arc<Segment>> = {
             let mut segments = self.list.write();
-            let keep = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
-            segments.drain(..keep).collect()
+            let count = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
+            segments.drain(..count).collect()
         };
+
         for segment in gone {
             segment.remove().map_err(|error| LogError::io("remove", segment.path(), error))?;
         }
         Ok(())
     }
 
-    /// Truncates the segment files.
+    /// Truncates the segment files. The journal has the truncation already, so a replay completes it.
     pub(super) fn truncate(&self, point: TruncationPoint) -> Result<(), LogError> {
         let TruncationPoint { end, segment, position } = point;
         let interval = self.core.index_interval();
@@ -185,6 +198,7 @@ impl Segments {
         while let Some(gone) = segments.pop_if(|other| other.base > segment) {
             gone.remove().map_err(|error| LogError::io("remove", gone.path(), error))?;
         }
+
         if let Some(active) = segments.last() {
             debug_assert!(active.base <= end, "no segment begins after the new log end");
             active.neighbours_changed();
@@ -192,6 +206,7 @@ impl Segments {
                 .truncate_and_reindex(position, interval)
                 .map_err(|error| LogError::io("truncate", active.path(), error))?;
         }
+
         self.tail.lock().clear();
         self.core.truncated(end);
         Ok(())
@@ -200,7 +215,9 @@ impl Segments {
     /// Waits for a swap in progress, completes one that failed, and blocks new ones while the guard lives.
     pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
         let mut pending = self.swap.lock();
-        if let Some(swap) = pending.as_ref().filter(|_| !self.core.is_closed()) {
+        if let Some(swap) = pending.as_ref()
+            && !self.core.is_closed()
+        {
             self.complete_swap(swap)?;
             *pending = None;
         }
@@ -221,12 +238,17 @@ impl Segments {
         if !self.contains(&swap.old[0]) {
             return Err(LogError::Closed);
         }
+
         let retired = swap.old.iter().try_for_each(|segment| segment.retire());
         let name = swap::path(&self.core.dir, &swap.offsets);
         if let Err(error) = retired.and_then(|()| self.core.disk().rename(cleaned, &name)) {
-            swap.old.iter().for_each(|segment| segment.reinstate());
+            for segment in &swap.old {
+                segment.reinstate();
+            }
             return Err(LogError::io("replace segments by", cleaned, error));
         }
+
+        // The swap stays pending if this fails, and `lock_files` tries again.
         self.complete_swap(pending.insert(swap))?;
         *pending = None;
         Ok(())
@@ -238,6 +260,7 @@ impl Segments {
         if let Err(error) = swap.new.seal() {
             tracing::warn!(%error, log = %self.core.id, "can't write a cleaned segment's index; keeping it in memory");
         }
+
         let mut segments = self.list.write();
         let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
         let replaced = segments[first..].iter().map(Arc::as_ptr).take(swap.old.len());
@@ -264,12 +287,18 @@ impl Segments {
             let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
             return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
         }
+
+        if offset >= end {
+            return Ok(None);
+        }
         let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
-        let Some(segment) = segments.get(at).filter(|_| offset < end).cloned() else { return Ok(None) };
+        let Some(segment) = segments.get(at).cloned() else { return Ok(None) };
         drop(segments);
+
         if let Some(hole) = segment.holes.lock().iter().find(|hole| hole.offsets.contains(&offset)) {
             return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
+
         let found = segment.find(offset, segment.len(), self.core.index_interval());
         match found.map_err(|error| scan_error(&segment, error))? {
             Some(located) if located.header.base_offset <= offset => {
@@ -296,6 +325,7 @@ impl Segments {
         if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
             return Ok(limit);
         }
+
         let interval = self.core.index_interval();
         let first_beyond = segment.find(upto, len, interval).map_err(|error| scan_error(segment, error))?;
         Ok(first_beyond.map_or(len, |located| located.position))
@@ -311,6 +341,7 @@ impl Segments {
                 (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
             };
             let Some(segment) = segment else { return Ok(None) };
+
             let failed = |error| scan_error(&segment, error);
             let records =
                 segment.find_records(from, interval).map_err(failed)?.map(|found| found.header.base_offset);
@@ -333,6 +364,7 @@ impl Segments {
         let Some(last) = last else {
             return Ok(TruncationPoint { end: offset, segment: offset, position: 0 });
         };
+
         let hole =
             last.holes().into_iter().find(|hole| (hole.offsets.start..=hole.offsets.end).contains(&offset));
         let (end, position) = if offset <= start.max(last.base) {
@@ -345,6 +377,7 @@ impl Segments {
             let located = found?.ok_or_else(missing)?;
             (located.header.base_offset, located.position)
         };
+
         // Offsets before the log start were assigned once, and are not assigned again.
         let position = if end <= start { 0 } else { position };
         Ok(TruncationPoint { end: end.max(start), segment: last.base, position })

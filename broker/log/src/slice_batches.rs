@@ -22,12 +22,14 @@ impl LogSlice {
             if start + HEADER_LEN > self.len {
                 return Ok(None);
             }
+
             if start + HEADER_LEN > buffered.end {
                 let is_small = (1..SMALL_BATCH_BYTES).contains(&previous.len());
                 buffered = start..self.len.min(start + if is_small { BUFFER_BYTES } else { HEADER_LEN });
                 buffer.resize(buffered.len(), 0);
                 self.file.read_exact_at(&mut buffer, self.position + start as u64)?;
             }
+
             let header = BatchHeader::decode(&buffer[start - buffered.start..]).map_err(io::Error::other)?;
             previous = start..start + header.total_len();
             Ok((previous.end <= self.len).then(|| (header, previous.clone())))
@@ -35,7 +37,7 @@ impl LogSlice {
         std::iter::from_fn(move || next().transpose())
     }
 
-    /// Some of its batches, to be read or sent.
+    /// The part of this slice with the batches in `bytes`, to be read or sent.
     pub fn narrow(&self, bytes: Range<usize>) -> Self {
         assert!(bytes.end <= self.len, "the range is within the slice");
         Self {

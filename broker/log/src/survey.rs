@@ -46,23 +46,28 @@ impl Repairer<'_> {
         let segment = Arc::clone(&segments[at]);
         let epochs = writer.epochs.clone();
         let end = segments.get(at + 1).map_or(log.log_end(), |next| next.base);
-        let (len, truncations) = (segment.len(), segment.index.lock().truncations);
+        let len = segment.len();
+        let truncations = segment.index.lock().truncations;
         drop(segments);
+
         log.core.check()?;
         let failed = |error| LogError::io("read", segment.path(), error);
         segment.create_if_removed().map_err(failed)?;
-        drop((files, writer));
+        drop(files);
+        drop(writer);
 
         segment.allow_gaps_before(log.log_start());
         let holes = segment.find_holes(len, end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
             return Err(LogError::Full { path: segment.path().to_owned() });
         }
+
         let mut writer = log.writer.lock();
         let is_listed = log.segments.contains(&segment);
         if !is_listed || segment.index.lock().truncations != truncations {
             return Ok(false);
         }
+
         let holes = holes.map_err(failed)?;
         if holes != segment.holes() {
             log_holes(&log.core.id, &segment, &holes);
@@ -73,6 +78,7 @@ impl Repairer<'_> {
             log.commit.want_checkpoint();
         }
         drop(writer);
+
         let _files = log.segments.lock_files()?;
         if log.segments.contains(&segment) {
             // The index may be what was corrupt, or may point into a hole.
@@ -87,7 +93,8 @@ impl Repairer<'_> {
     /// What of a suspect log can't be compared with a leader's log that starts at `leader_start`.
     pub fn uncertain(&self, leader_start: Offset) -> Uncertain {
         let log = self.log;
-        let (integrity, start) = (log.integrity.lock().clone(), log.log_start());
+        let integrity = log.integrity.lock().clone();
+        let start = log.log_start();
         let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
             return Uncertain::Start;
@@ -95,6 +102,7 @@ impl Repairer<'_> {
         if log.compaction.is_truncated_into_cleaned() {
             return Uncertain::From(start);
         }
+
         // One leader writes each offset once, so only records of two epochs can be mixed up.
         match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < log.log_end()) {
             Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => Uncertain::From(end),
@@ -123,6 +131,7 @@ impl Repairer<'_> {
         if with_holes.is_empty() && before.is_producer_state_partial {
             writer.rebuild_producers(log, now)?;
         }
+
         let mut integrity = log.integrity.lock();
         integrity.with_holes = with_holes;
         if *integrity != before {

@@ -35,6 +35,9 @@ pub(super) fn base_of(name: &str, suffix: &str) -> Option<Offset> {
 }
 
 /// Completes a committed swap. It can be repeated after any failure.
+///
+/// The first sync makes the name of the swap file durable before an old segment is removed. The second makes
+/// the removals durable before that name is given up, so that no old segment returns beside the new one.
 pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> io::Result<()> {
     let swap = path(dir, offsets);
     if disk.exists(&swap)? {
@@ -45,6 +48,7 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
                 disk.remove_file(&dir.join(entry.name))?;
             }
         }
+
         disk.sync_dir(dir)?;
         disk.rename(&swap, &dir.join(file_name(offsets.start, LOG_SUFFIX)))?;
     }
@@ -65,5 +69,6 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> 
             has_swapped = true;
         }
     }
+
     if has_swapped { disk.list(dir) } else { Ok(entries) }
 }

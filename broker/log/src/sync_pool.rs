@@ -49,8 +49,8 @@ impl SyncPool {
     pub(super) fn start(threads: usize) -> io::Result<Arc<Self>> {
         let pool = Arc::new(Self::default());
         for _ in 0..threads {
-            let theirs = Arc::clone(&pool);
-            let spawned = thread::Builder::new().name("log-sync".to_owned()).spawn(move || theirs.run());
+            let worker = Arc::clone(&pool);
+            let spawned = thread::Builder::new().name("log-sync".to_owned()).spawn(move || worker.run());
             let thread = spawned.inspect_err(|_| pool.close())?;
             pool.state.lock().threads.push(thread);
         }
@@ -60,7 +60,11 @@ impl SyncPool {
     /// Queues a sync; false when the pool is closed.
     pub(super) fn request(&self, log: &Weak<Log>) -> bool {
         let mut state = self.state.lock();
-        let Some(log) = log.upgrade().filter(|_| !state.is_closed) else { return false };
+        if state.is_closed {
+            return false;
+        }
+        let Some(log) = log.upgrade() else { return false };
+
         debug_assert!(!state.queue.iter().any(|other| Arc::ptr_eq(other, &log)), "a log is queued once");
         state.queue.push_back(log);
         drop(state);
@@ -79,8 +83,10 @@ impl SyncPool {
             state.running.insert(number);
             assert!(state.running.len() <= THREADS, "each thread runs one sync");
             drop(state);
+
             let began = Instant::now();
-            log.finish_sync(log.sync_held());
+            let synced = log.sync_held();
+            log.finish_sync(synced);
             times.record(began.elapsed());
             self.state.lock().running.remove(&number);
         }
@@ -100,6 +106,7 @@ impl SyncPool {
             log.finish_sync(synced);
             return true;
         }
+
         let Some(log) = state.queue.pop_front() else { return false };
         drop(state);
         let synced = log.sync_held();
@@ -112,11 +119,11 @@ impl SyncPool {
         debug_assert!(self.backlog.load(Ordering::Acquire) >= before, "the backlog has each log's share");
         if after > before {
             self.backlog.fetch_add(after - before, Ordering::AcqRel);
-        } else if after < before
-            && self.backlog.fetch_sub(before - after, Ordering::AcqRel) > BACKLOG_BYTES_MAX
-            && self.has_capacity()
-        {
-            self.state.lock().capacity_waiters.clear();
+        } else if after < before {
+            let was_over_bound = self.backlog.fetch_sub(before - after, Ordering::AcqRel) > BACKLOG_BYTES_MAX;
+            if was_over_bound && self.has_capacity() {
+                self.state.lock().capacity_waiters.clear();
+            }
         }
     }
 
@@ -129,6 +136,7 @@ impl SyncPool {
         if self.has_capacity() {
             return;
         }
+
         let (wake, woken) = oneshot::channel();
         self.state.lock().capacity_waiters.push(wake);
         if !self.has_capacity() {
@@ -143,6 +151,7 @@ impl SyncPool {
             state.is_closed = true;
             std::mem::take(&mut state.threads)
         };
+
         self.requested.notify_all();
         for thread in threads {
             let _ = thread.join();

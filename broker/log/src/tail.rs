@@ -56,14 +56,20 @@ impl Tail {
 
     /// The batch with the record at `offset`, or the first one after it.
     pub(super) fn find(&self, offset: Offset) -> Option<BatchLocation> {
-        self.batches.front().filter(|first| first.base <= offset)?;
+        if offset < self.batches.front()?.base {
+            return None;
+        }
+
         let at = self.batches.partition_point(|batch| batch.next <= offset);
         self.batches.get(at).copied()
     }
 
-    /// Where in segment `base` the bytes before `upto` end, if the tail knows.
+    /// Where in `segment` the bytes before `upto` end, if the tail knows.
     pub(super) fn limit(&self, segment: Offset, upto: Offset) -> Option<u64> {
-        self.batches.front().filter(|first| first.base <= upto)?;
+        if upto < self.batches.front()?.base {
+            return None;
+        }
+
         let at = self.batches.partition_point(|batch| batch.base < upto);
         match self.batches.get(at) {
             Some(batch) if batch.segment == segment => Some(batch.position),

@@ -17,7 +17,7 @@ use crate::segment_list::{Segments, scan_error};
 pub struct TimedOffset {
     pub offset: Offset,
     pub timestamp: Timestamp,
-    /// The leader epoch that it was appended in.
+    /// The leader epoch that the record was appended in.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -33,6 +33,7 @@ impl Segments {
             if segment.facts().max_timestamp.is_some_and(|max| max < time) {
                 continue;
             }
+
             let mut from = 0;
             loop {
                 let found = segment.find_time(time, start, from, interval);
@@ -42,8 +43,9 @@ impl Segments {
                 }
                 if let Some(found) = record_at(&segment, &located, time, start)? {
                     debug_assert!(found.offset >= start, "a lookup finds no deleted record");
-                    return Ok(Some(found).filter(|found| found.offset < upto));
+                    return Ok((found.offset < upto).then_some(found));
                 }
+
                 debug_assert!(located.position >= from, "a search moves forward");
                 from = located.end();
             }
@@ -65,6 +67,7 @@ impl Segments {
                 greatest = greatest.max(found.map_err(|error| scan_error(segment, error))?);
             }
         }
+
         if greatest.raw() < 0 { Ok(None) } else { self.offset_at(greatest, upto) }
     }
 
@@ -77,7 +80,9 @@ impl Segments {
     /// The segments, their times known.
     fn timed_segments(&self, interval: u64) -> Vec<Arc<Segment>> {
         let segments: Vec<Arc<Segment>> = self.read().clone();
-        segments.iter().for_each(|segment| segment.learn_times(interval));
+        for segment in &segments {
+            segment.learn_times(interval);
+        }
         segments
     }
 }
@@ -94,6 +99,7 @@ pub(super) fn record_at(
     if header.timestamp_type() == TimestampType::LogAppendTime {
         return Ok(Some(found(header.base_offset.max(start), header.max_timestamp)));
     }
+
     let batch = segment.batch_at(located).map_err(|error| scan_error(segment, error))?;
     let corrupt = || LogError::Corrupt { path: segment.path().to_owned(), position: located.position };
     for record in batch.timestamps().map_err(|_| corrupt())? {

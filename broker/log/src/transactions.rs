@@ -25,6 +25,7 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
+
         let producers = self.producers.lock();
         let state = producers.state(marker.producer_id);
         // Where producers give the offsets, a needless marker would take the offset of their next record.
@@ -35,6 +36,7 @@ impl Log {
             return Ok(Appended { base_offset, end: base_offset.next(), duplicate: true });
         }
         drop(producers);
+
         writer.append_at_end(self, marker.to_batch(now), epoch, &config, now)
     }
 
@@ -61,11 +63,16 @@ impl Log {
                 (producers.aborted_index().start, producers.aborted_index().is_empty())
             };
             let slice = self.read_records(from, upto, limit)?;
-            let Some(read) = slice.as_ref().filter(|_| !is_empty) else { return Ok((slice, Vec::new())) };
+            if is_empty {
+                return Ok((slice, Vec::new()));
+            }
+            let Some(read) = &slice else { return Ok((None, Vec::new())) };
+
             let end = read.end_offset(self.core.index_interval()).map_or(upto, |end| end.min(upto));
             let aborted = self.producers.aborted_transactions(from..end);
-            // Otherwise the slice may be of a segment that was removed meanwhile, along with its index
-            // entries.
+
+            // If the index's start has moved, the read is repeated: the slice may be of a segment that was
+            // removed meanwhile, along with its index entries.
             if self.producers.lock().aborted_index().start == start {
                 let mut aborted = aborted?;
                 // kafkajs relies on this order, and shows aborted records without it.
@@ -83,14 +90,18 @@ impl Log {
         writer.changes += 1;
     }
 
-    /// Completes the producer state by such a copy from before `end`, if that reaches to where it began. A
-    /// crash before the next checkpoint undoes it. Returns false for bytes that are no copy.
+    /// Completes the producer state by the tier's `copy` from before `end`, if that reaches to where the
+    /// state began. A crash before the next checkpoint undoes it. Returns false for bytes that are no copy.
     pub fn inherit_producers(&self, copy: Option<&[u8]>, end: Offset) -> bool {
         let Some(other) = copy.map_or(Some(Producers::default()), Producers::from_snapshot) else {
             return false;
         };
+
         let mut writer = self.writer.lock();
-        writer.changes += u64::from(self.producers.inherit(&other, end));
+        let has_changed = self.producers.inherit(&other, end);
+        if has_changed {
+            writer.changes += 1;
+        }
         true
     }
 }

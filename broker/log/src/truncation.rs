@@ -11,6 +11,11 @@ use crate::segment_list::TruncationPoint;
 use crate::{Log, LogError, Writer};
 
 impl Writer {
+    /// Removes the records from `point` on.
+    ///
+    /// The truncation is durable in the journal, after the log's earlier entries, before a record is
+    /// removed. So a replay after a crash repeats it, and no removed record comes back. If the journal
+    /// refuses the entry, the log keeps all its records.
     fn truncate_at(&mut self, log: &Log, room: &Room<'_>, point: TruncationPoint) -> Result<(), LogError> {
         let TruncationPoint { end, segment, position } = point;
         assert!(
@@ -19,6 +24,7 @@ impl Writer {
             log.id()
         );
         assert!(position == 0 || end > log.log_start(), "a log without records keeps no bytes");
+
         let kept = log.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
         if let Some(kept) = kept {
             // Before the journal has the truncation, because a copy may find the disk full.
@@ -35,6 +41,7 @@ impl Writer {
         self.epochs.truncate(end);
         log.producers.truncate(end);
         self.changes += 1;
+
         if log.producers.lock().needs_rebuild() {
             let last_write = log.segments.read().last().map(|active| active.facts().changed);
             self.rebuild_producers(log, last_write.unwrap_or_default())?;
@@ -55,6 +62,7 @@ impl Log {
     fn try_truncate_to(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
+
         if offset >= self.log_end() {
             // An epoch that began here and has no record yet is one that the leader's log lacks.
             writer.epochs.truncate(self.log_end());
@@ -66,11 +74,14 @@ impl Log {
             self.commit.want_checkpoint();
             return Err(LogError::Full { path: self.core.dir.clone() });
         }
+
         // Flush held appends first: the truncation must not overtake them in the journal.
         writer.unflushed.journal_held(self);
         self.compaction.cancel_cleaning(&mut writer)?;
+
         let point = self.segments.truncation_point(offset.max(self.log_start()));
-        writer.truncate_at(self, room, point.inspect_err(|error| self.integrity.report(error))?)
+        let point = point.inspect_err(|error| self.integrity.report(error))?;
+        writer.truncate_at(self, room, point)
     }
 
     /// Empties the log and starts it at `offset`, for a follower whose leader starts elsewhere. Waits for the
@@ -85,6 +96,7 @@ impl Log {
     /// Each of its changes leaves a valid empty log, so it can be repeated after any of them is refused.
     fn try_restart_at(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
         self.try_truncate_to(room, self.log_start())?;
+
         let mut writer = self.writer.lock();
         // An empty log can still hold deleted batches, which must not follow the restart in the journal.
         writer.unflushed.journal_held(self);

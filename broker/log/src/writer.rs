@@ -38,9 +38,11 @@ impl Writer {
     ) -> Result<Appended, LogError> {
         batch.header.base_offset = log.log_end();
         batch.header.leader_epoch = epoch;
+
         self.unflushed.plan_append(log, batch.len(), config);
         self.write(log, &batch, Origin::Producer, config, now)?;
         self.unflushed.flush_if_due(log, config);
+
         Ok(Appended {
             base_offset: batch.header.base_offset,
             end: batch.header.next_offset(),
@@ -48,7 +50,7 @@ impl Writer {
         })
     }
 
-    /// Writes a batch of the leader's, unless it is here.
+    /// Writes a batch of the leader's, unless the log has it already.
     pub(super) fn follow(
         &mut self,
         log: &Log,
@@ -61,6 +63,7 @@ impl Writer {
         if batch.header.next_offset() <= expected {
             return Ok(());
         }
+
         // Replicas merge removed batches differently, and a log can start inside a batch.
         if found < expected
             && (batch.header.record_count == 0 || expected == log.log_start())
@@ -69,6 +72,7 @@ impl Writer {
             debug_assert_eq!(rest.header.next_offset(), batch.header.next_offset(), "a batch keeps its end");
             return self.write(log, &rest, Origin::Leader, config, now);
         }
+
         if found != expected {
             return Err(LogError::Gap { expected, found });
         }
@@ -97,16 +101,19 @@ impl Writer {
         } else {
             batch.greatest_time().unwrap_or(Timestamp::NONE)
         };
+
         let last_offset = header.last_offset();
         let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
         let failed = |error: &LogError| log.note_failure(error);
         let segment = log.segments.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
         debug_assert!(segment.base <= header.base_offset, "a batch lies within its segment");
+
         let piece =
             Piece { batch, time, is_direct: self.unflushed.is_direct, segment_bytes: config.segment_bytes };
         let appended = segment.append(piece, now, config.index_interval_bytes);
         let position =
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
+
         self.epochs.appended(header);
         log.producers.appended(batch, now);
         // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
@@ -115,6 +122,7 @@ impl Writer {
             log.compaction.copied_sparse(header.next_offset());
         }
         self.changes += 1;
+
         log.segments.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };
         self.unflushed.hold(log, written, config);
@@ -126,11 +134,13 @@ impl Writer {
     pub(super) fn record(&self, log: &Log) -> Recorded {
         debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
         debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
+
         // Held to the end, so that no swap comes between the segments and what is recorded of them.
         let segments = log.segments.read();
         let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
         let active = facts.last();
         debug_assert!(facts.is_sorted_by_key(|facts| facts.base), "segments are ordered by offset");
+
         let id = &log.core.id;
         let (producers, producer_snapshot) = log.producers.record();
         let record = LogRecord {
@@ -161,6 +171,7 @@ impl Writer {
             producer_snapshot,
             producers_from: log.producers.producers_from(),
         };
+
         assert!(
             record.start <= record.end && record.active <= record.end,
             "{}: the log start or the active segment is after the log end",
@@ -174,11 +185,14 @@ impl Writer {
         let segments = log.segments.read().clone();
         let mut corrupt = Vec::new();
         let rebuilt = producer_store::rebuild(&segments, log.log_start(), now, &mut corrupt);
-        log.producers.replace(rebuilt.inspect_err(|error| log.core.fail(error))?, log.log_start());
+        let rebuilt = rebuilt.inspect_err(|error| log.core.fail(error))?;
+        log.producers.replace(rebuilt, log.log_start());
+
         let mut integrity = log.integrity.lock();
         integrity.is_producer_state_partial = !corrupt.is_empty();
         integrity.reported.extend(corrupt);
         drop(integrity);
+
         log.integrity.request_repair();
         self.changes += 1;
         Ok(())

@@ -46,7 +46,7 @@ pub(super) struct Expiry {
     pub delete_retention_ms: i64,
     /// Horizons from this offset on were set by another replica or by an unfinished pass, and are set again.
     pub first_dirty: Offset,
-    /// Only those before this offset are removed.
+    /// Only tombstones and markers before this offset are removed.
     pub removable_before: Offset,
     /// The last record that consumers see stays: many read until they have it.
     pub last_visible: Offset,
@@ -96,11 +96,14 @@ impl Filter {
         let header = &batch.header;
         let is_producers_last = header.has_producer() && self.last_batches.contains(&header.last_offset());
         if header.is_control() {
-            let is_needed = self.with_records.remove(&header.producer_id) || is_producers_last;
+            let has_records_left = self.with_records.remove(&header.producer_id);
+            let is_needed = has_records_left || is_producers_last;
             return if is_needed { Verdict::Keep } else { self.filter_records(batch) };
         }
+
         let is_obsolete = self.invisible.contains(header) || self.latest.is_batch_superseded(header);
-        match if is_obsolete { Verdict::Remove } else { self.filter_records(batch) } {
+        let verdict = if is_obsolete { Verdict::Remove } else { self.filter_records(batch) };
+        match verdict {
             Verdict::Remove if is_producers_last => Verdict::Replace(Batch::without_records(*header)),
             Verdict::Remove => Verdict::Remove,
             retained => {
@@ -115,10 +118,16 @@ impl Filter {
     /// Keeps a batch that can't be rewritten. Consumers may still read it.
     fn pin(&mut self, batch: &Batch) -> Verdict {
         let records = batch::records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        self.pinned = self.pinned.take().zip(records.ok()).and_then(|(mut pinned, records)| {
+        // If the keys are unknown or too many, `pinned` stays `None`, which pins every key.
+        let pinned = self.pinned.take();
+        if let Some(mut pinned) = pinned
+            && let Ok(records) = records
+        {
             pinned.extend(records.into_iter().filter_map(|record| Some(record.key?.to_vec())));
-            (pinned.len() <= PINNED_KEYS_MAX).then_some(pinned)
-        });
+            if pinned.len() <= PINNED_KEYS_MAX {
+                self.pinned = Some(pinned);
+            }
+        }
         Verdict::Keep
     }
 
@@ -130,10 +139,11 @@ impl Filter {
     fn try_filter_records(&mut self, batch: &Batch) -> Result<Verdict, BatchError> {
         let header = &batch.header;
         let expiry = self.expiry;
-        let horizon = header.delete_horizon().filter(|_| header.base_offset < expiry.first_dirty);
+        let horizon = if header.base_offset < expiry.first_dirty { header.delete_horizon() } else { None };
         let has_expired = horizon.is_some_and(|horizon| horizon <= expiry.now)
             && header.base_offset < expiry.removable_before;
         let is_free = |key: &[u8]| self.pinned.as_ref().is_some_and(|pinned| !pinned.contains(key));
+
         let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
         let mut retained = Vec::new();
         let mut needs_horizon = false;
@@ -148,6 +158,7 @@ impl Filter {
             }
         }
         drop(records);
+
         let new_horizon = Timestamp::new(expiry.now.raw().saturating_add(expiry.delete_retention_ms));
         let horizon = needs_horizon.then(|| horizon.unwrap_or(new_horizon));
         self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
@@ -155,6 +166,7 @@ impl Filter {
             horizon.is_none() || !retained.is_empty(),
             "only a remaining record causes another pass"
         );
+
         Ok(if retained.is_empty() {
             Verdict::Remove
         } else if retained.len() == header.record_count as usize && horizon == header.delete_horizon() {

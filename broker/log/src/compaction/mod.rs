@@ -95,8 +95,12 @@ struct Checkpointed {
 
 impl Compaction {
     pub(super) fn new(core: &Arc<Core>, segments: &Arc<Segments>) -> Self {
-        let (rewriting, state) = Default::default();
-        Self { core: Arc::clone(core), segments: Arc::clone(segments), rewriting, state }
+        Self {
+            core: Arc::clone(core),
+            segments: Arc::clone(segments),
+            rewriting: Mutex::default(),
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn progress(&self) -> Progress {
@@ -121,7 +125,8 @@ impl Compaction {
 
     /// Notes that a checkpoint has become durable.
     pub(super) fn checkpointed(&self, recorded: &Recorded) {
-        let (mut state, record) = (self.state.lock(), &recorded.record);
+        let mut state = self.state.lock();
+        let record = &recorded.record;
         if recorded.changes >= state.truncated_at {
             debug_assert!(recorded.changes >= state.checkpointed.changes, "checkpoints complete in order");
             debug_assert!(record.since >= state.checkpointed.journal, "the replay fence never moves back");
@@ -187,8 +192,10 @@ impl Compaction {
         if !self.core.config().cleanup_policy.compact {
             return;
         }
+
         let mut state = self.state.lock();
-        if std::mem::take(&mut state.has_copied_sparse) {
+        if state.has_copied_sparse {
+            state.has_copied_sparse = false;
             state.leader_cleaned_before = high_watermark;
         }
         let copied = state.leader_cleaned_before.min(self.core.end());
@@ -220,6 +227,7 @@ impl Compaction {
         if checkpointed.sealed_before < end {
             return Err(LogError::Closed);
         }
+
         replay_fence::write(self.core.disk(), &self.core.dir, checkpointed.journal)
             .map_err(|error| LogError::io("write the replay fence in", &self.core.dir, error))?;
         Ok(truncated_at)
@@ -229,6 +237,7 @@ impl Compaction {
     pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
         let _files = self.segments.lock_files()?;
         writer.changes += 1;
+
         let mut state = self.state.lock();
         assert!(writer.changes > state.truncated_at, "each truncation has its own number");
         assert!(writer.changes > state.checkpointed.changes, "no earlier checkpoint allows a swap");
@@ -257,6 +266,7 @@ impl Cleaner<'_> {
         let log = self.log;
         log.core.check()?;
         drop(log.segments.lock_files()?);
+
         if log
             .compaction
             .planner()
@@ -267,15 +277,19 @@ impl Cleaner<'_> {
         let Some(plan) = log.compaction.planner().and_then(|planner| planner.plan(bounds, UNLIMITED)) else {
             return Ok(None);
         };
+
         let mut writer = log.writer.lock();
         writer.changes += 1;
         let mut state = log.compaction.state.lock();
         state.requested_at = writer.changes;
+
+        // The checkpoint makes the reach of the pass durable before the pass removes anything.
         let progress = &mut state.progress;
         progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(log.log_end()));
         if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
             progress.removed_before = progress.removed_before.max(progress.first_dirty);
         }
+
         log.commit.want_checkpoint();
         Ok(Some(plan.urgency))
     }
@@ -296,7 +310,9 @@ impl Cleaner<'_> {
             return Err(LogError::Missing { first: hole.start, next: hole.end });
         }
         drop(log.segments.lock_files()?);
-        let (state, start) = (*log.compaction.state.lock(), log.log_start());
+
+        let state = *log.compaction.state.lock();
+        let start = log.log_start();
         let Some(planner) = log.compaction.planner() else { return Ok(None) };
         let Checkpointed { sealed_before, progress, .. } = state.checkpointed;
         let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
@@ -305,16 +321,21 @@ impl Cleaner<'_> {
         assert!(plan.upto <= bounds.stable, "only committed and decided records are cleaned");
         assert!(plan.upto <= sealed_before, "no replay touches a cleaned segment");
         assert!(plan.upto <= progress.cleaned_before, "a pass's reach is durable before it begins");
+
         let mut pass = Pass { log, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
             // The files were truncated or removed during the pass.
             Err(_) if log.compaction.check_cleanable(state.truncated_at).is_err() => Ok(None),
             Err(LogError::Io { .. }) if log.log_start() != start => Ok(None),
-            outcome => outcome
-                .inspect(|cleaned| self.record_pass(cleaned.progress, state.truncated_at))
-                .inspect_err(|error| log.integrity.report(error))
-                .map(Some),
+            Err(error) => {
+                log.integrity.report(&error);
+                Err(error)
+            }
+            Ok(cleaned) => {
+                self.record_pass(cleaned.progress, state.truncated_at);
+                Ok(Some(cleaned))
+            }
         }
     }
 

@@ -70,8 +70,10 @@ impl OffsetMap {
     pub(super) fn add(&mut self, batch: &Batch) {
         debug_assert!(self.has_capacity_for(&batch.header), "the offset map is bounded");
         debug_assert!(!batch.header.is_control(), "a marker supersedes no record");
+
         let start = self.range.as_ref().map_or(batch.header.base_offset, |range| range.start);
         self.range = Some(start..batch.header.next_offset());
+
         let keys = self.keys_of(batch, start);
         self.has_unmapped |=
             !keys.as_ref().is_ok_and(|keys| keys.len() == batch.header.record_count as usize);
@@ -80,12 +82,15 @@ impl OffsetMap {
         }
     }
 
-    /// They are collected first, because a record of an undecodable batch supersedes none.
+    /// The digests of a batch's keys, with their offsets relative to `start`. They are collected before any
+    /// is added, because a record of an undecodable batch supersedes none.
     fn keys_of(&self, batch: &Batch, start: Offset) -> Result<Vec<(Digest, u32)>, BatchError> {
         let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
         let mut keys = Vec::new();
         while let Some(record) = records.next_record()? {
-            keys.extend(record.key.map(|key| (self.digest(key), (record.offset.raw() - start.raw()) as u32)));
+            if let Some(key) = record.key {
+                keys.push((self.digest(key), (record.offset.raw() - start.raw()) as u32));
+            }
         }
         Ok(keys)
     }

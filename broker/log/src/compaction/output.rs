@@ -81,7 +81,8 @@ impl Output {
 
     pub(crate) fn remove(&mut self, header: &BatchHeader) {
         // A run ends with its leader epoch, because followers learn the epochs from the batches.
-        if let Some(run) = self.removed.as_mut().filter(|run| run.leader_epoch == header.leader_epoch)
+        if let Some(run) = &mut self.removed
+            && run.leader_epoch == header.leader_epoch
             && let Ok(count) = i32::try_from(header.next_offset().raw() - run.base_offset.raw())
         {
             run.last_offset_delta = count - 1;
@@ -103,6 +104,7 @@ impl Output {
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
         self.segment.index.lock().note(self.segment.base, &located, time, self.index_interval);
         self.segment.note_if_empty(&located);
+
         self.buffer.extend_from_slice(&batch.header.encode());
         self.buffer.extend_from_slice(&batch.payload);
     }

@@ -51,6 +51,7 @@ impl Pass<'_, '_> {
         let invisible = self.invisible(planned)?;
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
         let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
+
         log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let mut rest = &sources[..];
@@ -58,6 +59,7 @@ impl Pass<'_, '_> {
         while !rest.is_empty() {
             bytes_after += self.replace_some(&mut rest, &mut filter, upto)?;
         }
+
         let progress = Progress {
             first_dirty: upto,
             next_horizon: filter.next_horizon,
@@ -120,6 +122,7 @@ impl Pass<'_, '_> {
                     upto = header.base_offset;
                     return Ok(ControlFlow::Break(()));
                 }
+
                 map.add(batch);
                 Ok(ControlFlow::Continue(()))
             })?;
@@ -144,26 +147,33 @@ impl Pass<'_, '_> {
         let mut output = Output::create(log, base).map_err(failed)?;
         let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
         let mut changed = Timestamp::NONE;
+
         for source in sources.iter().take(MERGED_MAX) {
             let facts = source.segment.facts();
             if !swap.old.is_empty() && !plan::may_merge(&output.facts(), &facts, source.end, &config) {
                 break;
             }
+
             self.scan(source, &mut |batch| {
-                match if batch.header.base_offset < upto { filter.judge(batch) } else { Verdict::Keep } {
+                let verdict =
+                    if batch.header.base_offset < upto { filter.judge(batch) } else { Verdict::Keep };
+                match verdict {
                     Verdict::Keep => output.keep(batch).map_err(failed)?,
                     Verdict::Replace(rewritten) => output.keep(&rewritten).map_err(failed)?,
                     Verdict::Remove => output.remove(&batch.header),
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
+
             assert_eq!(source.segment.base, swap.offsets.end, "only neighbouring segments are merged");
             swap.old.push(Arc::clone(&source.segment));
             swap.offsets.end = source.end;
             changed = changed.max(facts.changed);
         }
+
         assert!(!swap.old.is_empty(), "every step of a pass replaces a segment");
         *sources = &sources[swap.old.len()..];
+
         output.finish(changed).map_err(failed)?;
         log.compaction.check_cleanable(self.state.truncated_at)?;
         log.compaction.commit_swap(&output.path, swap, self.state.truncated_at)?;
@@ -179,6 +189,7 @@ impl Pass<'_, '_> {
         let mut position = 0;
         let mut next = segment.base;
         let epochs = self.log.epochs();
+
         while position < segment.len() {
             self.fill(&mut buffer, segment, position, HEADER_LEN)?;
             let header = BatchHeader::decode(&buffer).map_err(|_| corrupt(position))?;
@@ -186,18 +197,21 @@ impl Pass<'_, '_> {
             let batch =
                 Batch { header, payload: buffer.split_to(header.total_len()).freeze().slice(HEADER_LEN..) };
             debug_assert_eq!(batch.len(), header.total_len(), "a batch is judged as a whole");
+
             if !segment.follows(next, header.base_offset)
                 || !epochs.admits(&header)
                 || batch.check_crc().is_err()
             {
                 return Err(corrupt(position));
             }
+
             if visit(&batch)?.is_break() {
                 return Ok(());
             }
             position += batch.len() as u64;
             next = header.next_offset();
         }
+
         if segment.follows(next, source.end) { Ok(()) } else { Err(corrupt(position)) }
     }
 
@@ -218,6 +232,7 @@ impl Pass<'_, '_> {
         if needed > left {
             return Err(LogError::Corrupt { path: segment.path().to_owned(), position });
         }
+
         buffer.resize(needed.max(READ_BYTES).min(left), 0);
         let read = segment
             .file()

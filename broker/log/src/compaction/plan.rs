@@ -106,6 +106,7 @@ impl Planner {
         };
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
         let upto = rest.first()?.base;
+
         let ratio = dirty_ratio(clean, cleanable);
         debug_assert!((0.0..=1.0).contains(&ratio), "an overdue log is more urgent than any other");
         let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
@@ -114,6 +115,7 @@ impl Planner {
         if is_due && !cleanable.is_empty() {
             return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
+
         // This pass leaves the dirty part alone: it would set new horizons, which would cause ever more
         // passes.
         let has_expired = self.progress.next_horizon.is_some_and(|horizon| horizon <= now);
@@ -165,8 +167,8 @@ fn age(time: Timestamp, now: Timestamp) -> i64 {
     now.raw().saturating_sub(time.raw()).max(0)
 }
 
-/// Here and in [`newest`], a record counts as no younger than its append: future timestamps don't block the
-/// cleaner.
+/// The time of a segment's oldest record. Here and in [`newest`], a record counts as no younger than its
+/// append: future timestamps don't block the cleaner.
 fn oldest(segment: &SegmentFacts) -> Timestamp {
     segment.first_timestamp.map_or(segment.begun, |first| first.min(segment.begun))
 }

@@ -50,6 +50,7 @@ impl Inner {
             }
             log.producers.maintain_aborted_index();
         }
+
         // The order matters: everything before `lsn` is in the segments when they are synced.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
@@ -62,7 +63,8 @@ impl Inner {
     pub(super) fn capture(&self) -> Vec<Changed> {
         let recorded = self.recorded.lock();
         let changed = |log: &Arc<Log>| {
-            let (now, replica) = (log.writer.lock().record(log), log.id().replica());
+            let now = log.writer.lock().record(log);
+            let replica = log.id().replica();
             let known = recorded.get(&replica).map(Recorded::version);
             debug_assert!(known.is_none_or(|(changes, _)| changes <= now.changes), "no version is reused");
             let is_new = known.is_none() && !self.untouched.contains(&replica);
@@ -77,12 +79,18 @@ impl Inner {
     }
 
     /// Syncs the changed logs, writes a checkpoint, and releases the journal before `lsn`.
+    ///
+    /// The release lets the journal overwrite acknowledged records. That is safe because a batch is appended
+    /// to its segment before it is journalled, and `changed` was captured after `lsn`: these syncs and those
+    /// of earlier checkpoints cover every batch before `lsn`. Nothing is released after an error, or once the
+    /// directory has failed.
     pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
         debug_assert!(changed.is_sorted_by_key(|one| one.log.id().replica()), "the merge below skips no log");
         debug_assert!(changed.iter().all(|one| one.now.record.since >= lsn), "logs are captured after `lsn`");
         if changed.is_empty() && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }
+
         let began = Instant::now();
         self.sync_all(&changed)?;
         if let Some(error) = self.commit.failure() {
@@ -91,10 +99,12 @@ impl Inner {
         }
         let elapsed_ms = began.elapsed().as_millis() as u64;
         tracing::debug!(logs = changed.len(), elapsed_ms, "synced for a checkpoint");
+
         let failed = |error| LogError::io("write a checkpoint in", &self.path, error);
         if changed.iter().any(|one| one.is_new) {
             self.disk.sync_dir(&self.path).map_err(failed)?;
         }
+
         {
             let recorded = self.recorded.lock();
             let records: Vec<_> = {
@@ -112,6 +122,7 @@ impl Inner {
             };
             Checkpoint::write(self.disk.as_ref(), &self.path, lsn, records).map_err(failed)?;
         }
+
         self.commit.journal().release_before(lsn);
         for Changed { log, now, .. } in changed {
             log.checkpointed(&now);
@@ -123,6 +134,7 @@ impl Inner {
                 recorded.insert(log.id().replica(), now);
             }
         }
+
         replay_fence::write(self.disk.as_ref(), &self.path.join(JOURNAL), lsn).map_err(failed)?;
         self.commit.checkpointed(lsn);
         Ok(())
@@ -136,19 +148,21 @@ impl Inner {
                 || log.producers.unwritten_snapshot().is_some()
         };
         let mut due: Vec<_> = changed.iter().filter(is_due).collect();
+
         if let Some(file_system) = &self.files.file_system {
             if self.are_many(due.len()) {
                 due = sync_together(file_system, due);
             }
             // What is lost must be known before it is written again.
-            due.iter()
-                .flat_map(|one| one.log.segments.dirty())
-                .for_each(|segment| segment.sync_while_closed());
+            for segment in due.iter().flat_map(|one| one.log.segments.dirty()) {
+                segment.sync_while_closed();
+            }
             if file_system.has_failed() {
                 // A file stays open from its rewrite to its sync.
                 return due.chunks(self.files.limit().div_ceil(2)).try_for_each(|logs| self.sync_each(logs));
             }
         }
+
         self.sync_each(&due)
     }
 
@@ -197,6 +211,7 @@ impl Inner {
         {
             return Err(LogError::io("write producer state in", &log.core.dir, error));
         }
+
         if is_new
             && !is_named
             && let Err(error) = self.disk.sync_dir(&log.core.dir)
@@ -212,16 +227,22 @@ impl Inner {
 fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec<&'a Changed> {
     let begin = |log: &Log| {
         let segments = log.segments.dirty();
-        (!segments.is_empty() || file_system.covers(&log.core.dir)).then_some(())?;
+        if segments.is_empty() && !file_system.covers(&log.core.dir) {
+            return None;
+        }
+
         let begun =
             segments.into_iter().map(|segment| Some((segment.begin_shared_sync(file_system)?, segment)));
         let begun: Vec<_> = begun.collect::<Option<_>>()?;
-        log.producers.write_snapshot_unsynced().ok().map(|()| begun)
+        log.producers.write_snapshot_unsynced().ok()?;
+        Some(begun)
     };
+
     let begun: Vec<_> = due.iter().map(|one| begin(&one.log)).collect();
     if !file_system.complete(file_system.next()) {
         return due;
     }
+
     let mut rest = Vec::new();
     for (one, begun) in due.into_iter().zip(begun) {
         if begun.is_some_and(|begun| begun.iter().all(|(before, segment)| segment.end_shared_sync(*before))) {

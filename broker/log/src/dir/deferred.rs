@@ -14,7 +14,8 @@ use crate::entry::Replica;
 use crate::{LogError, LogId, Recorded, parallel, recovery};
 
 pub(super) struct Deferred {
-    /// They are not served. One that only waits for its checkpoint is among the directory's logs too.
+    /// The replicas that are not served yet. One that only waits for its checkpoint is among the directory's
+    /// logs too.
     pub replicas: RwLock<BTreeSet<Replica>>,
     pub recovering: Mutex<()>,
     /// The topics that had a deferred log at the start, by name.
@@ -72,30 +73,37 @@ impl LogDir {
     /// # Errors
     /// The first of the disk's. The logs that it concerns stay deferred, and the others are recovered.
     pub fn recover(&self, partitions: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
-        let (inner, Deferred { replicas, recovering, .. }) = (&self.inner, &self.inner.deferred);
+        let inner = &self.inner;
+        let Deferred { replicas, recovering, .. } = &inner.deferred;
         let _recovering = recovering.lock();
         if *inner.stop.lock() {
             return Err(LogError::Closed);
         }
+
         let mut due = BTreeSet::new();
         for &(topic_id, partition) in partitions {
             due.extend(replicas.read().range(Replica::all_of(topic_id, partition)).copied());
         }
         let (mut unrecorded, due): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|replica| inner.logs.read().contains_key(replica));
+
         let recovered = parallel::map(due, inner.options.inline, |replica| {
             inner.commit.reserve.spend_on(|| {
                 let record = inner.recorded.lock()[&replica].record.clone();
                 recovery::recover(&inner.files, &inner.path, record, (inner.clock)())
             })
         });
+
         let mut failure = None;
-        for (log, needs_checkpoint) in recovered.filter_map(|one| {
-            one.map_err(|error| {
-                failure.get_or_insert(error);
-            })
-            .ok()
-        }) {
+        for result in recovered {
+            let (log, needs_checkpoint) = match result {
+                Ok(recovered) => recovered,
+                Err(error) => {
+                    failure.get_or_insert(error);
+                    continue;
+                }
+            };
+
             let replica = log.id.replica();
             let log = log.into_log(&inner.files, &inner.commit);
             inner.logs.write().insert(replica, log.clone());
@@ -107,6 +115,7 @@ impl LogDir {
                 replicas.write().remove(&replica);
             }
         }
+
         if !unrecorded.is_empty()
             && let Err(error) = inner.checkpoint()
         {
@@ -114,9 +123,12 @@ impl LogDir {
             let count = unrecorded.len();
             unrecorded
                 .retain(|replica| matches!(error, LogError::Full { .. }) && self.is_as_recorded(replica));
-            failure = failure.or((unrecorded.len() < count).then_some(error));
+            if unrecorded.len() < count {
+                failure.get_or_insert(error);
+            }
             inner.commit.want_checkpoint();
         }
+
         for replica in &unrecorded {
             replicas.write().remove(replica);
         }

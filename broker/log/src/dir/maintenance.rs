@@ -22,7 +22,7 @@ const REST_FACTOR: u32 = 10;
 /// When the next checkpoint is due.
 struct Schedule {
     last: Instant,
-    /// How long a requested one waits after the last.
+    /// How long a requested checkpoint waits after the last one.
     rest: Duration,
     is_requested: bool,
     has_failed: bool,
@@ -43,12 +43,14 @@ impl Inner {
         let mut pause = TICK_ACTIVE;
         let mut erased_at = Instant::now();
         let mut busy_until = Instant::now();
+
         while self.sleep(pause) {
             let is_waiting = self.commit.tick();
             let has_more = self.commit.write_back(TICK);
             if has_more.is_some() {
                 busy_until = Instant::now() + TICK_ACTIVE;
             }
+
             if self.commit.failure().is_none() {
                 let erasure = &self.commit.erasure;
                 let journal = self.commit.journal();
@@ -59,6 +61,7 @@ impl Inner {
                 self.checkpoint_if_due(&mut schedule);
                 self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::THREADS);
             }
+
             pause = if has_more == Some(true) {
                 Duration::ZERO
             } else if is_waiting || Instant::now() < busy_until {
@@ -98,11 +101,13 @@ impl Inner {
         if !is_due {
             return;
         }
+
         let began = Instant::now();
         let done = self.checkpoint();
         if let Err(error) = &done {
             tracing::error!(%error, "a checkpoint failed; retrying unless the log directory is offline");
         }
+
         let rest = began.elapsed() * REST_FACTOR;
         *schedule = Schedule { last: Instant::now(), rest, is_requested: false, has_failed: done.is_err() };
         self.remove_leftovers();

@@ -151,6 +151,7 @@ impl LogDir {
         let failed = |what| move |error| LogError::io(what, path, error);
         disk.create_dir_durably(path).map_err(failed("make"))?;
         let lock = disk.lock(&path.join("lock")).map_err(failed("lock"))?;
+
         let fence = match replay_fence::read(disk.as_ref(), &path.join(JOURNAL)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             fence => fence.map_err(failed("list the journal of"))?,
@@ -162,17 +163,20 @@ impl LogDir {
             Found::Corrupt => None,
         };
         let fence = fence.unwrap_or_default();
+
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         let journal = replay_journal(&disk, path, reserve, options, from, &mut recovery)?;
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
         }
+
         let commit = Arc::new(Commit::new(path, journal, reserve.clone(), fence, &options)?);
         if commit.journal().durable_end() > Lsn::default() {
             // The last process may have ended before an erasure.
             commit.erasure.request();
         }
+
         let Recovered { logs, deferred, untouched, changed, needs_checkpoint, tails } =
             recovery.finish(&commit)?;
         let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
@@ -195,7 +199,12 @@ impl LogDir {
             clock,
             _lock: lock,
         });
-        if changed && !tails.map_or(Ok(false), |tails| inner.resume(&tails))? {
+
+        let is_durable = match tails {
+            Some(tails) if changed => inner.resume(&tails)?,
+            _ => !changed,
+        };
+        if !is_durable {
             // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
                 // Without space for a new checkpoint, the last one and the journal still hold: reads are
@@ -207,6 +216,7 @@ impl LogDir {
                 done => done?,
             }
         }
+
         let maintenance = if options.inline { None } else { Some(Inner::start_maintenance(&inner)?) };
         Ok(Self { inner, maintenance: Mutex::new(maintenance) })
     }
@@ -227,7 +237,7 @@ impl LogDir {
         self.inner.files.limit()
     }
 
-    /// Changes that. Waits for the disk if it closes a file that isn't synced.
+    /// Changes the limit of open segment files. Waits for the disk if it closes a file that isn't synced.
     pub fn limit_open_files(&self, limit: usize) {
         self.inner.files.set_limit(limit);
     }
@@ -301,19 +311,23 @@ impl LogDir {
 
     /// Flushes everything and writes a checkpoint, so that the next start has nothing to replay.
     pub fn close(&self) {
-        if std::mem::replace(&mut *self.inner.stop.lock(), true) {
+        let was_closed = std::mem::replace(&mut *self.inner.stop.lock(), true);
+        if was_closed {
             return;
         }
+
         self.inner.wake.notify_all();
         self.inner.commit.activity.note();
         if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();
         }
+
         let _recovering = self.inner.deferred.recovering.lock();
         for log in self.logs() {
             log.flush();
             log.core.close();
         }
+
         self.inner.commit.close();
         if let Err(error) = self.inner.checkpoint() {
             tracing::error!(%error, "the last checkpoint failed; the next start replays the journal");
@@ -355,6 +369,7 @@ fn replay_journal(
             recovery.replay(replayed)
         })
     };
+
     let resume = match replay(recovery) {
         Err(error @ JournalError::Id { .. }) => {
             tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");

@@ -80,7 +80,9 @@ impl LogDir {
     pub fn disk_status(&self) -> DiskStatus {
         let commit = &self.inner.commit;
         let journal = self.inner.commit.journal();
-        let probe = Some(self.inner.probing.steps.load(Ordering::Acquire)).filter(|steps| steps % 2 == 1);
+        let probe_steps = self.inner.probing.steps.load(Ordering::Acquire);
+        let is_probing = probe_steps % 2 == 1;
+        let probe = is_probing.then_some(probe_steps);
         DiskStatus {
             failure: commit.failure(),
             is_full: commit.is_full(),
@@ -97,6 +99,7 @@ impl LogDir {
         let disk_status = self.disk_status();
         let mut kept = inner.probing.file.lock();
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
+
         let needs_space = disk_status.is_full || disk_status.waits_for_space;
         let file = kept.take().map_or_else(|| WriteProbe::create(inner.disk.as_ref(), &inner.path), Ok);
         let probed = file.and_then(|file| {
@@ -107,6 +110,7 @@ impl LogDir {
             }
             file.write()
         });
+
         match probed {
             Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}

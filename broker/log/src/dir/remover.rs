@@ -23,9 +23,13 @@ impl Remover {
     /// Waits for the disk only if it `is_inline`, or no thread can be started.
     pub(super) fn remove(self: &Arc<Self>, paths: Vec<PathBuf>, is_inline: bool) {
         match &mut *self.queue.lock() {
-            Some(queue) => return queue.extend(paths),
+            Some(queue) => {
+                queue.extend(paths);
+                return;
+            }
             idle => *idle = Some(paths),
         }
+
         let thread = thread::Builder::new().name("log-deletion".to_owned());
         let remover = Arc::clone(self);
         if is_inline || thread.spawn(move || remover.run()).is_err() {
@@ -43,7 +47,11 @@ impl Remover {
 
     fn next(&self) -> Option<PathBuf> {
         let mut queue = self.queue.lock();
-        queue.take_if(|paths| paths.is_empty());
-        queue.as_mut()?.pop()
+        let path = queue.as_mut()?.pop();
+        if path.is_none() {
+            // The thread ends, so the next removal starts another.
+            *queue = None;
+        }
+        path
     }
 }

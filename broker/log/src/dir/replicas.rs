@@ -17,7 +17,7 @@ use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 const DELETED_AT_ONCE: usize = 2000;
 
 impl LogDir {
-    /// All but the [deferred](Self::deferred) ones.
+    /// All logs but the [deferred](Self::deferred) ones.
     pub fn logs(&self) -> Vec<Arc<Log>> {
         let mut logs: Vec<_> = self.inner.logs.read().values().cloned().collect();
         logs.retain(|log| !self.inner.deferred.contains(&log.id().replica()));
@@ -75,6 +75,7 @@ impl LogDir {
             .filter(|log| log.is_closed())
             .map(|log| log.core.dir.clone())
             .collect();
+
         for (topic_id, topic, partition) in requested {
             *incarnation += 1;
             let id = LogId {
@@ -91,10 +92,12 @@ impl LogDir {
             entries.push(entry::change(&id, &Change::Create(topic.as_str().to_owned())));
             made.push(id);
         }
+
         if !entries.is_empty() {
             // No entry in the queue concerns these logs.
             room.write(entries, Order::First)?;
         }
+
         let mut logs = Vec::with_capacity(made.len());
         let config = Arc::new(config.clone());
         for id in made {
@@ -105,6 +108,7 @@ impl LogDir {
                     continue;
                 }
             };
+
             let replica = id.replica();
             let log = Log::assemble(
                 id,
@@ -127,7 +131,10 @@ impl LogDir {
     /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
     /// closed then.
     pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
-        logs.iter().for_each(|log| log.core.close());
+        for log in logs {
+            log.core.close();
+        }
+
         for logs in logs.chunks(DELETED_AT_ONCE) {
             self.inner.commit.with_room(Claim::Reserve, |room| self.inner.try_delete(room, logs))?;
         }
@@ -145,7 +152,9 @@ impl Inner {
         }
 
         // A swap in progress must not continue in the directory of a new topic of this name.
-        logs.iter().try_for_each(|log| log.segments.lock_files().map(drop))?;
+        for log in &logs {
+            drop(log.segments.lock_files()?);
+        }
 
         // The deletion may overtake the logs' appends, because a replay skips the entries of unknown logs.
         let entries = logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect();
@@ -185,6 +194,7 @@ impl Inner {
             let why = "the log of an earlier topic of this name is yet to be recovered or set aside";
             return Err(self.creation_failed(id, io::Error::new(io::ErrorKind::AlreadyExists, why)));
         }
+
         let in_use =
             |replica: &Replica| self.deferred.contains(replica) || self.logs.read().contains_key(replica);
         let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
@@ -197,6 +207,7 @@ impl Inner {
         let topic = &id.topic;
         let partition = id.partition;
         tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
+
         let error = LogError::io("make", &dir, error);
         // Other errors may concern this name alone.
         if matches!(error, LogError::Full { .. }) {
@@ -211,7 +222,12 @@ impl Inner {
         self.remover.failed.lock().retain(|path| {
             // A new topic of the name may lie there by now.
             let in_use = self.logs.read().values().any(|log| log.core.dir == *path);
-            !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
+            if in_use || !self.disk.exists(path).unwrap_or(true) {
+                return false;
+            }
+
+            // The path stays listed if this fails again.
+            self.disk.remove_dir_all(path).is_err()
         });
     }
 }

@@ -30,6 +30,7 @@ impl Inner {
         if !tails.is_empty() && self.check_space().is_err() {
             return Ok(false);
         }
+
         let Ok(batches) = tails.iter().map(Tail::read).collect::<io::Result<Vec<_>>>() else {
             return Ok(false);
         };
@@ -37,6 +38,7 @@ impl Inner {
             debug_assert!(!log.integrity.is_suspect(), "only a checkpoint stores a suspicion");
             self.commit.journal_batches(&log.core, batches);
         }
+
         if !tails.is_empty() {
             self.commit.drain_journal()?;
         }
@@ -57,7 +59,8 @@ impl Inner {
         for file in self.disk.list(&journal)?.into_iter().filter(|entry| entry.len > 0) {
             self.disk.open(&journal.join(file.name), OpenMode::default())?.sync_data()?;
         }
-        self.disk.sync_dir(&journal).and_then(|()| self.disk.sync_dir(&self.path))
+        self.disk.sync_dir(&journal)?;
+        self.disk.sync_dir(&self.path)
     }
 }
 
@@ -85,6 +88,7 @@ impl Tail {
             if end != segment.len() {
                 return Err(io::ErrorKind::InvalidData.into());
             }
+
             for located in found {
                 let batch = segment.batch_at(&located)?;
                 let time = batch.greatest_time().unwrap_or(Timestamp::NONE);

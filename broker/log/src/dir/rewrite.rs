@@ -34,12 +34,14 @@ impl Inner {
             logs = logs.len(),
             "disk full: segment writes were lost; rewriting them from the journal"
         );
+
         // Nothing is appended or truncated meanwhile, so the journal is complete.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
             writer.unflushed.journal_held(log);
         }
         self.commit.drain_journal()?;
+
         let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
         for log in logs {
             let segments = log.segments.read();
@@ -49,6 +51,7 @@ impl Inner {
                 lost.insert((log.id().replica(), segment.base), one);
             }
         }
+
         self.restore_from_journal(&mut lost)?;
         for Lost { log, segment, restored } in lost.into_values() {
             match segment.refill(&restored) {
@@ -73,14 +76,18 @@ impl Inner {
                 truncations.entry(replica).or_default().push_back((segment, position));
             }
         })?;
+
+        // In the second pass, `truncations` keeps only those that come after the current entry.
         let mut failed = Ok(());
         self.for_each_change(|replica, change| match change {
             Change::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
             Change::Append { segment, position, batch }
             | Change::Fragment { segment, position, bytes: batch } => {
-                let Some(found) = lost.get_mut(&(replica, segment)).filter(|_| failed.is_ok()) else {
+                if failed.is_err() {
                     return;
-                };
+                }
+                let Some(found) = lost.get_mut(&(replica, segment)) else { return };
+
                 let later = truncations.get(&replica).into_iter().flatten().copied();
                 let limit = later.fold((segment, found.segment.len()), Ord::min);
                 // A fragment can span batches, of which only the last are truncated.
@@ -88,6 +95,7 @@ impl Inner {
                 if base < segment || end <= position {
                     return;
                 }
+
                 match found.segment.restore(position, &batch[..(end - position) as usize]) {
                     Ok(()) => found.restored.note(position, end),
                     Err(error) => failed = Err(LogError::io("write again", found.segment.path(), error)),
@@ -101,9 +109,12 @@ impl Inner {
     fn for_each_change(&self, mut visit: impl FnMut(Replica, Change)) -> Result<(), LogError> {
         let mut visit_group = |replayed| {
             if let Replayed::Group { entries, .. } = replayed {
-                entries.iter().filter_map(entry::decode).for_each(|(replica, change)| visit(replica, change));
+                for (replica, change) in entries.iter().filter_map(entry::decode) {
+                    visit(replica, change);
+                }
             }
         };
+
         let mut from = None;
         loop {
             from = self.commit.journal().reread(from, &mut visit_group)?.next;

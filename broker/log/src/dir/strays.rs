@@ -25,6 +25,7 @@ impl LogDir {
         if strays.is_empty() {
             return Ok(());
         }
+
         let disk = &self.inner.disk;
         let all = self.path().join(STRAYS);
         let dir = all.join((self.inner.clock)().to_string());
@@ -36,18 +37,26 @@ impl LogDir {
         let target = |log: &Log| dir.join(log.core.dir.file_name().unwrap_or_default());
         let mut failure = ready.err();
         let is_ready = failure.is_none();
-        strays.iter().for_each(|log| log.core.close());
-        let mut rename = |log: &Log| match disk.exists(&log.core.dir) {
-            // An earlier attempt or an operator has moved it.
-            Ok(false) => Ok(()),
-            _ => self
-                .inner
-                .commit
-                .reserve
-                .spend_on(|| disk.rename(&log.core.dir, &target(log)))
-                .map_err(|error| failure = Some(error)),
+
+        for log in strays.iter() {
+            log.core.close();
+        }
+
+        let mut try_move = |log: &Log| {
+            if matches!(disk.exists(&log.core.dir), Ok(false)) {
+                // An earlier attempt or an operator has moved it.
+                return true;
+            }
+            match self.inner.commit.reserve.spend_on(|| disk.rename(&log.core.dir, &target(log))) {
+                Ok(()) => true,
+                Err(error) => {
+                    failure = Some(error);
+                    false
+                }
+            }
         };
-        let mut moved: Vec<_> = strays.extract_if(.., |log| is_ready && rename(log).is_ok()).collect();
+        let mut moved: Vec<_> =
+            if is_ready { strays.extract_if(.., |log| try_move(log)).collect() } else { Vec::new() };
         if !moved.is_empty()
             && let Err(error) =
                 [&dir, &all, self.path()].into_iter().try_for_each(|parent| disk.sync_dir(parent))
@@ -55,7 +64,10 @@ impl LogDir {
             strays.append(&mut moved);
             failure = Some(error);
         }
-        if let Some((log, error)) = strays.first().zip(failure) {
+
+        if let Some(log) = strays.first()
+            && let Some(error) = failure
+        {
             tracing::error!(
                 log = %log.id(), logs = strays.len(), %error,
                 "a stray replica can't be set aside: it stays unserved in its directory until it can"
@@ -67,6 +79,8 @@ impl LogDir {
                 "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
             );
         }
+
+        // The moves are durable, so neither this deletion nor its replay reaches the moved files.
         let deleted = self.delete(&moved);
         if deleted.is_err() {
             strays.append(&mut moved);

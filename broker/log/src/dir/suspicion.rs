@@ -43,7 +43,9 @@ impl LogDir {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
         let logs: Vec<_> = logs.filter(|log| log.integrity.needs_repair()).collect();
-        logs.iter().for_each(|log| log.integrity.request_repair());
+        for log in &logs {
+            log.integrity.request_repair();
+        }
         logs
     }
 
@@ -53,9 +55,12 @@ impl LogDir {
         let file = self.inner.disk.open(&self.path().join(SCRUB_FILE), mode).ok()?;
         let mut bytes = [0; 128];
         let len = file.read_at(&mut bytes, 0).ok()?;
+
         let mut words = str::from_utf8(&bytes[..len]).ok()?.split_whitespace();
         let topic = TopicId::parse(words.next()?)?;
-        Some((topic, PartitionId::new(words.next()?.parse().ok()?), Offset::new(words.next()?.parse().ok()?)))
+        let partition = PartitionId::new(words.next()?.parse().ok()?);
+        let offset = Offset::new(words.next()?.parse().ok()?);
+        Some((topic, partition, offset))
     }
 
     /// Stores where the scrubber is, or that its pass is complete. Waits for the disk.

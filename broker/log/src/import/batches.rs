@@ -16,7 +16,7 @@ use super::formats::OFFSET_MAX;
 use super::source::{self, SegmentFile};
 use crate::segment::LOG_SUFFIX;
 
-/// The bytes that are read at once start small, for probes, and double up to the second.
+/// The bytes that are read at once start small, for probes, and double up to the end of this range.
 const READ_BYTES: Range<usize> = 8 << 10..512 << 10;
 /// Smaller batches are read faster than they are skipped.
 const SKIPPED_BYTES_MIN: usize = 128 << 10;
@@ -27,6 +27,7 @@ const PREFIX_LEN: usize = 17;
 pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, ImportError> {
     let entries = source::entries(disk, dir)?;
     let mut segments = source::files(disk, dir, &entries, LOG_SUFFIX)?;
+
     // The cleaner renames from the last file to the first, so one that isn't renamed voids those after it.
     let unfinished = entries.iter().find_map(|entry| source::offset_of(entry, ".log.cleaned"));
     let swaps = source::files(disk, dir, &entries, ".log.swap")?;
@@ -36,6 +37,7 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, 
         segments.retain(|old| old.base != swap.base && !(swap.base..reader.offset).contains(&old.base));
         segments.push(swap);
     }
+
     segments.sort_by_key(|segment| segment.base);
     Ok(segments)
 }
@@ -95,7 +97,7 @@ impl Reader {
         self.read_bytes = READ_BYTES.start;
     }
 
-    /// These bytes, as far as the file has them.
+    /// The `count` bytes at `position`, as far as the file has them.
     fn bytes(&mut self, position: u64, count: usize) -> Result<Bytes, ImportError> {
         let left = self.segment.len.saturating_sub(position) as usize;
         let count = count.min(left);
@@ -110,6 +112,7 @@ impl Reader {
             self.buffer_position = position;
             self.read_bytes = READ_BYTES.end.min(self.read_bytes * 2);
         }
+
         let at = (position - self.buffer_position) as usize;
         Ok(self.buffer.slice(at..at + count))
     }
@@ -132,7 +135,9 @@ impl Reader {
 
     /// Passes a batch without reading its records; `None` at the end and at anything invalid.
     pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, ImportError> {
-        Ok(self.header_at(self.position)?.inspect(|header| self.pass(header)))
+        let Some(header) = self.header_at(self.position)? else { return Ok(None) };
+        self.pass(&header);
+        Ok(Some(header))
     }
 
     /// Whether offsets are missing between two of its batches. Corruption is left to the first fetch.
@@ -142,7 +147,10 @@ impl Reader {
         if first.is_some_and(|record| record.key.is_none()) {
             return Ok(false);
         }
-        while let (expected, Some(header)) = (self.offset, self.skip()?) {
+
+        loop {
+            let expected = self.offset;
+            let Some(header) = self.skip()? else { return Ok(false) };
             if header.base_offset != expected {
                 return Ok(true);
             }
@@ -150,7 +158,6 @@ impl Reader {
                 self.read_bytes = HEADER_LEN;
             }
         }
-        Ok(false)
     }
 
     const fn pass(&mut self, header: &BatchHeader) {
@@ -162,6 +169,7 @@ impl Reader {
         if self.position >= self.segment.len {
             return Ok(None);
         }
+
         match self.batch_at(self.position)? {
             Some(batch) => {
                 self.pass(&batch.header);
@@ -177,6 +185,7 @@ impl Reader {
         let position = self.position;
         let left = self.segment.len - self.position;
         let head = self.bytes(position, HEADER_LEN)?;
+
         let mut is_followed = false;
         if let Some(mut prefix) = head.get(..PREFIX_LEN) {
             let offset = Offset::new(prefix.get_i64());
@@ -195,10 +204,14 @@ impl Reader {
                 is_followed = self.batch_at(position + len)?.is_some();
             }
         }
+
+        // An intact batch after the broken one shows that this is corruption, and not the end of a write.
         if self.may_be_torn && !is_followed {
             self.torn_bytes = if head.iter().all(|byte| *byte == 0) { 0 } else { left };
             return Ok(());
         }
+
+        // Only the zeros of a preallocated file may remain.
         for at in (position..self.segment.len).step_by(READ_BYTES.end) {
             if self.bytes(at, READ_BYTES.end)?.iter().any(|byte| *byte != 0) {
                 return Err(ImportError::CorruptSegment { path, position, offset: self.offset });
@@ -220,7 +233,7 @@ pub struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    /// Those of a partition directory that end after offset `from`.
+    /// The batches of a partition directory that end after offset `from`.
     ///
     /// # Errors
     /// The disk's.
@@ -238,7 +251,7 @@ impl<'a> Batches<'a> {
         Ok(Self { disk, rest, reader: None, from })
     }
 
-    /// Those of one file that must be complete, such as a KRaft snapshot.
+    /// The batches of one file that must be complete, such as a KRaft snapshot.
     ///
     /// # Errors
     /// The disk's.

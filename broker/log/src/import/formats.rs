@@ -63,9 +63,8 @@ fn number<T: FromStr>(text: &str) -> Result<T, Malformed> {
 }
 
 fn offset(text: &str) -> Result<Offset, Malformed> {
-    Some(Offset::new(number::<i64>(text)?.max(0)))
-        .filter(|found| *found <= OFFSET_MAX)
-        .ok_or(Malformed::Corrupt)
+    let found = Offset::new(number::<i64>(text)?.max(0));
+    if found <= OFFSET_MAX { Ok(found) } else { Err(Malformed::Corrupt) }
 }
 
 const fn check_version(version: i64, known: i64) -> Result<(), Malformed> {
@@ -77,6 +76,7 @@ fn entries<const FIELDS: usize>(bytes: &[u8]) -> Result<Vec<[&str; FIELDS]>, Mal
     let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
     let Some(version) = lines.next() else { return Ok(Vec::new()) };
     check_version(number(version)?, 0)?;
+
     let count: usize = lines.next().map_or(Ok(0), number)?;
     let entries = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().try_into().ok());
     entries.collect::<Option<Vec<_>>>().filter(|entries| entries.len() == count).ok_or(Malformed::Corrupt)
@@ -103,6 +103,7 @@ pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, Malformed> {
     if bytes.is_empty() {
         return Ok(None);
     }
+
     let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
     let mut value =
         |key: &str| lines.next().and_then(|line| line.strip_prefix(key)).ok_or(Malformed::Corrupt);
@@ -117,12 +118,14 @@ pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result
         return Err(Malformed::Corrupt);
     }
     check_version(bytes.get_i16().into(), 1)?;
+
     let crc = bytes.get_u32();
     let is_intact = u64::from(crc) == crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes);
     let count = bytes.get_u32() as usize;
     if !is_intact || count.checked_mul(PRODUCER_LEN) != Some(bytes.len()) {
         return Err(Malformed::Corrupt);
     }
+
     let states = bytes.chunks_exact(PRODUCER_LEN).map(|entry| producer(entry, end, now));
     states.collect::<Option<_>>().ok_or(Malformed::Corrupt)
 }
@@ -139,6 +142,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     if last_offset >= end.raw() || first_offset >= end.raw() || delta < 0 {
         return None;
     }
+
     let batch = (last_offset >= 0 && last.raw() >= 0).then(|| BatchMetadata {
         first: Sequence::new((last.raw() - delta) & i32::MAX),
         last,
@@ -148,6 +152,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     });
     let transaction = (first_offset >= 0)
         .then_some(OpenTransaction { first_offset: Offset::new(first_offset), since: now });
+
     // Kafka doesn't store the marker's offset. It precedes an open transaction, or follows the last batch.
     let offset = Offset::new(if first_offset >= 0 { first_offset - 1 } else { last_offset.max(-1) + 1 });
     let last_marker = (coordinator_epoch >= 0).then_some(LastMarker {
@@ -155,6 +160,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
         coordinator_epoch,
         ended_earlier_epoch: false,
     });
+
     let next_sequence = batch.map_or(NO_SEQUENCE, |batch| batch.last.plus(1));
     let batches = batch.into_iter().collect();
     Some((id, ProducerState { epoch, next_sequence, batches, seen: now, transaction, last_marker }))
@@ -171,6 +177,7 @@ pub(super) fn aborted(
         if entry.len() < ABORTED_LEN - 2 {
             return Err(Malformed::Corrupt);
         }
+
         let producer_id = ProducerId::new(entry.get_i64());
         let first_offset = Offset::new(entry.get_i64());
         let last_offset = Offset::new(entry.get_i64());
@@ -178,6 +185,7 @@ pub(super) fn aborted(
         {
             return Err(Malformed::Corrupt);
         }
+
         from = last_offset.next();
         Ok(AbortedTransaction { producer_id, first_offset, last_offset })
     });

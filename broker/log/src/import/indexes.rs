@@ -4,7 +4,15 @@
 //! .index      last offset of an append, minus the base u32 | position of the append u32
 //! .timeindex  greatest time so far i64                     | offset of that record, minus the base u32
 //! ```
-//! Kafka adds to both at the same appends, and to the second once more when it closes the segment.
+//! Kafka adds to the first after every few KiB of appends. It adds to the second at those appends, and once
+//! more when it closes the segment, but only if the greatest time has risen. So the last time entry up to an
+//! indexed offset has the greatest time up to there, and the very last one that of the segment.
+//!
+//! Neither file has a checksum, so no offset or position is copied from them. They only say where to read
+//! batch headers: our index entries and the segment's end offset come from those headers. Times are taken on
+//! trust if they ascend, and no header that was read exceeds the greatest. At any disagreement there is no
+//! outline, and `survey` reads the whole partition instead. It also looks for missing offsets between the
+//! batches that are read here.
 
 use std::io;
 use std::sync::Arc;
@@ -18,8 +26,8 @@ use super::batches::Reader;
 use super::source::{self, SegmentFile};
 use crate::index::IndexEntry;
 
-/// The distance of the last entry from the segment's end. It doubles from each entry to the one before,
-/// because consumers continue near the end.
+/// The least distance from the segment's end at which an index entry is looked up, apart from the last entry.
+/// It doubles from each entry to the one before, because consumers continue near the end.
 const LAST_STEP: u64 = 16 << 10;
 
 /// What a log knows of a segment's content.
@@ -46,7 +54,7 @@ impl Outline {
     }
 }
 
-/// A file of entries with `N` bytes.
+/// One of Kafka's index files, whose entries have `N` bytes.
 struct Table<const N: usize> {
     file: Arc<dyn DiskFile>,
     count: u64,
@@ -57,6 +65,7 @@ impl<const N: usize> Table<N> {
         let file = disk.open(&segment.path.with_extension(extension), source::read_only())?;
         let len = file.len()?;
         let table = Self { file, count: len / N as u64 };
+
         // Kafka preallocates both files, and trims them when it closes the segment.
         let is_padded = table.count > 1 && table.entry(table.count - 1)? == [0; N];
         if is_padded || !len.is_multiple_of(N as u64) {
@@ -68,14 +77,17 @@ impl<const N: usize> Table<N> {
 
     fn entry(&self, at: u64) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
-        self.file.read_exact_at(&mut bytes, at * N as u64).map(|()| bytes)
+        self.file.read_exact_at(&mut bytes, at * N as u64)?;
+        Ok(bytes)
     }
 
-    /// The last entry that ends with a `u32` of at most `key`.
+    /// The last entry that ends with a `u32` of at most `key`: a position in `.index`, and a relative offset
+    /// in `.timeindex`. Both ascend, so this is a binary search.
     fn last_upto(&self, key: u64) -> io::Result<Option<[u8; N]>> {
         let mut low = 0;
         let mut high = self.count;
         let mut found = None;
+
         while low < high {
             let middle = low.midpoint(high);
             let entry = self.entry(middle)?;
@@ -99,48 +111,88 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
     if len == 0 {
         return Some((outline, Vec::new()));
     }
+
     let positions = Table::<8>::open(disk, segment, "index").ok()?;
     let times = Table::<12>::open(disk, segment, "timeindex").ok()?;
-    let time_upto =
-        |relative: u64| Some(times.last_upto(relative).ok()?.map_or(-1, |entry| (&entry[..]).get_i64()));
-    outline.max_timestamp = Timestamp::new(time_upto(u64::MAX)?.max(-1));
+    outline.max_timestamp = Timestamp::new(greatest_time_upto(&times, u64::MAX)?.max(-1));
+
+    // The first batch needs no index: it is at position 0, and must have the offset in the file's name.
     let mut reader = Reader::open(disk, segment, None, false).ok()?;
-    let first = reader.skip().ok()?.filter(|first| first.base_offset == base)?;
-    outline.first_timestamp = Some(first.max_timestamp).filter(|time| time.raw() >= 0);
+    let first = next_header(&mut reader, Some(base))?;
+    if first.max_timestamp.raw() >= 0 {
+        outline.first_timestamp = Some(first.max_timestamp);
+    }
     outline.entries.push(IndexEntry { relative: 0, position: 0, max_before: i64::MIN });
-    let mut seen = vec![first];
-    let steps = (0..u32::BITS).rev().map(|doublings| LAST_STEP << doublings).filter(|step| *step < len);
-    for step in steps.chain([0]) {
-        let Some(entry) = positions.last_upto(len - step).ok()? else { continue };
-        let relative = (&entry[..4]).get_u32();
-        let position = u64::from((&entry[4..]).get_u32());
-        if position < reader.position {
+    let mut headers = vec![first];
+
+    // Samples Kafka's entries from front to back, halving the distance to the end. Zero finds its last entry.
+    let distances = (0..u32::BITS).rev().map(|doublings| LAST_STEP << doublings);
+    for distance in distances.filter(|distance| *distance < len).chain([0]) {
+        let Some(kafka_entry) = positions.last_upto(len - distance).ok()? else { continue };
+        let append_last_relative = (&kafka_entry[..4]).get_u32();
+        let append_position = u64::from((&kafka_entry[4..]).get_u32());
+        if append_position < reader.position {
+            // The reader has passed the start of this append already.
             continue;
         }
-        // The greatest time is known after the append, and not before it.
-        reader.seek(position);
-        let after = base.plus(i64::from(relative) + 1);
-        let mut next = None;
-        while reader.offset < after {
-            let header =
-                reader.skip().ok()?.filter(|header| next.is_none_or(|next| next == header.base_offset))?;
-            next = Some(header.next_offset());
-            seen.push(header);
+
+        // Our entry needs the greatest time before its batch, but Kafka's time includes the append. So our
+        // entry is for the batch after the append, which is found by passing the append's batches. The
+        // offset of the first of those is unknown; each later one must continue its predecessor.
+        reader.seek(append_position);
+        let append_end = base.plus(i64::from(append_last_relative) + 1);
+        let mut expected_offset = None;
+        while reader.offset < append_end {
+            let header = next_header(&mut reader, expected_offset)?;
+            expected_offset = Some(header.next_offset());
+            headers.push(header);
         }
-        let max_before = time_upto(relative.into())?;
-        let relative = relative.checked_add(1)?;
+
+        let max_before = greatest_time_upto(&times, append_last_relative.into())?;
+        let relative = append_last_relative.checked_add(1)?;
         let position = u32::try_from(reader.position).ok()?;
-        let last = outline.entries.last()?;
-        (reader.offset == after && last.relative < relative && last.max_before <= max_before).then_some(())?;
+        let previous = outline.entries.last()?;
+        let is_ascending = previous.relative < relative && previous.max_before <= max_before;
+        if reader.offset != append_end || !is_ascending {
+            // Kafka's indexes disagree with the segment, or with themselves.
+            return None;
+        }
+
+        // No batch follows the segment's last append.
         if reader.position < len {
             outline.entries.push(IndexEntry { relative, position, max_before });
         }
     }
+
+    // The batches after Kafka's last entry give the end offset. They must end exactly where the file does.
     while reader.position < len {
-        let next = reader.offset;
-        seen.push(reader.skip().ok()?.filter(|header| header.base_offset == next)?);
+        let expected_offset = reader.offset;
+        headers.push(next_header(&mut reader, Some(expected_offset))?);
     }
     outline.end = reader.offset;
+
+    // A sparse batch has been compacted, so whole batches may be missing too. A time above the greatest one
+    // means that the time index is incomplete.
     let fits = |header: &BatchHeader| !header.is_sparse() && header.max_timestamp <= outline.max_timestamp;
-    seen.iter().all(fits).then_some((outline, seen))
+    if !headers.iter().all(fits) {
+        return None;
+    }
+    Some((outline, headers))
+}
+
+/// The greatest time that the time index has up to the offset `relative`, or -1 if it has none. `None` if a
+/// read fails.
+fn greatest_time_upto(times: &Table<12>, relative: u64) -> Option<i64> {
+    let entry = times.last_upto(relative).ok()?;
+    Some(entry.map_or(-1, |entry| (&entry[..]).get_i64()))
+}
+
+/// Passes the reader's next batch, and returns its header. `None` if that is unreadable or invalid, or if
+/// the batch begins at another offset than an `expected` one.
+fn next_header(reader: &mut Reader, expected: Option<Offset>) -> Option<BatchHeader> {
+    let header = reader.skip().ok()??;
+    if expected.is_some_and(|expected| header.base_offset != expected) {
+        return None;
+    }
+    Some(header)
 }

@@ -73,22 +73,30 @@ pub fn import(
     if disk.exists(target).map_err(&failed)? && !disk.list(target).map_err(&failed)?.is_empty() {
         return Err(ImportError::Occupied { path: target.to_owned() });
     }
+
     let mut name = target.file_name().unwrap_or_default().to_owned();
     name.push(".importing");
     let staging = target.with_file_name(name);
     if disk.exists(&staging).map_err(&failed)? {
+        // An interrupted import has left it. It holds only copies of Kafka's files, and links to them.
         disk.remove_dir_all(&staging).map_err(&failed)?;
     }
+
     let staged = disk.create_dir_all(&staging).map_err(&failed).and_then(|()| {
         let imported = write(disk, &staging, import, progress)?;
         disk.rename(&staging, target).map_err(&failed)?;
         Ok(imported)
     });
-    let imported = staged.inspect_err(|_| drop(disk.remove_dir_all(&staging)))?;
+    if staged.is_err() {
+        let _ = disk.remove_dir_all(&staging);
+    }
+    let imported = staged?;
+
     let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    disk.sync_dir(parent).map_err(&failed).inspect_err(|_| {
+    if let Err(error) = disk.sync_dir(parent) {
         let _ = disk.rename(target, &staging).and_then(|()| disk.remove_dir_all(&staging));
-    })?;
+        return Err(failed(error));
+    }
     Ok(imported)
 }
 
@@ -115,8 +123,10 @@ fn write(
         progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         Ok((path, written))
     })?;
+
     // After all writes, so that the first sync commits the names and lengths of all files.
     in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
+
     let (records, imported): (Vec<_>, _) = written.into_iter().map(|(_, written)| written).unzip();
     let identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
     let finish = || {
@@ -148,13 +158,15 @@ fn in_parallel<T: Sync, R: Send>(
     let run = || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(result) = items.get(at).map(&work) else { return };
+            let Some(item) = items.get(at) else { return };
+            let result = work(item);
             if result.is_err() {
                 next.fetch_max(items.len(), Ordering::Relaxed);
             }
             results.lock().push((at, result));
         }
     };
+
     thread::scope(|scope| {
         for _ in 1..threads.min(items.len()) {
             // Fewer threads do the same work.
@@ -162,6 +174,7 @@ fn in_parallel<T: Sync, R: Send>(
         }
         run();
     });
+
     let mut results = results.into_inner();
     results.sort_by_key(|(at, _)| *at);
     results.into_iter().map(|(_, result)| result).collect()

@@ -45,7 +45,7 @@ pub struct Imported {
     /// The partition's next leader epoch must be above it.
     pub last_epoch: Option<LeaderEpoch>,
     pub open_transactions: Vec<ImportedTransaction>,
-    /// The highest one with state in the partition.
+    /// The highest producer id with state in the partition.
     pub highest_producer_id: Option<ProducerId>,
     pub linked_bytes: u64,
     pub copied_bytes: u64,
@@ -82,6 +82,7 @@ pub(super) fn write(
     epochs.truncate(end);
     producers.replicated(source.high_watermark);
     producers.remove_aborted_before(start);
+
     let imported = Imported {
         start,
         end,
@@ -99,6 +100,7 @@ pub(super) fn write(
         copied_bytes: copied,
         torn_bytes: survey.torn_bytes,
     };
+
     let (producers, producer_snapshot) =
         producer_store::create(disk, dir, &mut producers).map_err(&failed)?;
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
@@ -144,10 +146,11 @@ fn write_segments<'a>(
         linked: 0,
         copied: 0,
     };
+
     for (at, segment) in survey.segments.iter().enumerate() {
         if segment.outline.end > start.max(segment.outline.base) {
             let is_active = at + 1 == survey.segments.len();
-            let linked = linked_part(segment, is_active, source).filter(|_| !copies);
+            let linked = if copies { None } else { linked_part(segment, is_active, source) };
             writer.add(segment, linked, is_active)?;
         }
     }
@@ -172,6 +175,7 @@ fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
     if !source.is_compacted {
         return Progress::default();
     }
+
     let first_dirty = source.first_dirty;
     let is_valid = survey.segments.last().is_some_and(|active| first_dirty <= active.outline.base);
     let first_dirty = if is_valid { first_dirty } else { Offset::ZERO };
@@ -195,10 +199,13 @@ fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> 
     if segment.has_gaps || (is_active && (source.is_compacted || outline.len <= ACTIVE_COPIED_MAX)) {
         return None;
     }
+
     // A high watermark of 0 is one that Kafka has not stored yet.
     if outline.end <= high_watermark || (high_watermark == Offset::ZERO && !is_active) {
         return Some(outline);
     }
+
+    // The link ends at the last index entry up to the high watermark.
     let base = outline.base;
     outline.entries.retain(|entry| base.plus(entry.relative.into()) <= high_watermark);
     let last = outline.entries.pop().filter(|last| last.position > 0)?;
@@ -206,7 +213,7 @@ fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> 
     Some(Outline {
         end: base.plus(last.relative.into()),
         len: last.position.into(),
-        first_timestamp: outline.first_timestamp.filter(|_| max_timestamp.raw() >= 0),
+        first_timestamp: if max_timestamp.raw() >= 0 { outline.first_timestamp } else { None },
         max_timestamp,
         ..outline
     })
@@ -220,9 +227,9 @@ struct Writer<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     epochs: &'a Epochs,
-    /// Of the segments so far, without their index entries.
+    /// The outlines of the segments so far, without their index entries.
     outlines: Vec<Outline>,
-    /// Whether the last one takes appends.
+    /// Whether the last segment takes appends.
     has_active: bool,
     linked: u64,
     copied: u64,
@@ -240,6 +247,7 @@ impl Writer<'_> {
         let path = self.dir.join(file_name(base, LOG_SUFFIX));
         let mut offset = base;
         let mut position = 0;
+
         if let Some(linked) = linked
             && self.disk.hard_link(&segment.file.path, &path).is_ok()
         {
@@ -248,6 +256,7 @@ impl Writer<'_> {
             self.linked += linked.len;
             self.index(linked)?;
         }
+
         if offset < end {
             let copy = self.copy(&SegmentFile { len, ..segment.file.clone() }, position, offset..end)?;
             self.copied += copy.len;
@@ -260,7 +269,10 @@ impl Writer<'_> {
     fn index(&mut self, mut outline: Outline) -> Result<(), ImportError> {
         let path = self.dir.join(file_name(outline.base, INDEX_SUFFIX));
         let mut index = Index::new(path.clone());
-        std::mem::take(&mut outline.entries).into_iter().for_each(|entry| index.push(entry));
+        for entry in std::mem::take(&mut outline.entries) {
+            index.push(entry);
+        }
+
         let written =
             if self.has_active { index.store(self.disk) } else { index.seal(self.disk, outline.len) };
         written.map_err(ImportError::io("write", &path))?;
@@ -285,16 +297,17 @@ impl Writer<'_> {
             written: 0,
             buffer: Vec::new(),
         };
+
         let mut reader = Reader::open(self.disk, file, Some(offsets.end), false)?;
         reader.seek(position);
         reader.offset = offsets.start;
         while let Some(batch) = reader.next()? {
-            output
-                .fill_to(batch.header.base_offset, self.epochs)
-                .and_then(|()| output.push(&batch))
-                .map_err(&failed)?;
+            output.fill_to(batch.header.base_offset, self.epochs).map_err(&failed)?;
+            output.push(&batch).map_err(&failed)?;
         }
-        output.fill_to(offsets.end, self.epochs).and_then(|()| output.write()).map_err(&failed)?;
+
+        output.fill_to(offsets.end, self.epochs).map_err(&failed)?;
+        output.write().map_err(&failed)?;
         Ok(survey::outline_of(output.indexed, offsets, output.written))
     }
 }

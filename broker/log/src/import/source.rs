@@ -64,11 +64,15 @@ pub(super) fn parse<T>(
     parser: impl FnOnce(&[u8]) -> Result<T, Malformed>,
 ) -> Result<Option<T>, ImportError> {
     let read = disk.open(path, read_only()).and_then(|file| {
-        let len =
-            Some(file.len()?).filter(|len| *len <= FILE_BYTES_MAX).ok_or(io::ErrorKind::FileTooLarge)?;
+        let len = file.len()?;
+        if len > FILE_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let mut bytes = vec![0; len as usize];
-        file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(bytes)
     });
+
     match read {
         Ok(bytes) => parser(&bytes).map(Some).map_err(|how| ImportError::malformed(path, how)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -87,6 +91,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
     let high_watermarks = checkpoint("replication-offset-checkpoint")?;
     let recovery_points = checkpoint("recovery-point-offset-checkpoint")?;
     let cleaned = checkpoint("cleaner-offset-checkpoint")?;
+
     let mut found = KafkaLogDir::default();
     for entry in disk.list(log_dir).map_err(ImportError::io("list", log_dir))? {
         let dir = log_dir.join(&entry.name);
@@ -101,9 +106,13 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
             }
             _ => continue,
         };
-        if let Some(start) = starts.get(&key).filter(|_| !cleaned.contains_key(&key)) {
+
+        if let Some(start) = starts.get(&key)
+            && !cleaned.contains_key(&key)
+        {
             check_local(disk, &dir, *start)?;
         }
+
         let of = |offsets: &formats::Offsets| offsets.get(&key).copied().unwrap_or_default();
         found.partitions.push(KafkaPartition {
             topic: key.0.clone(),
@@ -125,6 +134,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
 fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), ImportError> {
     let first = entries(disk, dir)?.iter().find_map(|entry| offset_of(entry, LOG_SUFFIX));
     let Some(local_start) = first.filter(|first| start < *first) else { return Ok(()) };
+
     let epochs = parse(disk, &dir.join(EPOCHS_FILE), formats::epochs).ok().flatten().unwrap_or_default();
     if is_clean(disk, dir)? || epochs.first().is_some_and(|(_, first)| *first < local_start) {
         return Err(ImportError::Tiered { path: dir.to_owned(), start, local_start });

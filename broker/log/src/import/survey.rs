@@ -64,10 +64,12 @@ pub(super) fn survey(
     let mut files = batches::segments(disk, &source.dir)?;
     let deleted = files.windows(2).take_while(|pair| pair[1].base <= source.log_start).count();
     files.drain(..deleted);
+
     let epochs = unless_corrupt(source::parse(disk, &source.dir.join(source::EPOCHS_FILE), formats::epochs))?;
     let is_clean = source::is_clean(disk, &source.dir)?;
     let epochs = Epochs::new(epochs.unwrap_or_default());
     let surveyor = Surveyor { disk, source, files, is_clean, epochs, now };
+
     let first = surveyor.files.first().map_or(source.log_start, |first| first.base);
     let mut survey = surveyor.trusted()?.unwrap_or_else(|| Survey { end: first, ..Survey::default() });
     for at in survey.segments.len()..surveyor.files.len() {
@@ -75,9 +77,11 @@ pub(super) fn survey(
             surveyor.scan(at, &mut survey)?;
         }
     }
+
     // The cleaner removes a producer's last batch once it has expired, so the batches show an older sequence.
     if survey.gaps_before > Offset::ZERO
-        && let Some(states) = surveyor.snapshot(survey.end)?.filter(|_| is_clean)
+        && let Some(states) = surveyor.snapshot(survey.end)?
+        && is_clean
     {
         survey.producers.adopt(states, survey.end);
     }
@@ -108,12 +112,14 @@ impl Surveyor<'_> {
         if self.source.is_compacted {
             return Ok(None);
         }
+
         let mut survey = Survey::default();
         for (at, file) in self.files.iter().enumerate() {
             let next = self.files.get(at + 1).map(|next| next.base);
             if !self.is_clean && next.is_none_or(|next| next > self.source.recovery_point) {
                 break;
             }
+
             let Some((outline, seen)) = indexes::outline(self.disk, file) else { return Ok(None) };
             let is_known = |header: &BatchHeader| match self.epochs.of(header.last_offset()) {
                 Some(epoch) => epoch == header.leader_epoch,
@@ -127,6 +133,8 @@ impl Surveyor<'_> {
             }
             survey.segments.push(Surveyed { file: file.clone(), outline, has_gaps: false });
         }
+
+        // The segments after the last intact producer snapshot are left to the scan.
         let states = loop {
             let Some(last) = survey.segments.last() else { return Ok(None) };
             survey.end = last.outline.end;
@@ -136,13 +144,19 @@ impl Surveyor<'_> {
             }
         };
         survey.producers.adopt(states, survey.end);
+
         for Surveyed { outline, .. } in &survey.segments {
             let parser = |bytes: &[u8]| formats::aborted(bytes, outline.base..outline.end);
             match source::parse(self.disk, &self.path(outline.base, ".txnindex"), parser) {
                 Err(ImportError::CorruptFile { .. }) => return Ok(None),
-                aborted => aborted?.into_iter().flatten().for_each(|one| survey.producers.adopt_aborted(one)),
+                aborted => {
+                    for transaction in aborted?.into_iter().flatten() {
+                        survey.producers.adopt_aborted(transaction);
+                    }
+                }
             }
         }
+
         survey.epochs = self.epochs.clone();
         survey.epochs.truncate(survey.end);
         Ok(Some(survey))
@@ -157,23 +171,28 @@ impl Surveyor<'_> {
         let mut indexed = Indexed::new(PathBuf::new());
         let gaps_before = survey.gaps_before;
         let seen = if next.is_some() { self.now.min(Timestamp::new(file.modified)) } else { self.now };
+
         while let Some(batch) = reader.next()? {
             let header = batch.header;
             self.skip_to(header.base_offset, Some(header.leader_epoch), survey);
             note(&mut indexed, file.base, reader.position - batch.len() as u64, &batch, INDEX_INTERVAL);
-            let horizon = header.delete_horizon().filter(|_| header.record_count > 0);
+            let horizon = if header.record_count > 0 { header.delete_horizon() } else { None };
             survey.next_horizon = survey.next_horizon.into_iter().chain(horizon).min();
             survey.epochs.appended(&header);
             survey.producers.appended(&batch, seen);
             survey.end = header.next_offset();
         }
+
         survey.torn_bytes = reader.torn_bytes;
-        if let Some(next) = next.filter(|_| reader.torn_bytes == 0) {
+        if let Some(next) = next
+            && reader.torn_bytes == 0
+        {
             if next.raw() - file.base.raw() > GAP_MAX {
                 return Err(ImportError::CorruptFile { path: self.files[at + 1].path.clone() });
             }
             self.skip_to(next, None, survey);
         }
+
         survey.producers.expire(Timestamp::new(self.now.raw().saturating_sub(PRODUCER_AGE_MAX_MS)));
         let outline = outline_of(indexed, file.base..survey.end, reader.position);
         survey.segments.push(Surveyed {
@@ -190,12 +209,14 @@ impl Surveyor<'_> {
         if offset <= survey.end {
             return;
         }
+
         let first = self.epochs.of(survey.end).map(|epoch| (epoch, survey.end));
         let pairs = self.epochs.pairs();
         let later = pairs[pairs.partition_point(|(_, start)| *start <= survey.end)..].iter().copied();
         for (epoch, start) in first.into_iter().chain(later.take_while(|(_, start)| *start < offset)) {
             survey.epochs.assign(next.map_or(epoch, |next| next.min(epoch)), start);
         }
+
         survey.end = offset;
         survey.gaps_before = offset;
     }

@@ -38,7 +38,7 @@ pub struct AbortedFile {
     pub span: Range<Offset>,
 }
 
-/// See the module.
+/// A log's aborted transactions, in the order of their markers: first `files`, then `recent`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AbortedIndex {
     pub files: Vec<AbortedFile>,

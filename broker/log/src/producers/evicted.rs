@@ -13,7 +13,7 @@ use super::{ProducerState, Producers};
 const COPIED_MAX: usize = 4096;
 
 impl ProducerState {
-    /// What the batches and the marker before `end` have left of it, if anything.
+    /// What the batches and the marker before `end` have left of this state, if anything.
     fn before(&self, end: Offset) -> Option<Self> {
         let last_marker = self.last_marker.filter(|marker| marker.offset < end);
         let mut state = Self { transaction: None, last_marker, ..self.clone() };
@@ -28,7 +28,11 @@ impl ProducerState {
         if !self.has_sequence() && earlier.has_sequence() {
             self.next_sequence = earlier.expected(self.epoch);
         }
-        for batch in earlier.batches.iter().rev().filter(|_| earlier.epoch == self.epoch) {
+
+        if earlier.epoch != self.epoch {
+            return;
+        }
+        for batch in earlier.batches.iter().rev() {
             let is_earlier = self.batches.front().is_none_or(|first| batch.last_offset < first.base_offset);
             if is_earlier && self.batches.len() < BATCHES_KEPT {
                 self.batches.push_front(*batch);
@@ -55,6 +59,7 @@ impl Producers {
                 marker.before.get_or_insert_with(|| earlier.clone()).inherit(earlier);
             }
         }
+
         for (id, earlier) in &earlier {
             self.states.entry(*id).or_insert_with(|| earlier.clone()).inherit(earlier);
             let marker_end = earlier.last_marker.map_or(Offset::ZERO, |marker| marker.offset.next());

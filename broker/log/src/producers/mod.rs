@@ -150,6 +150,7 @@ impl Producers {
         if !header.has_producer() {
             return;
         }
+
         self.is_saved = false;
         if let Some(marker) = Marker::of(batch) {
             self.end_transaction(&marker, header.base_offset, now);
@@ -163,11 +164,15 @@ impl Producers {
     fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
         let producer_id = marker.producer_id;
         let undo = UnreplicatedMarker { offset, producer_id, before: self.state(producer_id).cloned() };
-        if let Some(first_offset) = undo.first_offset().filter(|_| !marker.committed) {
+        if !marker.committed
+            && let Some(first_offset) = undo.first_offset()
+        {
             self.aborted.recent.push(AbortedTransaction { producer_id, first_offset, last_offset: offset });
         }
+
         let unknown = || ProducerState { next_sequence: NO_SEQUENCE, ..ProducerState::default() };
         self.states.entry(producer_id).or_insert_with(unknown).end_transaction(marker, offset, now);
+
         self.unreplicated.push_back(undo);
         if self.unreplicated.len() > UNREPLICATED_MAX {
             self.replicated(self.unreplicated[0].offset.next());
@@ -176,7 +181,9 @@ impl Producers {
 
     /// Notes that the markers before `high_watermark` are on all replicas in sync.
     pub fn replicated(&mut self, high_watermark: Offset) {
-        while let Some(marker) = self.unreplicated.front().filter(|marker| marker.offset < high_watermark) {
+        while let Some(marker) = self.unreplicated.front()
+            && marker.offset < high_watermark
+        {
             if let Some(first) = marker.first_offset() {
                 self.unstable.remove(&first);
             }
@@ -201,6 +208,7 @@ impl Producers {
     pub fn truncate(&mut self, end: Offset) {
         self.is_saved = false;
         self.needs_rebuild |= end < self.undoable_from;
+
         let kept = self.unreplicated.partition_point(|marker| marker.offset < end);
         for marker in self.unreplicated.drain(kept..).rev() {
             match marker.before {
@@ -208,9 +216,11 @@ impl Producers {
                 None => self.states.remove(&marker.producer_id),
             };
         }
+
         self.states.retain(|_, state| state.truncate(end));
         self.unstable.retain(|first| *first < end);
         self.aborted.truncate(end);
+
         let batches = || self.states.values().flat_map(|state| &state.batches);
         debug_assert!(batches().all(|batch| batch.last_offset < end), "a truncated batch is no duplicate");
         debug_assert!(
@@ -255,7 +265,10 @@ impl Producers {
 
     /// Drops the aborted transactions whose markers lie before `offset`.
     pub(super) fn remove_aborted_before(&mut self, offset: Offset) {
-        self.is_saved &= !self.aborted.remove_before(offset);
+        let has_changed = self.aborted.remove_before(offset);
+        if has_changed {
+            self.is_saved = false;
+        }
     }
 
     /// A file's worth of aborted transactions with replicated markers, if there are so many in memory.

@@ -42,6 +42,7 @@ impl Producers {
         if has_transactions || self.needs_rebuild || self.states.len() > INLINE_MAX {
             return None;
         }
+
         debug_assert!(self.open().next().is_none(), "the inline form would lose an open transaction");
         let inline = |state: &ProducerState| InlineProducer {
             epoch: state.epoch,
@@ -53,9 +54,11 @@ impl Producers {
 
     /// A snapshot, unless the last one still holds.
     pub(crate) fn take_snapshot(&mut self) -> Option<Vec<u8>> {
-        if std::mem::replace(&mut self.is_saved, true) {
+        if self.is_saved {
             return None;
         }
+        self.is_saved = true;
+
         let mut out = SNAPSHOT_MAGIC.to_vec();
         (self.states.len() as u32).put(&mut out);
         for (id, state) in &self.states {
@@ -66,6 +69,7 @@ impl Producers {
         self.undoable_from.put(&mut out);
         self.aborted.put(&mut out);
         self.needs_rebuild.put(&mut out);
+
         debug_assert!(
             Self::from_snapshot(&out).is_some_and(|read| read.states == self.states),
             "a snapshot restores the states"
@@ -86,6 +90,7 @@ impl Producers {
             is_saved: true,
             ..Self::default()
         };
+
         producers.unstable.extend(producers.states.values().filter_map(ProducerState::first_offset));
         producers.unstable.extend(producers.unreplicated.iter().filter_map(UnreplicatedMarker::first_offset));
         Some(producers)
@@ -98,7 +103,7 @@ pub fn encode_aborted(entries: &[AbortedTransaction]) -> Vec<u8> {
     out
 }
 
-/// The entries of such a file.
+/// The entries of a file of the aborted index.
 pub fn decode_aborted(bytes: &[u8]) -> Option<Vec<AbortedTransaction>> {
     Field::take(&mut bytes.strip_prefix(ABORTED_MAGIC)?)
 }

@@ -19,7 +19,7 @@ pub struct BatchMetadata {
     pub last: Sequence,
     pub base_offset: Offset,
     pub last_offset: Offset,
-    /// Its greatest time.
+    /// The greatest time of the batch's records.
     pub timestamp: Timestamp,
 }
 
@@ -27,7 +27,7 @@ pub struct BatchMetadata {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
     pub first_offset: Offset,
-    /// When this replica appended that record.
+    /// When this replica appended the transaction's first record.
     pub since: Timestamp,
 }
 
@@ -69,15 +69,15 @@ pub enum MarkerSource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerVerdict {
     Append,
-    /// It is there already.
+    /// The log has the marker already.
     Duplicate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It comes next.
+    /// The batch comes next.
     Append,
-    /// It is there already.
+    /// The log has the batch already.
     Duplicate(BatchMetadata),
 }
 
@@ -95,9 +95,9 @@ pub enum SequenceError {
     /// The log has the marker of a later decision.
     #[error("coordinator epoch {found} is older than {current}")]
     CoordinatorFenced {
-        /// That of the producer's latest marker.
+        /// The coordinator epoch of the producer's latest marker.
         current: i32,
-        /// That of the rejected marker.
+        /// The coordinator epoch of the rejected marker.
         found: i32,
     },
 }
@@ -136,15 +136,20 @@ impl ProducerState {
         if epoch < self.epoch {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
         }
+
         let known =
             self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
         // No client retries a batch of a transaction that has ended. After a restore, a new producer may have
         // been given this epoch.
         let has_ended =
             |known: &BatchMetadata| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
-        if let Some(known) = known.filter(|known| epoch == self.epoch && !has_ended(known)) {
+        if let Some(known) = known
+            && epoch == self.epoch
+            && !has_ended(known)
+        {
             return Ok(Verdict::Duplicate(*known));
         }
+
         let expected = self.expected(epoch);
         if found != expected && self.has_sequence() {
             return Err(SequenceError::OutOfOrder { producer, expected, found });
@@ -168,16 +173,20 @@ impl ProducerState {
         if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
         }
+
         // A higher producer epoch proves a later decision, even if a tool has written an arbitrary
         // coordinator epoch.
-        let Some(last) = self.last_marker.filter(|_| epoch == self.epoch) else {
+        if epoch > self.epoch {
             return Ok(MarkerVerdict::Append);
-        };
+        }
+
+        let Some(last) = self.last_marker else { return Ok(MarkerVerdict::Append) };
         let current = last.coordinator_epoch;
         // Coordinator epochs wrap around as sequences do.
         if precedes(Sequence::new(found), Sequence::new(current)) {
             return Err(SequenceError::CoordinatorFenced { current, found });
         }
+
         let is_duplicate = match source {
             MarkerSource::Administrator => self.transaction.is_none(),
             MarkerSource::CoordinatorV1 | MarkerSource::CoordinatorV2 => found == current,
@@ -188,15 +197,14 @@ impl ProducerState {
     pub(super) fn appended(&mut self, header: &BatchHeader, now: Timestamp) {
         debug_assert!(!header.is_control(), "a marker has no sequence");
         self.seen_in(header.producer_epoch, now);
+
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
         // Many producers write only once, and none needs more than `BATCHES_KEPT`.
-        self.batches.reserve_exact(if self.batches.is_empty() {
-            1
-        } else {
-            BATCHES_KEPT.saturating_sub(self.batches.len())
-        });
+        let additional =
+            if self.batches.is_empty() { 1 } else { BATCHES_KEPT.saturating_sub(self.batches.len()) };
+        self.batches.reserve_exact(additional);
         self.batches.push_back(BatchMetadata {
             first: header.base_sequence,
             last: header.last_sequence(),
@@ -205,6 +213,7 @@ impl ProducerState {
             timestamp: header.max_timestamp,
         });
         debug_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
+
         self.next_sequence = header.last_sequence().plus(1);
         // A batch that the cleaner has emptied belongs to a transaction that ended long ago.
         if header.is_transactional() && header.record_count > 0 {
@@ -213,7 +222,8 @@ impl ProducerState {
     }
 
     pub(super) fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
-        let ended_earlier_epoch = self.transaction.take().is_some() && self.epoch < marker.producer_epoch;
+        let ended_earlier_epoch = self.transaction.is_some() && self.epoch < marker.producer_epoch;
+        self.transaction = None;
         self.seen_in(marker.producer_epoch, now);
         self.last_marker =
             Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, ended_earlier_epoch });
@@ -240,6 +250,7 @@ impl ProducerState {
             self.batches.truncate(first_removed);
         }
         self.transaction.take_if(|open| open.first_offset >= end);
+
         has_full_window
             || !self.batches.is_empty()
             || self.transaction.is_some()

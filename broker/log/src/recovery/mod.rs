@@ -29,10 +29,11 @@ pub(super) const SUSPECT_FILE: &str = "suspect";
 /// So many bytes of journal entries are sorted by log, and then replayed together.
 const PENDING_BYTES_MAX: usize = 8 << 20;
 
+/// What a start has found of the checkpoint.
 pub(super) enum Found {
-    /// There has never been one.
+    /// There has never been a checkpoint.
     Nothing,
-    /// It is corrupt, outdated or lost.
+    /// The checkpoint is corrupt, outdated or lost.
     Corrupt,
     Intact(Checkpoint),
 }
@@ -45,7 +46,7 @@ pub(super) struct Recovery {
     logs: BTreeMap<Replica, Box<Recovering>>,
     /// The checkpoint's logs whose directories are not visited yet.
     deferred: BTreeMap<Replica, LogRecord>,
-    /// The journal entries that were read for some of them.
+    /// The journal entries that were read for deferred logs.
     awaiting_load: BTreeMap<Replica, Vec<Change>>,
     /// The bytes of the journal that were read since the pending entries were last replayed.
     pending_bytes: usize,
@@ -68,7 +69,7 @@ pub(super) struct Recovery {
     has_checkpoint: bool,
     /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
-    /// Those of them that are listed ahead of the journal entry that creates them.
+    /// The undescribed directories that are listed ahead of the journal entry that creates them.
     listed: HashMap<OsString, Listed>,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
@@ -77,22 +78,23 @@ pub(super) struct Recovery {
 
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
-    /// The others, for which the journal has nothing.
+    /// The logs that are not recovered yet, for which the journal has nothing.
     pub(super) deferred: BTreeMap<Replica, LogRecord>,
     /// The logs whose directories need no sync.
     pub(super) untouched: BTreeSet<Replica>,
     /// Whether anything is to be made durable.
     pub(super) changed: bool,
-    /// Whether that needs a new checkpoint, because the last one and the journal don't cover all of it.
+    /// Whether a new checkpoint is needed, because the last one and the journal don't cover all changes.
     pub(super) needs_checkpoint: bool,
-    /// All that they don't cover; `None` if recovery has also repaired or truncated something.
+    /// All batches that neither the checkpoint nor the journal covers; `None` if recovery has also repaired
+    /// or truncated something.
     pub(super) tails: Option<Vec<Tail>>,
 }
 
 /// The intact batches that a log's segments had after its last journal entry.
 pub(super) struct Tail {
     pub(super) log: Arc<Log>,
-    /// The segment and position of the first.
+    /// The segment and position of the first batch.
     pub(super) from: (Offset, u64),
 }
 
@@ -131,6 +133,7 @@ impl Recovery {
             fence,
             now,
         };
+
         let is_corrupt = matches!(checkpoint, Found::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
@@ -141,12 +144,15 @@ impl Recovery {
                 recovery
                     .owners
                     .insert(replica_dir::path_of(path, &record.topic, record.partition).into(), replica);
-                due.extend((!is_many || !record.integrity.is_sound()).then_some(replica));
+                if !is_many || !record.integrity.is_sound() {
+                    due.push(replica);
+                }
                 Some((replica, record))
             });
             recovery.deferred = records.collect();
             recovery.load(due)?;
         }
+
         let entries = recovery.files.disk().list_measuring(path, |_| false).map_err(failed)?;
         for entry in entries.into_iter().filter(|entry| entry.is_dir) {
             let log_path = path.join(&entry.name);
@@ -158,11 +164,13 @@ impl Recovery {
                 recovery.undescribed.push(log_path);
             }
         }
+
         if was_suspect {
             recovery.lose_entries()?;
         } else if is_corrupt {
             recovery.suspect()?;
         }
+
         // An error is met again by the replay, if the directory is needed.
         let listed = parallel::map(&recovery.undescribed, inline, |dir| {
             let is_here = |identity: &ReplicaFile| {
@@ -180,19 +188,31 @@ impl Recovery {
         let loaded: Vec<_> =
             parallel::map(records, self.inline, |record| one_log::load(&self.files, &self.path, record))
                 .collect();
+
         for loaded in loaded {
             let (mut log, was_there) = loaded?;
             log.pending = self.awaiting_load.remove(&log.id.replica()).unwrap_or_default();
-            self.untouched.extend((was_there && log.pending.is_empty()).then(|| log.id.replica()));
+            if was_there && log.pending.is_empty() {
+                self.untouched.insert(log.id.replica());
+            }
             self.is_plain &= was_there;
             self.logs.insert(log.id.replica(), log);
         }
         Ok(())
     }
 
-    /// The same during the replay, whose end reports an error.
+    /// Like `load`, during the replay, whose end reports an error.
     fn load_for_replay(&mut self, replicas: Vec<Replica>) {
-        self.failure = self.failure.take().or(self.load(replicas).err());
+        let earlier_failure = self.failure.take();
+        let loaded = self.load(replicas);
+        self.failure = earlier_failure.or(loaded.err());
+    }
+
+    /// Like `lose_entries`, during the replay, whose end reports an error.
+    fn lose_entries_in_replay(&mut self) {
+        let earlier_failure = self.failure.take();
+        let noted = self.lose_entries();
+        self.failure = earlier_failure.or(noted.err());
     }
 
     /// Marks the log directory as suspect, and scans the directories that nothing describes.
@@ -211,9 +231,11 @@ impl Recovery {
     }
 
     fn mark_suspect(&mut self) -> Result<(), LogError> {
-        if std::mem::replace(&mut self.is_suspect, true) {
+        if self.is_suspect {
             return Ok(());
         }
+        self.is_suspect = true;
+
         let disk = self.files.disk();
         let path = self.path.join(SUSPECT_FILE);
         let made = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
@@ -226,7 +248,9 @@ impl Recovery {
         self.redo_pending();
         self.suspect()?;
         self.has_lost_entries = true;
-        self.logs.values_mut().for_each(|log| log.suspect());
+        for log in self.logs.values_mut() {
+            log.suspect();
+        }
         Ok(())
     }
 
@@ -239,17 +263,17 @@ impl Recovery {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             identity => identity.map_err(failed)?,
         };
+
         // A copy under another name isn't the replica.
         let is_here = |identity: &ReplicaFile| {
             replica_dir::path_of(&self.path, &identity.topic, identity.partition) == log_path
         };
-        let known =
-            identity.filter(is_here).and_then(|identity| Some((identity.replica()?.topic_id, identity)));
-        let Some((topic_id, identity)) = known.filter(|(_, identity)| {
-            identity.replica().is_some_and(|replica| !self.logs.contains_key(&replica))
-        }) else {
-            return self.keep_unidentified(log_path);
+        let Some(identity) = identity.filter(is_here) else { return self.keep_unidentified(log_path) };
+        let topic_id = match identity.replica() {
+            Some(replica) if !self.logs.contains_key(&replica) => replica.topic_id,
+            _ => return self.keep_unidentified(log_path),
         };
+
         self.mark_suspect()?;
         let id = LogId {
             topic_id,
@@ -257,12 +281,16 @@ impl Recovery {
             partition: identity.partition,
             incarnation: identity.incarnation,
         };
+
         let segments = open_segments(&self.files, log_path).map_err(failed)?;
         // The version that wrote the indexes is unknown.
-        segments.iter().for_each(|segment| segment.set_times(None, Timestamp::NONE, false));
+        for segment in &segments {
+            segment.set_times(None, Timestamp::NONE, false);
+        }
         let start = segments.first().map_or(Offset::ZERO, |first| first.base);
         let since =
             replay_fence::read(self.files.disk().as_ref(), log_path).map_err(failed)?.unwrap_or_default();
+
         let mut log = Recovering::new(id, log_path.to_owned(), segments, start, since);
         log.adopt(self.now)?;
         self.kept = true;
@@ -277,13 +305,17 @@ impl Recovery {
         if !self.is_suspect || !replica_dir::is_replica_with_records(disk, log_path) {
             return Ok(());
         }
+
         let strays = self.path.join(replica_dir::STRAYS);
         let parent = strays.join(self.now.to_string());
         let to = parent.join(log_path.file_name().unwrap_or_default());
-        let moved = disk.create_dir_all(&parent).and_then(|()| disk.rename(log_path, &to));
-        moved
-            .and_then(|()| [&parent, &strays, &self.path].into_iter().try_for_each(|dir| disk.sync_dir(dir)))
-            .map_err(|error| LogError::io("set aside", log_path, error))?;
+        let failed = |error| LogError::io("set aside", log_path, error);
+        disk.create_dir_all(&parent).map_err(failed)?;
+        disk.rename(log_path, &to).map_err(failed)?;
+        for dir in [&parent, &strays, &self.path] {
+            disk.sync_dir(dir).map_err(failed)?;
+        }
+
         tracing::error!(dir = %to.display(), "the checkpoint and replica.json of a replica are lost: it is set aside, and deleted in seven days");
         Ok(())
     }
@@ -297,7 +329,7 @@ impl Recovery {
             }
             Replayed::Corruption { path, position } => {
                 tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, whose logs may lack their last records");
-                self.failure = self.failure.take().or(self.lose_entries().err());
+                self.lose_entries_in_replay();
             }
             Replayed::Group { entries, end } => {
                 self.changed = true;
@@ -306,7 +338,7 @@ impl Recovery {
                         tracing::error!(
                             "skipping a malformed journal entry; treating the journal as corrupt"
                         );
-                        self.failure = self.failure.take().or(self.lose_entries().err());
+                        self.lose_entries_in_replay();
                         continue;
                     };
                     if !self.is_applied(replica, &change, end) {
@@ -314,6 +346,7 @@ impl Recovery {
                         self.redo(replica, change);
                     }
                 }
+
                 if self.pending_bytes >= PENDING_BYTES_MAX {
                     self.redo_pending();
                 }
@@ -355,14 +388,12 @@ impl Recovery {
         assert!(!self.is_newer, "nothing is replayed after an entry of a later version");
         if self.deferred.contains_key(&replica) {
             if !matches!(change, Change::Create(_) | Change::Delete) {
-                return self
-                    .awaiting_load
-                    .entry(replica)
-                    .or_insert_with(|| Vec::with_capacity(1))
-                    .push(change);
+                self.awaiting_load.entry(replica).or_insert_with(|| Vec::with_capacity(1)).push(change);
+                return;
             }
             self.load_for_replay(vec![replica]);
         }
+
         self.untouched.remove(&replica);
         if let Change::Create(topic) = change {
             self.create(replica, &topic);
@@ -376,15 +407,19 @@ impl Recovery {
             }
             return;
         }
+
         // An unknown log was deleted later, or its directory was lost with its creation.
         if let Some(log) = self.logs.get_mut(&replica) {
-            log.pending.reserve_exact(usize::from(log.pending.is_empty()));
+            if log.pending.is_empty() {
+                log.pending.reserve_exact(1);
+            }
             log.pending.push(change);
         }
     }
 
     fn redo_pending(&mut self) {
-        if std::mem::take(&mut self.pending_bytes) > 0 {
+        if self.pending_bytes > 0 {
+            self.pending_bytes = 0;
             self.load_for_replay(self.awaiting_load.keys().copied().collect());
             let mut logs: Vec<_> = self.logs.values_mut().filter(|log| !log.pending.is_empty()).collect();
             parallel::for_each(&mut logs, self.inline, |log| one_log::redo(&self.files, log, self.now));
@@ -396,6 +431,7 @@ impl Recovery {
         if self.logs.contains_key(&replica) || self.failure.is_some() {
             return;
         }
+
         let id = LogId {
             topic_id: replica.topic_id,
             topic: TopicName::new(topic),
@@ -403,11 +439,13 @@ impl Recovery {
             incarnation: replica.incarnation,
         };
         let dir = replica_dir::path_of(&self.path, topic, replica.partition);
+
         // An older incarnation of the same name was deleted, in the journal or before it.
         if let Some(older) = self.owners.get(dir.as_os_str()) {
             self.logs.remove(older);
             self.deferred.remove(older);
         }
+
         let disk = self.files.disk().as_ref();
         let listed = match self.listed.remove(dir.as_os_str()).filter(|listed| listed.replica == replica) {
             Some(listed) => Ok(Some(listed)),
@@ -422,6 +460,7 @@ impl Recovery {
             }
             Ok(listed)
         });
+
         let (listed, failure) = match made {
             Ok(listed) => (listed, None),
             Err(error) => (None, Some(LogError::io("make", &dir, error))),
@@ -448,6 +487,7 @@ impl Recovery {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
+
         if !self.has_checkpoint {
             // A creation is in the journal before its directory is created, so the journal has lost these.
             let known = self.logs.len();
@@ -456,6 +496,7 @@ impl Recovery {
                 self.lose_entries()?;
             }
         }
+
         let mut found = Vec::with_capacity(self.logs.len());
         for (replica, mut log) in std::mem::take(&mut self.logs) {
             match log.failure.take() {
@@ -470,6 +511,7 @@ impl Recovery {
                 Some(error) => return Err(error),
                 None => {}
             }
+
             log.check_restored()?;
             if one_log::needs_directory_sync(&log) {
                 self.untouched.remove(&replica);
@@ -477,11 +519,13 @@ impl Recovery {
             self.is_plain &= !log.has_scanned;
             found.push(log);
         }
+
         let finished = parallel::map(found, self.inline, |mut log| {
             let before = (log.end, log.location);
             log.finish(&self.files, self.now).map(|has_changed| (log, before, has_changed))
         });
         let finished: Vec<_> = finished.collect::<Result<_, _>>()?;
+
         let mut logs = Vec::with_capacity(finished.len());
         let mut tails = Vec::new();
         for (log, (end, location), has_changed) in finished {
@@ -493,16 +537,21 @@ impl Recovery {
             }
             self.is_plain &= !has_changed && log.integrity.is_sound();
             self.kept |= has_tail || log.integrity.certain_end.is_some();
+
             one_log::check_written(&log)?;
             let log = log.into_log(&self.files, commit);
-            tails.extend(has_tail.then(|| Tail { log: Arc::clone(&log), from: location }));
+            if has_tail {
+                tails.push(Tail { log: Arc::clone(&log), from: location });
+            }
             logs.push((replica, log));
         }
+
         if self.has_lost_entries {
             assert!(self.is_suspect, "a loss is marked on the disk before the journal continues");
             // The next checkpoint must name a position that the journal has.
             commit.drain_journal()?;
         }
+
         let Self { deferred, untouched, changed, kept, is_plain, is_suspect, .. } = self;
         Ok(Recovered {
             logs: logs.into_iter().collect(),

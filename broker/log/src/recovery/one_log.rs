@@ -21,7 +21,7 @@ use crate::{LogError, producer_store, replay_fence, swap};
 pub(super) struct Listed {
     pub replica: Replica,
     pub segments: Vec<Arc<Segment>>,
-    /// Its replay fence, which it has only where the checkpoint was removed by hand.
+    /// The replica's replay fence, which it has only where the checkpoint was removed by hand.
     pub since: Lsn,
 }
 
@@ -33,6 +33,7 @@ pub(super) fn list(
 ) -> io::Result<Option<Listed>> {
     let identity = ReplicaFile::read(files.disk().as_ref(), dir).ok().flatten().filter(wanted);
     let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
+
     let entries = swap::recover(files.disk().as_ref(), dir)?;
     let since = replay_fence::find(&entries).unwrap_or_default();
     Ok(Some(Listed { replica, segments: segments_among(files, dir, &entries), since }))
@@ -57,11 +58,13 @@ pub(super) fn load(
         }
         Err(error) => return Err(LogError::io("open", &dir, error)),
     };
+
     for (at, segment) in segments.iter().enumerate() {
         let end = segments.get(at + 1).map_or(Offset::new(i64::MAX), |next| next.base);
         let (first, max, is_timed) = record.times_of(segment.base..end);
         segment.set_times(first, max, is_timed);
     }
+
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
     let missing = Missing { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
@@ -71,6 +74,7 @@ pub(super) fn load(
     let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
     let closed =
         record.times.iter().map(|(base, ..)| *base).zip(lengths).filter(|(base, _)| *base < record.active);
+
     let mut compaction = record.compaction;
     if record.exact_epochs_from.is_none() {
         // An earlier version wrote the checkpoint, and kept neither offset.
@@ -79,6 +83,7 @@ pub(super) fn load(
     }
     let mut epochs = Epochs::new(record.epochs);
     epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
+
     let log = Recovering {
         end: record.end,
         compaction,
@@ -87,7 +92,7 @@ pub(super) fn load(
         producers,
         producers_from: record.producers_from.unwrap_or(Offset::ZERO),
         producer_snapshot: record.producer_snapshot,
-        missing: Vec::from_iter((len < record.active_len).then_some(missing)),
+        missing: if len < record.active_len { vec![missing] } else { Vec::new() },
         closed: closed.collect(),
         integrity: record.integrity,
         ..Recovering::new(id, dir, segments, record.start, record.since)
@@ -108,11 +113,13 @@ pub(crate) fn recover(
     let has_new_names = !was_there || needs_directory_sync(&log);
     let has_changed = log.finish(files, now)?;
     check_written(&log)?;
+
     if has_new_names || has_changed {
         for dir in [&log.dir, path] {
             files.disk().sync_dir(dir).map_err(|error| LogError::io("sync", dir, error))?;
         }
     }
+
     let needs_checkpoint = has_changed || log.end != end || !log.integrity.is_sound();
     Ok((log, needs_checkpoint))
 }
@@ -138,6 +145,7 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
         if log.has_diverged && !matches!(change, Change::LogStart(_)) {
             continue;
         }
+
         let done = match change {
             Change::Append { segment, position, batch } => {
                 log.append(files, (segment, position), &batch, now)

@@ -16,38 +16,53 @@ use crate::{Log, LogError, aside, producer_store};
 impl Recovering {
     /// Ends the replay: keeps what is intact after the flushed end, truncates the rest, and finds the holes.
     /// Returns whether a file or the producer state has changed.
+    ///
+    /// The truncation loses no flushed record: the checkpoint and the replay have brought the end past all of
+    /// those. Only in a suspect log may some lie further on, and its remaining bytes are put aside first.
     pub(crate) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
         assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
         assert!(self.failure.is_none(), "a log whose replay failed is not served");
         let failed = self.failed("recover");
         let start = self.start;
+
         // Deleted segments may reappear, because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..removed) {
             segment.remove().map_err(&failed)?;
         }
+
         self.scan(None, now)?;
         if self.is_suspect() {
             self.keep_corrupt_tail(now)?;
         }
+
         let mut has_changed =
             self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
         let (base, len) = self.location;
-        if let Some(active) = self.remove_after(base).map_err(&failed)?.filter(|active| active.len() > len) {
+        if let Some(active) = self.remove_after(base).map_err(&failed)?
+            && active.len() > len
+        {
             active.truncate(len).map_err(&failed)?;
         }
+
         has_changed |= self.roll_if_emptied(files).map_err(&failed)?;
-        self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
+        for segment in &self.segments {
+            segment.allow_gaps_before(start);
+        }
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
+
         let interval = CONFIG.index_interval_bytes;
         if let Some(active) = self.segments.last() {
             match active.reopen_index(interval) {
-                Err(error) if is_corruption(&error) => drop(self.integrity.reported.insert(active.base)),
+                Err(error) if is_corruption(&error) => {
+                    self.integrity.reported.insert(active.base);
+                }
                 reopened => reopened.map_err(&failed)?,
             }
         }
         self.survey(interval).map_err(&failed)?;
+
         if self.producers.needs_rebuild() {
             let mut corrupt = Vec::new();
             self.producers = producer_store::rebuild(&self.segments, start, now, &mut corrupt)?;
@@ -57,6 +72,7 @@ impl Recovering {
             self.survey(interval).map_err(&failed)?;
             has_changed = true;
         }
+
         if start < self.end && self.end < self.compaction.cleaned_before {
             // The crash came between a truncation and the emptying that it needs.
             self.integrity.suspect_from(start);
@@ -71,11 +87,13 @@ impl Recovering {
         if self.start < self.end || self.segments.last().is_none_or(|last| last.base >= self.start) {
             return Ok(false);
         }
+
         // Its name records the end offset once more, but a full disk must not keep the log from being served.
         let empty = match Segment::create(files, &self.dir, self.start) {
             Err(error) if is_full(&error) => Vec::new(),
             created => vec![Arc::new(created?)],
         };
+
         self.location = (self.start, 0);
         for segment in std::mem::replace(&mut self.segments, empty) {
             self.integrity.with_holes.remove(&segment.base);
@@ -99,6 +117,7 @@ impl Recovering {
                 self.location.1 += header.total_len() as u64;
             }
         }
+
         for segment in self.segments.iter().filter(|segment| segment.base >= self.location.0) {
             let (first, position) =
                 if segment.base == self.location.0 { (self.end, self.location.1) } else { (segment.base, 0) };
@@ -114,6 +133,7 @@ impl Recovering {
         let (active, len) = self.location;
         let lost = self.missing.iter().filter(|missing| missing.upto > start);
         self.integrity.reported.extend(lost.map(|missing| missing.segment.max(start)));
+
         let before = (self.segments.len(), self.segments.last().map(|last| last.len()));
         match self.segment(active).map(|segment| segment.len()) {
             Some(file_len) if file_len >= len => {}
@@ -122,10 +142,12 @@ impl Recovering {
             _ if len > 0 => self.write(files, active, len - 1, &[0])?,
             _ => self.write(files, active, 0, &[])?,
         }
+
         if start < self.end && self.segments.first().is_some_and(|first| first.base > start) {
             self.write(files, start, 0, &[])?;
             self.integrity.reported.insert(start);
         }
+
         let has_changed = before != (self.segments.len(), self.segments.last().map(|last| last.len()));
         if has_changed {
             self.integrity.reported.insert(active);
@@ -137,28 +159,36 @@ impl Recovering {
     /// Compaction changes both.
     fn compare_with_checkpoint(&mut self) -> io::Result<()> {
         for pair in self.segments.windows(2) {
-            let mut listed = self.closed.range(pair[0].base..pair[1].base);
-            let Some((base, len)) = listed.next() else { continue };
-            let file_len = pair[0].len();
+            let segment = &pair[0];
+            let end = pair[1].base;
+            let mut listed = self.closed.range(segment.base..end);
+            let Some((base, recorded_len)) = listed.next() else { continue };
+            let file_len = segment.len();
             let interval = CONFIG.index_interval_bytes;
-            let len = len.unwrap_or(file_len);
-            if *base == pair[0].base && listed.next().is_none() && len <= file_len {
-                if len == file_len {
+            let recorded_len = recorded_len.unwrap_or(file_len);
+
+            if *base == segment.base && listed.next().is_none() && recorded_len <= file_len {
+                if recorded_len == file_len {
                     continue;
                 }
+
                 // Kafka appends to an imported segment when it starts again.
-                pair[0].end_at(len);
-                if pair[0].ends_at(pair[1].base, interval).unwrap_or(false) {
+                segment.end_at(recorded_len);
+                if segment.ends_at(end, interval).unwrap_or(false) {
                     continue;
                 }
-                pair[0].end_at(file_len);
+
+                segment.end_at(file_len);
                 // The lookup may have indexed the shorter file. The next one reports what fails here.
-                let _ = pair[0].rebuild(interval, true);
+                let _ = segment.rebuild(interval, true);
             }
-            match pair[0].ends_at(pair[1].base, interval) {
+
+            match segment.ends_at(end, interval) {
                 Ok(true) => {}
                 Err(error) if !is_corruption(&error) => return Err(error),
-                _ => drop(self.integrity.reported.insert(pair[0].base)),
+                _ => {
+                    self.integrity.reported.insert(segment.base);
+                }
             }
         }
         Ok(())
@@ -173,12 +203,15 @@ impl Recovering {
             if !had_holes && reported.range(segment.base..next.unwrap_or(UNLIMITED)).next().is_none() {
                 continue;
             }
+
             let holes = segment
                 .find_holes(segment.len(), next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
             if holes != segment.holes() {
                 log_holes(&self.id, segment, &holes);
             }
-            self.integrity.with_holes.extend((!holes.is_empty()).then_some(segment.base));
+            if !holes.is_empty() {
+                self.integrity.with_holes.insert(segment.base);
+            }
             *segment.holes.lock() = holes;
             segment.rebuild(interval, next.is_some())?;
         }
@@ -190,6 +223,7 @@ impl Recovering {
         assert!(!self.producers.needs_rebuild(), "recovery completes the producer state");
         assert!(self.integrity.reported.is_empty(), "recovery surveys every reported segment");
         assert!(!self.has_diverged || self.is_suspect(), "a log that skipped journal entries is suspect");
+
         let log =
             Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), Arc::clone(&CONFIG));
         *log.integrity.lock() = self.integrity;

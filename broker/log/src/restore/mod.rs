@@ -62,7 +62,7 @@ pub(super) struct Recovering {
     pub(super) unrestored: Option<Offset>,
     /// Whether it has taken batches from its segments that the journal lacks.
     pub(super) has_scanned: bool,
-    /// Its journal entries that are read and not replayed yet.
+    /// The log's journal entries that are read and not replayed yet.
     pub(super) pending: Vec<Change>,
 }
 
@@ -192,6 +192,7 @@ impl Recovering {
         if !self.is_next(&header, location, now)? {
             return Ok(());
         }
+
         self.note(&Batch { header, payload: Bytes::new() }, location, time, now);
         let file_len = self.segment(location.0).map_or(0, |segment| segment.len());
         if file_len < self.location.1 {
@@ -214,12 +215,14 @@ impl Recovering {
         if header.next_offset() <= self.end {
             return Ok(false);
         }
+
         // A corrupt journal has gaps, as has one of format 1. Their batches are looked for in the segments.
         self.scan(Some(header.base_offset), now)?;
         if header.base_offset != self.end {
             self.suspect();
             self.scan(Some(header.base_offset), now)?;
         }
+
         if self.is_suspect()
             && (header.base_offset < self.end || (location < self.location && self.location.1 > 0))
         {
@@ -285,19 +288,22 @@ impl Recovering {
             made.remove_index().map_err(self.failed("remove an index of"))?;
             self.segments.insert(at, Arc::new(made));
         }
+
         self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
     }
 
     /// Records a batch at `location`, whose maximum timestamp is `time`.
     fn note(&mut self, batch: &Batch, location: (Offset, u64), time: Timestamp, now: Timestamp) {
         let header = &batch.header;
-        // Of a segment that the checkpoint doesn't know, or that has grown since.
+        // The checkpoint lacks this time if it doesn't know the segment, or the segment has grown since.
         if let Some(segment) = self.segment(location.0) {
             segment.index.lock().note_time(time);
         }
+
         if header.base_offset > self.end {
             self.skip_to(header.base_offset);
         }
+
         // Which epoch the offsets in a hole had is known only if it is the same on both sides.
         if self.integrity.is_producer_state_partial && self.epochs.latest() != Some(header.leader_epoch) {
             self.epochs.inexact_before(header.base_offset);
@@ -307,10 +313,12 @@ impl Recovering {
             self.compaction.copied_sparse(header.next_offset());
         }
         self.producers.appended(batch, now);
+
         self.end = header.next_offset();
         self.location = (location.0, location.1 + header.total_len() as u64);
     }
 
+    /// Repeats a journalled truncation, after which the log ended at `end`, in this segment and position.
     pub(super) fn truncate(
         &mut self,
         end: Offset,
@@ -326,17 +334,22 @@ impl Recovering {
             // but its times would mislead a lookup.
             active.remove_index().map_err(&failed)?;
         }
+
         // A log that never flushes has no entries for the batches before the truncation, and may have lost
         // them.
         self.scan(Some(end), now)?;
         if self.end < end {
             return Ok(());
         }
+
         self.compaction.truncate(end, self.start);
         // The missing bytes were truncated since: that may have reached the disk before the crash.
         self.missing.retain(|missing| (missing.segment, missing.from) < location);
-        self.missing.iter_mut().for_each(|missing| missing.upto = missing.upto.min(end));
+        for missing in &mut self.missing {
+            missing.upto = missing.upto.min(end);
+        }
         self.closed.retain(|base, _| *base < location.0);
+
         self.start = self.start.min(end);
         self.epochs.truncate(end);
         self.producers.truncate(end);
@@ -345,6 +358,7 @@ impl Recovering {
         Ok(())
     }
 
+    /// Repeats a journalled move of the log start, and removes the segments that it has deleted.
     pub(super) fn start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("remove a segment of");
         self.start = self.start.max(offset);
@@ -352,11 +366,16 @@ impl Recovering {
         for segment in self.segments.drain(..removed) {
             segment.remove().map_err(&failed)?;
         }
+
         // A log that never flushes has no entries for the batches around its new start.
         let first = self.segments.first().map(|first| first.base);
-        if let Some(base) = first.filter(|base| self.end < *base && *base <= offset) {
+        if let Some(base) = first
+            && self.end < base
+            && base <= offset
+        {
             self.begin_at(base);
         }
+
         self.scan(Some(offset), now)?;
         let has_unread = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
         if offset > self.end && self.is_suspect() && has_unread {
@@ -370,6 +389,7 @@ impl Recovering {
             }
             self.begin_at(offset);
         }
+
         self.epochs.start_from(offset);
         Ok(())
     }
@@ -399,41 +419,46 @@ impl Recovering {
                         segment.end_at(self.location.1);
                         break;
                     }
+
                     let found = if self.is_suspect() {
-                        scanner.next_intact(self.location.1, self.end..next.unwrap_or(UNLIMITED))
+                        scanner
+                            .next_intact(self.location.1, self.end..next.unwrap_or(UNLIMITED))
+                            .map_err(&failed)?
                     } else {
-                        let here = scanner.batch_at(self.location.1);
-                        here.map(|here| here.filter(|batch| batch.header.base_offset == self.end))
-                            .map(|here| here.map(|batch| (self.location.1, batch)))
+                        match scanner.batch_at(self.location.1).map_err(&failed)? {
+                            Some(batch) if batch.header.base_offset == self.end => {
+                                Some((self.location.1, batch))
+                            }
+                            _ => None,
+                        }
                     };
-                    let found = found.map_err(&failed)?.filter(|(_, batch)| batch.header.base_offset < upto);
                     let Some((position, batch)) = found else { break };
+                    if batch.header.base_offset >= upto {
+                        break;
+                    }
+
                     if position > self.location.1 {
                         self.integrity.reported.insert(base);
                     }
                     self.has_scanned = true;
                     if !self.is_adopted {
-                        // It may be in the page cache alone, and no sync would write it.
+                        // The batch may be in the page cache alone, and no sync would write it.
                         segment.restore(position, &batch.to_bytes()).map_err(&failed)?;
                     }
-                    self.note(
-                        &batch,
-                        (base, position),
-                        batch.greatest_time().unwrap_or(Timestamp::NONE),
-                        now,
-                    );
+                    let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+                    self.note(&batch, (base, position), time, now);
                 }
+
                 if self.end >= upto || (self.location.1 < segment.len() && !self.is_suspect()) {
                     break;
                 }
             }
+
             // A segment's name shows that the offsets before it were assigned.
-            match next
-                .filter(|next| *next == self.end || (self.is_suspect() && (self.end..=upto).contains(next)))
-            {
-                Some(next) if next > self.end => self.skip_to(next),
-                Some(_) => {}
-                None => break,
+            match next {
+                Some(next) if next == self.end => {}
+                Some(next) if self.is_suspect() && (self.end..=upto).contains(&next) => self.skip_to(next),
+                _ => break,
             }
             self.location = (self.end, 0);
         }

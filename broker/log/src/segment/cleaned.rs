@@ -25,15 +25,23 @@ impl EmptyPairs {
     pub(crate) fn note(&mut self, located: &BatchPosition) {
         if located.header.record_count == 0 {
             let previous = self.last.replace(located.position..located.end());
-            self.positions
-                .extend(previous.filter(|bytes| bytes.end == located.position).map(|bytes| bytes.start));
+            if let Some(previous) = previous
+                && previous.end == located.position
+            {
+                self.positions.insert(previous.start);
+            }
         }
     }
 
-    /// Adds those of a checked range. An empty batch at its edge may have an empty neighbour, and counts too.
+    /// Adds the pairs of a checked range. An empty batch at its edge may have an empty neighbour, and counts
+    /// too.
     pub(crate) fn merge(&mut self, checked: Self, end: u64) {
         self.positions.extend(checked.positions);
-        self.positions.extend(checked.last.filter(|bytes| bytes.end == end).map(|bytes| bytes.start));
+        if let Some(last) = checked.last
+            && last.end == end
+        {
+            self.positions.insert(last.start);
+        }
     }
 
     pub(crate) fn first_after(&self, position: u64) -> Option<u64> {
@@ -64,8 +72,8 @@ impl Segment {
         known.changed = changed;
     }
 
-    /// Makes it independent of its paths, which another segment is about to take: the file stays open, and
-    /// the index moves into memory.
+    /// Makes the segment independent of its paths, which another one is about to take: the file stays open,
+    /// and the index moves into memory.
     pub(crate) fn retire(&self) -> io::Result<()> {
         let file = self.file()?;
         let mut known = self.index.lock();

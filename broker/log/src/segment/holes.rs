@@ -26,7 +26,7 @@ pub(crate) struct Hole {
 }
 
 impl Segment {
-    /// Its known holes, in order.
+    /// The segment's known holes, in order.
     pub(crate) fn holes(&self) -> Vec<Hole> {
         self.holes.lock().clone()
     }
@@ -57,6 +57,7 @@ impl Segment {
             }
             _ => holes.push(Hole { offsets, bytes }),
         };
+
         let mut scanner = Scanner::new(self, len);
         let mut position = 0;
         let mut expected = self.base;
@@ -73,6 +74,7 @@ impl Segment {
             }
         }
         add(expected..end.max(expected), position..len);
+
         debug_assert!(holes.is_sorted_by(|a, b| a.bytes.end < b.bytes.start), "holes are apart and in order");
         debug_assert!(holes.last().is_none_or(|last| last.bytes.end <= len), "holes lie within the segment");
         Ok(holes)
@@ -89,7 +91,7 @@ pub(crate) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// Of the first `len` bytes.
+    /// A scanner of the segment's first `len` bytes.
     pub(crate) const fn new(segment: &'a Segment, len: u64) -> Self {
         Self { segment, len, buffer: Bytes::new(), buffer_position: 0 }
     }
@@ -100,6 +102,7 @@ impl<'a> Scanner<'a> {
         if end > self.len {
             return Ok(None);
         }
+
         if position < self.buffer_position || end > self.buffer_position + self.buffer.len() as u64 {
             let mut bytes = vec![0; count.max(READ_BYTES).min((self.len - position) as usize)];
             let file = self.segment.file()?;
@@ -113,12 +116,13 @@ impl<'a> Scanner<'a> {
             self.buffer = bytes.into();
             self.buffer_position = position;
         }
+
         let at = (position - self.buffer_position) as usize;
         debug_assert!(at + count <= self.buffer.len(), "the buffer has the requested bytes");
         Ok(Some(at..at + count))
     }
 
-    /// These bytes, if they are within the segment.
+    /// The `count` bytes at `position`, if they are within the segment.
     pub(crate) fn bytes(&mut self, position: u64, count: usize) -> io::Result<Option<Bytes>> {
         Ok(self.load(position, count)?.map(|range| self.buffer.slice(range)))
     }
@@ -159,9 +163,12 @@ impl<'a> Scanner<'a> {
     ) -> io::Result<Option<(u64, Batch)>> {
         let segment = self.segment;
         let here = self.batch_at(position)?;
-        if let Some(batch) = here.filter(|batch| segment.follows(offsets.start, batch.header.base_offset)) {
+        if let Some(batch) = here
+            && segment.follows(offsets.start, batch.header.base_offset)
+        {
             return Ok(Some((position, batch)));
         }
+
         // The corrupt batch's own length is tried before any search, which could find a batch inside a
         // record's value.
         let following_at = self.header_at(position)?.map(|header| position + header.total_len() as u64);
@@ -172,6 +179,7 @@ impl<'a> Scanner<'a> {
             if !(offsets.contains(&header.base_offset) && header.base_offset < next && next <= offsets.end) {
                 continue;
             }
+
             // The checksum leaves the base offset out, so the following batch has to confirm it.
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,

@@ -77,12 +77,15 @@ impl Indexed {
         let BatchPosition { position, header } = located;
         if *position == 0 || self.since_entry >= interval {
             let relative = header.base_offset.raw().wrapping_sub(base.raw());
-            if let (Ok(relative), Ok(position)) = (u32::try_from(relative), u32::try_from(*position)) {
+            if let Ok(relative) = u32::try_from(relative)
+                && let Ok(position) = u32::try_from(*position)
+            {
                 let max_before = if position == 0 { i64::MIN } else { self.max_timestamp.raw() };
                 self.index.push(IndexEntry { relative, position, max_before });
                 self.since_entry = 0;
             }
         }
+
         self.since_entry += header.total_len() as u64;
         self.note_time(time);
     }
@@ -107,12 +110,14 @@ impl Segment {
         let from = self.hint(interval, self.is_upto(offset))?;
         let from = u64::from(from.position);
         let found = self.first_where(from, end, |located| Ok(located.header.last_offset() >= offset))?;
-        if found.is_some_and(|found| found.position - from > interval.saturating_add(WALK_BYTES_MAX))
-            && self.index.lock().index.is_sealed()
-            && !self.is_reindexed.swap(true, Ordering::Relaxed)
-            && let Err(error) = self.file.blocking(|| self.rebuild(interval, true))
-        {
-            tracing::debug!(%error, path = %self.index_path.display(), "can't rebuild a sparse index");
+
+        let was_long_walk =
+            found.is_some_and(|found| found.position - from > interval.saturating_add(WALK_BYTES_MAX));
+        if was_long_walk && self.index.lock().index.is_sealed() {
+            let was_reindexed = self.is_reindexed.swap(true, Ordering::Relaxed);
+            if !was_reindexed && let Err(error) = self.file.blocking(|| self.rebuild(interval, true)) {
+                tracing::debug!(%error, path = %self.index_path.display(), "can't rebuild a sparse index");
+            }
         }
         Ok(found)
     }
@@ -130,6 +135,7 @@ impl Segment {
             if header.base_offset >= offset || !header.is_sparse() {
                 return Ok(true);
             }
+
             let batch = self.batch_at(located)?;
             let Ok(mut records) = batch.timestamps() else { return Ok(true) };
             Ok(!records.all(|record| record.is_ok_and(|(found, _)| found < offset)))
@@ -168,6 +174,7 @@ impl Segment {
         } else {
             (self.hint(interval, self.is_upto(start))?, Timestamp::NONE)
         };
+
         self.first_where(from.position.into(), self.len(), |located| {
             let header = &located.header;
             if header.last_offset() < start || header.base_offset >= upto {
@@ -177,6 +184,7 @@ impl Segment {
                 greatest = greatest.max(self.time_of(located)?);
                 return Ok(false);
             }
+
             // The batch's remaining records may be older than its deleted ones.
             let batch = self.batch_at(located)?;
             for record in batch.timestamps().map_err(corrupt)? {
@@ -208,6 +216,7 @@ impl Segment {
             matches!(found, Ok(None))
         })?;
         let found = found?;
+
         // Whole batches fill a segment, unless it was truncated meanwhile.
         if found.is_none() && stopped < end && end <= self.len() {
             return Err(corrupt("a batch reaches beyond its segment"));
@@ -232,6 +241,7 @@ impl Segment {
             let Some(entry) = found.filter(|entry| entry.position > 0) else {
                 return Ok(found.unwrap_or_default());
             };
+
             let mut head = [0; HEADER_LEN];
             let read = self.file()?.read_exact_at(&mut head, entry.position.into());
             // An index from before a truncation can return after a crash, and point into a batch.
@@ -240,6 +250,7 @@ impl Segment {
             let fits = read.is_err() || BatchHeader::decode(&head).is_ok_and(is_named);
             if fits { Ok(entry) } else { Err(corrupt("it points at another batch")) }
         };
+
         lookup().or_else(|error: io::Error| {
             let path = self.index_path.display();
             tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
@@ -269,6 +280,7 @@ impl Segment {
         let mut buffered = 0usize;
         let mut holes = self.holes().into_iter().skip_while(|hole| hole.bytes.start < from).peekable();
         let mut expected = (from == 0).then_some(self.base);
+
         loop {
             while let Some(hole) = holes.next_if(|hole| hole.bytes.start == at) {
                 at = hole.bytes.end.min(end);
@@ -277,6 +289,7 @@ impl Segment {
             if at + HEADER_LEN as u64 > end {
                 break;
             }
+
             let within = (at - start) as usize;
             if at < start || within + HEADER_LEN > buffered {
                 start = at;
@@ -298,11 +311,13 @@ impl Segment {
                 }
                 continue;
             }
+
             let header = BatchHeader::decode(&buffer[within..buffered]).map_err(corrupt)?;
             if expected.is_some_and(|expected| !self.follows(expected, header.base_offset)) {
                 return Err(corrupt("a batch doesn't continue the offsets"));
             }
             expected = Some(header.next_offset());
+
             let located = BatchPosition { position: at, header };
             if located.end() > end || !visit(located) {
                 break;
@@ -313,7 +328,7 @@ impl Segment {
         Ok(at)
     }
 
-    /// All of a batch.
+    /// Reads a whole batch, and verifies its checksum.
     pub(crate) fn batch_at(&self, located: &BatchPosition) -> io::Result<Batch> {
         let mut bytes = vec![0; located.header.total_len()];
         self.file()?.read_exact_at(&mut bytes, located.position)?;
@@ -341,6 +356,7 @@ impl Segment {
         let truncations = self.index.lock().truncations;
         let mut fresh = Indexed::new(self.index_path.clone());
         let walked = self.index_from(0, &mut fresh, interval)?;
+
         // Index the batches appended meanwhile.
         let mut known = self.index.lock();
         if known.retired.is_some() {
@@ -352,6 +368,7 @@ impl Segment {
             fresh = Indexed::new(self.index_path.clone());
             self.index_from(0, &mut fresh, interval)?;
         }
+
         if self.disk().exists(&self.index_path)? {
             self.disk().remove_file(&self.index_path)?;
         }
@@ -381,6 +398,7 @@ impl Segment {
         if self.index.lock().is_timed {
             return;
         }
+
         if let Err(error) = self.rebuild(interval, true) {
             tracing::warn!(%error, path = %self.path().display(), "can't read a segment's timestamps; using the file's modification time");
             let mut known = self.index.lock();
@@ -398,12 +416,14 @@ impl Segment {
             self.index.lock().replace_by(fresh);
             return Ok(());
         }
+
         let loaded = Index::load(self.disk(), &self.index_path, self.len());
         let Some(index) = loaded.filter(|index| index.count() > 0) else {
             return self.rebuild_index(interval);
         };
         let Ok(last) = index.last(self.disk()) else { return self.rebuild_index(interval) };
         let last = last.unwrap_or_default();
+
         // The entries are a hint: the last one must point at the batch that it names.
         let mut fits = false;
         let mut unindexed = Vec::new();
@@ -418,6 +438,7 @@ impl Segment {
             }
             failed.is_ok() && fits
         });
+
         match walked.and(failed) {
             Ok(()) => {}
             // An index from before a truncation points into the middle of a batch.
@@ -427,9 +448,11 @@ impl Segment {
         if !fits {
             return self.rebuild_index(interval);
         }
+
         let mut known = self.index.lock();
         known.index = index;
         known.since_entry = interval;
+
         // A new entry holds the greatest time before its batch, and recovery has noted later batches already.
         let noted = known.max_timestamp;
         known.max_timestamp = Timestamp::new(last.max_before).max(Timestamp::NONE);

@@ -47,8 +47,7 @@ pub(super) struct Segment {
     name_changes: AtomicU32,
     name_changes_synced: AtomicU32,
     pub(super) index: Mutex<Indexed>,
-    /// Bytes before this were there at the start, and are checked at their first read; then up to where they
-    /// were.
+    /// The bytes that come from the disk, and are checked at their first read.
     pub unchecked: Mutex<Unchecked>,
     pub empty_pairs: Mutex<EmptyPairs>,
     /// What a survey has found corrupt or missing, in order. Lookups and reads skip it.
@@ -58,7 +57,7 @@ pub(super) struct Segment {
     is_reindexed: AtomicBool,
     /// The furthest position at which a consumer has read around the page cache.
     pub read_directly_at: AtomicU64,
-    /// It is known to have no records before this offset.
+    /// The segment is known to have no records before this offset.
     pub erased_before: AtomicI64,
 }
 
@@ -81,7 +80,8 @@ impl Unchecked {
     /// The first unchecked position from `from` on.
     pub(super) fn first_from(&self, from: u64) -> Option<u64> {
         let checked = self.checked.iter().find(|(start, end)| (*start..*end).contains(&from));
-        Some(checked.map_or(from, |(_, end)| *end)).filter(|first| *first < self.end)
+        let first = checked.map_or(from, |(_, end)| *end);
+        (first < self.end).then_some(first)
     }
 
     /// Marks `from..to` as unchecked.
@@ -91,6 +91,7 @@ impl Unchecked {
             self.note(self.end, to);
             self.end = to;
         }
+
         let apart = |(start, end): (u64, u64)| [(start, end.min(from)), (start.max(to), end)];
         self.checked = self.checked.drain(..).flat_map(apart).filter(|(start, end)| start < end).collect();
         debug_assert!(from >= to || !self.covers(from, to), "suspect bytes are checked before they are sent");
@@ -150,6 +151,7 @@ impl Segment {
         // An earlier process may have reserved more, which the roll has to give back.
         segment.reserved = AtomicU64::new(found.len);
         segment.unchecked.get_mut().end = found.len;
+
         let known = segment.index.get_mut();
         known.index = Index::trust_sealed(segment.index_path.clone());
         let modified = Timestamp::new(found.modified);
@@ -214,7 +216,7 @@ impl Segment {
         self.file.open_to_write().map(drop)
     }
 
-    /// Sets where it ends in its file, to which Kafka may have appended. The file stays as it is.
+    /// Sets where the segment ends in its file, to which Kafka may have appended. The file stays as it is.
     pub(super) fn end_at(&self, len: u64) {
         self.file.set_synced(len);
         self.reserved.store(0, Ordering::Relaxed);
@@ -241,11 +243,13 @@ impl Segment {
             piece.batch.header.total_len() as u64,
             "a header gives the next batch's position"
         );
+
         if position + len > self.reserved.load(Ordering::Relaxed) {
             self.file.after_direct_write(&file, || {
                 self.reserve(file.as_ref(), position + len, piece.segment_bytes)
             })?;
         }
+
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
             // Readers will get it from the disk, though its first and last page are cached.
@@ -261,6 +265,7 @@ impl Segment {
             file.set_len(position)?;
             return Err(error);
         }
+
         let located = BatchPosition { position, header: piece.batch.header };
         self.note_if_empty(&located);
         let mut known = self.index.lock();
@@ -271,6 +276,7 @@ impl Segment {
         if position == 0 {
             known.begun = now;
         }
+
         // Under the lock, so that an index rebuild sees a batch in both file and index, or in neither.
         self.file.appended(position + len);
         Ok(position)
@@ -296,6 +302,7 @@ impl Segment {
         if needed <= from {
             return Ok(());
         }
+
         let step =
             from.clamp(RESERVE_MIN, RESERVE_MAX).min(segment_bytes.saturating_sub(from)).max(needed - from);
         if file.reserve(from, step).is_err() {
@@ -328,15 +335,17 @@ impl Segment {
         known.is_timed = is_timed;
     }
 
-    /// Makes it final: nothing is appended any more.
+    /// Makes the segment final: nothing is appended any more.
     pub(super) fn seal(&self) -> io::Result<()> {
         let file = self.file()?;
         self.file.check()?;
         self.drain()?;
-        if self.reserved.swap(0, Ordering::Relaxed) > 0 && !self.file.is_shared() {
+        let reserved = self.reserved.swap(0, Ordering::Relaxed);
+        if reserved > 0 && !self.file.is_shared() {
             // Gives back what was reserved beyond the end.
             file.set_len(self.len())?;
         }
+
         let sealed = self.index.lock().index.seal(self.disk(), self.len());
         match sealed {
             Err(error) if !is_full(&error) && !is_out_of_descriptors(&error) => {
@@ -371,13 +380,16 @@ impl Segment {
 
     /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
     pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<SharedSync> {
-        self.file.is_covered_by(file_system).then_some(())?;
+        if !self.file.is_covered_by(file_system) {
+            return None;
+        }
+
         self.store_index().ok()?;
         let bytes = self.file.begin_shared_sync()?;
         Some(SharedSync { bytes, name_changes: self.name_changes.load(Ordering::Acquire) })
     }
 
-    /// After that sync has succeeded; false if it needs one of its own nevertheless.
+    /// Notes that a sync of the file system has succeeded; false if the segment still needs one of its own.
     pub(super) fn end_shared_sync(&self, SharedSync { bytes, name_changes }: SharedSync) -> bool {
         debug_assert!(name_changes <= self.name_changes.load(Ordering::Acquire), "a sync covers the past");
         self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
@@ -418,6 +430,7 @@ impl Segment {
     /// Makes its bytes and its name durable. Returns whether that took a sync of its directory.
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.file.sync()?;
+
         let name_changes = self.name_changes.load(Ordering::Acquire);
         let is_named = self.is_named();
         if !is_named {
@@ -432,7 +445,7 @@ impl Segment {
     /// Writes a replayed batch, even if it seems to be there: the page cache may hold what never reached the
     /// disk, and the next sync would succeed without writing it.
     pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        // It stays open until it counts as unsynced.
+        // The file stays open until it counts as unsynced.
         let file = self.file.open_to_write()?;
         file.write_all_at(&[IoSlice::new(bytes)], position)?;
         self.file.written_again(position, position + bytes.len() as u64);
@@ -462,10 +475,12 @@ impl Segment {
             }
             failed.is_ok()
         });
+
         match walked.and(failed) {
             Err(error) if !is_corruption(&error) => return Err(error),
             _ => {}
         }
+
         self.unchecked.lock().invalidate(from, self.len());
         self.file.refilled();
         Ok((at < self.len()).then_some(at))
@@ -488,6 +503,7 @@ impl Segment {
     pub(super) fn truncate(&self, position: u64) -> io::Result<()> {
         self.index.lock().truncations += 1;
         self.file.truncate(position)?;
+
         self.empty_pairs.lock().truncate(position);
         self.holes.lock().retain(|hole| hole.bytes.start < position);
         self.reserved.store(0, Ordering::Relaxed);
