@@ -16,7 +16,7 @@ const TIER: &str = "/tier";
 pub const CATALOG: &str = "/tier/catalog";
 /// The node of the [`Status`].
 pub const STATUS: &str = "/tier/status";
-/// Its version counts the requests for a snapshot, and it holds the last one's [`Purpose`].
+/// The node whose version counts the requests for a snapshot. It holds the last one's [`Purpose`].
 pub const REQUEST: &str = "/tier/request";
 /// The node of the [`Round`].
 pub const ROUND: &str = "/tier/round";
@@ -65,7 +65,7 @@ pub enum Purpose {
     Check,
     Deletion,
     Shutdown,
-    /// The same as `Check`, in a store that may have lost the cluster's snapshots.
+    /// Like `Check`, in a store that may have lost the cluster's snapshots.
     Reset,
 }
 
@@ -81,7 +81,7 @@ impl Purpose {
 pub struct Round {
     /// Whether the controller has read the registry, and waits for reports.
     pub is_packing: bool,
-    /// Random. Each report begins with it.
+    /// A random id, with which each report begins.
     pub id: u64,
     /// The snapshot to be written.
     pub number: u64,
@@ -107,7 +107,7 @@ pub fn report_path(broker: BrokerId) -> String {
 pub struct Status {
     /// When the newest snapshot was last known to be current. A round writes none if nothing has changed.
     pub current: Option<Timestamp>,
-    /// The same for the newest exact one.
+    /// When the newest exact snapshot was last known to be current.
     pub exact_current: Option<Timestamp>,
     /// Why the last round failed, or the controller may not use the store.
     pub obstacle: Option<String>,
@@ -127,13 +127,13 @@ impl Record for Status {
 pub struct Collection {
     /// When the last collection ended.
     pub time: Option<Timestamp>,
-    /// The objects that it deleted.
+    /// The objects that the last collection deleted.
     pub deleted: u64,
     /// When the bucket was last listed for orphans.
     pub scanned: Option<Timestamp>,
     /// When the last listing found reachable objects missing, and how many. Leaders then check their parts.
     pub missing: Option<(Timestamp, usize)>,
-    /// Why it left garbage behind.
+    /// Why the last collection left garbage behind.
     pub obstacle: Option<String>,
 }
 
@@ -166,6 +166,7 @@ pub async fn write(
     if version.is_none() {
         registry.session().create_path(TIER).await?;
     }
+
     let op = if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) };
     registry.session().multi(&[op]).await?;
     Ok(version.map_or(0, |version| version.wrapping_add(1)))
@@ -205,6 +206,7 @@ pub async fn request_snapshot(
             {
                 request = request.max(node.version);
             }
+
             match status(registry).await {
                 Ok(status) if status.request >= request => return Ok(status),
                 Err(error) if !error.retriable() => return Err(error),
@@ -212,5 +214,6 @@ pub async fn request_snapshot(
             }
         }
     };
+
     tokio::time::timeout(deadline, served).await.map_err(|_| RegistryError::Timeout)?
 }

@@ -54,7 +54,7 @@ pub enum ChoiceError {
 #[derive(Debug)]
 pub struct Choice {
     pub summary: Summary,
-    /// With the chosen topics only.
+    /// The snapshot, with the chosen topics only.
     pub snapshot: Snapshot,
     pub nodes: Nodes,
     pub skipped: Vec<TopicName>,
@@ -76,8 +76,10 @@ pub fn choose(
         Wanted::UpTo(time) => summary.time <= time,
         Wanted::Number(number) => summary.number == number,
     };
+
     let mut unreadable = Vec::new();
-    let mut newest = None::<(Choice, String)>;
+    // The newest snapshot that may split transactions, and why. It is taken if none is consistent.
+    let mut newest_inconsistent = None::<(Choice, String)>;
     for summary in kept.iter().rev().filter(fits) {
         let mut choice = match Choice::load(store, *summary, selects, secret) {
             Err(SnapshotError::Tier(error)) if error.is_data_loss() => {
@@ -87,20 +89,27 @@ pub fn choose(
             loaded => loaded?,
         };
         choice.missing.extend(unreadable.iter().map(|error| Missing::Snapshot(error.to_string())));
-        match (choice.inconsistency().filter(|_| wanted == Wanted::Consistent), newest.take()) {
-            (Some(reason), known) => newest = known.or(Some((choice, reason))),
-            (None, None) => return Ok(choice),
-            (None, Some((newest, reason))) => {
-                if newest.summary.time.raw().saturating_sub(summary.time.raw()) > SETBACK_MAX_MS {
-                    return Err(ChoiceError::Setback { consistent: summary.time, reason });
-                }
-                choice.note_setback(newest);
-                return Ok(choice);
+
+        if wanted == Wanted::Consistent
+            && let Some(reason) = choice.inconsistency()
+        {
+            if newest_inconsistent.is_none() {
+                newest_inconsistent = Some((choice, reason));
             }
+            continue;
         }
+
+        if let Some((newest, reason)) = newest_inconsistent {
+            if newest.summary.time.raw().saturating_sub(summary.time.raw()) > SETBACK_MAX_MS {
+                return Err(ChoiceError::Setback { consistent: summary.time, reason });
+            }
+            choice.note_setback(newest);
+        }
+        return Ok(choice);
     }
+
     let error = unreadable.pop().map_or(ChoiceError::NoSnapshot, |error| SnapshotError::Tier(error).into());
-    newest.map(|(choice, _)| choice).ok_or(error)
+    newest_inconsistent.map(|(choice, _)| choice).ok_or(error)
 }
 
 impl Choice {
@@ -115,20 +124,24 @@ impl Choice {
         let skipped = snapshot.topics.keys().filter(|name| !selects(name)).cloned().collect();
         snapshot.topics.retain(|name, _| selects(name));
         snapshot.inexact.retain(|one| one.partition.as_ref().is_none_or(|(topic, _)| selects(topic)));
+
         let mut missing = Vec::new();
         let mut paused = Vec::new();
         for inexact in &snapshot.inexact {
-            if let Some(((topic, id), loss)) = inexact.partition.clone().zip(snapshot.shortfall(inexact)) {
+            if let Some((topic, id)) = inexact.partition.clone()
+                && let Some(loss) = snapshot.shortfall(inexact)
+            {
                 let list = if inexact.is_paused() { &mut paused } else { &mut missing };
                 list.push(Missing::Records(TopicPartition::new(topic, id), loss));
             }
         }
+
         let mut choice = Self { summary, snapshot, nodes, skipped, missing, paused };
         choice.missing.extend(choice.inconsistency().map(Missing::Transactions));
         Ok(choice)
     }
 
-    /// Why it may have only a part of a transaction.
+    /// Why the snapshot may have only a part of a transaction.
     fn inconsistency(&self) -> Option<String> {
         let has_ids = decisions::has_ids(&self.nodes);
         let splits = |one: &&Inexact| one.may_split_transactions() && (has_ids || one.rest.is_some());
@@ -148,6 +161,7 @@ impl Choice {
                 }
             }
         }
+
         self.missing.extend(newest.missing.into_iter().filter(|one| matches!(one, Missing::Records(..))));
         self.paused.extend(newest.paused);
     }

@@ -21,16 +21,19 @@ pub struct Gaps {
 impl Gaps {
     /// `None` without any of the ordered `losses`.
     pub fn of(losses: &[Range<Offset>]) -> Option<Self> {
+        // The indexes of the losses that begin a range: those furthest from their predecessors.
         let mut firsts = Vec::from_iter(1..losses.len());
         firsts.sort_by_key(|at| losses[at - 1].end.raw() - losses[*at].start.raw());
         firsts.truncate(GAPS_MAX - 1);
         firsts.extend([0, losses.len()]);
         firsts.sort_unstable();
+
         let mut ranges = [(Offset::ZERO, Offset::ZERO); GAPS_MAX];
         for (range, bounds) in ranges.iter_mut().zip(firsts.windows(2)) {
             let run = &losses[bounds[0]..bounds[1]];
             *range = (run.first()?.start, run.last()?.end);
         }
+
         let offsets = losses.iter().map(|loss| loss.end.raw() - loss.start.raw()).sum();
         Some(Self { ranges, offsets })
     }
@@ -53,12 +56,12 @@ pub struct Head {
     pub evicted_end: Offset,
     /// The leader epoch of the last batch.
     pub last_epoch: LeaderEpoch,
-    /// The bytes of the batches in its parts. After DeleteRecords it is too high until the next retention
-    /// check.
+    /// The bytes of the batches in the head's parts. After DeleteRecords it is too high until the next
+    /// retention check.
     pub bytes: u64,
     /// The time that retention goes by for the first part; `NONE` if the manifest has to be read for it.
     pub oldest: Timestamp,
-    /// No part has a later such time.
+    /// The latest time that retention goes by for any part, or a later one.
     pub newest: Timestamp,
     /// When the manifest's first part was uploaded. Every copy of a head keeps it, because garbage collection
     /// compares only those of one partition number that agree in it.

@@ -17,7 +17,7 @@ const READ_BATCH: usize = 1000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredHead {
     pub head: Head,
-    /// Its node's version; `None` without a node.
+    /// The version of the head's node; `None` without a node.
     pub version: Option<i32>,
 }
 
@@ -27,7 +27,7 @@ pub struct Leadership {
     pub topic: TopicName,
     pub topic_id: TopicId,
     pub partition: PartitionId,
-    /// The version of the partition state that names it.
+    /// The version of the partition state that names this leader.
     pub state_version: i32,
 }
 
@@ -49,6 +49,7 @@ pub async fn read(
     let connection = session.connection();
     let mut heads = Vec::with_capacity(partitions.len());
     session.sync().await?;
+
     for batch in partitions.chunks(READ_BATCH) {
         let paths: Vec<_> = batch.iter().map(|(topic_id, partition)| path(*topic_id, *partition)).collect();
         for node in session.get_many(&paths).await? {
@@ -58,6 +59,7 @@ pub async fn read(
             });
         }
     }
+
     // A new session may be with a server that lags.
     if session.connection() == connection { Ok(heads) } else { Err(RegistryError::Lost) }
 }
@@ -79,6 +81,7 @@ pub async fn commit(
     if version.is_none() {
         registry.session().create_path(&topic_path(leader.topic_id)).await?;
     }
+
     let ops = [
         Op::Check { path: path::identity(&leader.topic, leader.topic_id), version: -1 },
         Op::Check { path: path::state(&leader.topic, leader.partition), version: leader.state_version },

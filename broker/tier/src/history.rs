@@ -25,7 +25,7 @@ pub struct History {
     cache: Arc<Mutex<PageCache>>,
     /// The roots that stand in for lost pages.
     salvaged: Mutex<PageCache>,
-    /// Those of them that no failed upload can have written.
+    /// The roots that stand in for lost pages, and that no failed upload can have written.
     unrivalled: Mutex<PageCache>,
     /// What `check` has found intact.
     checked: Mutex<BTreeSet<Location>>,
@@ -71,7 +71,7 @@ impl History {
         }
     }
 
-    /// The same store and cache, with retries.
+    /// A history that shares this one's store and cache, and retries failed requests.
     #[must_use]
     pub fn retrying(&self) -> Self {
         Self {
@@ -105,6 +105,7 @@ impl History {
         if let Some(page) = self.cached(location) {
             return Ok(page);
         }
+
         let page = Page::decode(&self.bytes(location)?);
         let page = Arc::new(page.ok_or_else(|| TierError::Corrupt(location.part.to_string()))?);
         self.cache.lock().insert(*location, Arc::clone(&page));
@@ -123,6 +124,7 @@ impl History {
         if self.checked.lock().contains(location) {
             return Ok(());
         }
+
         let name = location.part.to_string();
         let mut crc = crc32fast::Hasher::new();
         self.store.read(&name, Some(location.range()), &mut |chunk| {
@@ -132,6 +134,7 @@ impl History {
         if crc.finalize() != location.crc {
             return Err(TierError::Corrupt(name));
         }
+
         self.checked.lock().insert(*location);
         Ok(())
     }
@@ -175,6 +178,7 @@ impl History {
             });
             Ok(Vec::from_iter(clipped))
         };
+
         let Some(root) = head.entry() else { return Ok(None) };
         let mut pending = children(&root)?;
         while let Some(entry) = pending.pop() {
@@ -196,7 +200,9 @@ impl History {
     pub(crate) fn leaves(&self, head: &Head, offset: Offset) -> Result<Vec<Entry>, TierError> {
         let mut leaves = Vec::new();
         self.walk::<()>(&Head { gaps: None, ..head.starting_at(offset) }, |entry| {
-            leaves.extend((!entry.is_page()).then_some(*entry));
+            if !entry.is_page() {
+                leaves.push(*entry);
+            }
             ControlFlow::Continue(entry.is_page())
         })?;
         Ok(leaves)
@@ -206,7 +212,9 @@ impl History {
     pub fn parts_from(&self, head: &Head, offset: Offset, count: usize) -> Result<Vec<Entry>, TierError> {
         let mut parts = Vec::new();
         self.walk(head, |entry| {
-            parts.extend((entry.level == 0 && entry.end > offset).then_some(*entry));
+            if entry.level == 0 && entry.end > offset {
+                parts.push(*entry);
+            }
             if parts.len() >= count {
                 ControlFlow::Break(())
             } else {

@@ -30,7 +30,9 @@ fn read(store: &dyn Store, name: &str) -> Result<Option<Bytes>, StoreError> {
 /// The owner's poll. Returns the request, which is the `last` of the next call.
 pub fn respond(store: &dyn Store, last: Option<&Bytes>) -> Result<Option<Bytes>, TierError> {
     let request = read(store, REQUEST)?;
-    if let Some(request) = request.as_ref().filter(|request| Some(*request) != last) {
+    if let Some(request) = &request
+        && Some(request) != last
+    {
         store.put(RESPONSE, request.clone())?;
     }
     Ok(request)

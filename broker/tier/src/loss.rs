@@ -27,9 +27,10 @@ pub struct Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { offsets: Range { start, end }, cause } = self;
-        match *end == UNKNOWN_END {
-            true => write!(f, "any offsets from {start} on: {cause}"),
-            false => write!(f, "offsets {start}-{}: {cause}", end.plus(-1)),
+        if *end == UNKNOWN_END {
+            write!(f, "any offsets from {start} on: {cause}")
+        } else {
+            write!(f, "offsets {start}-{}: {cause}", end.plus(-1))
         }
     }
 }
@@ -43,7 +44,8 @@ pub fn gaps(losses: &[Loss]) -> Option<Gaps> {
 pub fn unaccepted(head: &Head, losses: Vec<Loss>) -> Vec<Loss> {
     let (skipped, others): (Vec<_>, _) =
         losses.iter().cloned().partition(|loss| head.skips(loss.offsets.end));
-    let [found, accepted] = [gaps(&skipped), head.gaps].map(|gaps| gaps.map(|gaps| gaps.offsets));
+    let found = gaps(&skipped).map(|gaps| gaps.offsets);
+    let accepted = head.gaps.map(|gaps| gaps.offsets);
     if found > accepted { losses } else { others }
 }
 
@@ -64,9 +66,12 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
     let mut lengths = BTreeMap::new();
     for directory in BTreeSet::from_iter(leaves.iter().map(|leaf| leaf.location.part.directory())) {
         store.list(&directory, &mut |object| {
-            lengths.extend(PartName::parse(&object.name).map(|part| (part, object.len)))
+            if let Some(part) = PartName::parse(&object.name) {
+                lengths.insert(part, object.len);
+            }
         })?;
     }
+
     if reads_all && head.bytes > PARALLEL_READS.0 {
         // The loop below reads only the parts that have failed here.
         std::thread::scope(|scope| {
@@ -77,6 +82,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
             }
         });
     }
+
     // A listing doesn't show the storage class, but lifecycle rules archive the oldest objects first.
     let mut losses = Vec::new();
     let mut readable_len = 0;
@@ -92,10 +98,15 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
             Some(&len)
                 if readable_len == 0 || (readable_len < ARCHIVED_BYTES_MIN && len >= ARCHIVED_BYTES_MIN) =>
             {
-                probe().inspect(|()| readable_len = len)
+                let probed = probe();
+                if probed.is_ok() {
+                    readable_len = len;
+                }
+                probed
             }
             Some(_) => Ok(()),
         };
+
         match checked {
             Err(error) if error.is_data_loss() => {
                 losses.push(Loss { offsets: leaf.start.max(head.start)..leaf.end, cause: error.to_string() });

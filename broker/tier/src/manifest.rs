@@ -17,7 +17,7 @@ pub struct Location {
     pub part: PartName,
     pub position: u64,
     pub len: u64,
-    /// Their CRC-32.
+    /// The CRC-32 of the bytes.
     pub crc: u32,
 }
 
@@ -33,7 +33,7 @@ pub struct Entry {
     pub level: u8,
     #[serde(flatten)]
     pub location: Location,
-    /// Its first offset. The first batch may begin earlier.
+    /// The first offset that the entry covers. The first batch may begin earlier.
     pub start: Offset,
     /// The offset after its last batch.
     pub end: Offset,
@@ -41,7 +41,7 @@ pub struct Entry {
     pub bytes: u64,
     /// The greatest timestamp of its records, or `NONE`.
     pub max_timestamp: Timestamp,
-    /// The time that retention goes by: the same, or that of the upload for records without timestamps.
+    /// The time that retention goes by: `max_timestamp`, or the upload's for records without timestamps.
     pub newest: Timestamp,
     /// Of a page: the [`Head::origin`](crate::Head::origin) of its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,6 +82,7 @@ impl Page {
     ) {
         assert!(self.entries.last().is_none_or(|last| last.end == part.start), "a gap in a manifest");
         self.entries.push(part);
+
         while let Some(at) = self.entries.len().checked_sub(FAN_OUT)
             && let first = self.entries[at]
             && self.entries[at..].iter().all(|entry| entry.level == first.level)

@@ -56,12 +56,14 @@ impl PartName {
         let mut path = text.strip_prefix(PARTS)?.strip_prefix('/')?.splitn(3, '/');
         let topic_id = TopicId::parse(path.next()?)?;
         let partition = PartitionId::new(path.next()?.parse().ok()?);
+
         let mut fields = path.next()?.splitn(4, '-');
         let stamp = Stamp {
             generation: fields.next()?.parse().ok()?,
             leader_epoch: LeaderEpoch::new(fields.next()?.parse().ok()?),
             sequence: fields.next()?.parse().ok()?,
         };
+
         let name = Self { topic_id, partition, stamp, random: u64::from_str_radix(fields.next()?, 16).ok()? };
         (name.to_string() == text).then_some(name)
     }

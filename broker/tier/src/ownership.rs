@@ -53,6 +53,7 @@ pub fn check(store: &dyn Store, cluster_id: &str, catalog: &Catalog) -> Result<V
     if catalog.is_read_only {
         return Ok(Verdict::Refused(Refusal::ReadOnly));
     }
+
     let known = &catalog.newest;
     let Some(&highest) = snapshot::numbers(store)?.last() else {
         let missing = Verdict::Refused(Refusal::MissingSnapshot(known.number));
@@ -63,6 +64,7 @@ pub fn check(store: &dyn Store, cluster_id: &str, catalog: &Catalog) -> Result<V
         Err(TierError::Corrupt(_)) if highest == known.number => return Ok(Verdict::Owner),
         found => found?,
     };
+
     let is_successor = known.number > 0 && found.generation > known.generation;
     Ok(if found.cluster_id != cluster_id {
         let refusal = if is_successor { Refusal::Replaced } else { Refusal::OtherCluster };
@@ -93,10 +95,13 @@ pub fn after_loss(store: &dyn Store, known: &Header, is_reset: bool) -> Result<O
     before.kept.retain(|summary| numbers.contains(&summary.number));
     // The claim then has the same generation, so running uploads stay valid.
     before.generation = known.generation.saturating_sub(1);
-    let is_harmless = match numbers.is_empty() {
-        true => known.owner.is_some_and(|owner| !owner.has_tiered_topics) && !has_parts(store)?,
-        false => before.kept.len() + 1 >= known.kept.len(),
+
+    let is_harmless = if numbers.is_empty() {
+        known.owner.is_some_and(|owner| !owner.has_tiered_topics) && !has_parts(store)?
+    } else {
+        before.kept.len() + 1 >= known.kept.len()
     };
+
     // A store that returns after a reset has snapshots that the catalog has given up.
     let own = snapshot::newest_header(store)?.unwrap_or_default().kept;
     before.kept.extend(own.into_iter().filter(|summary| numbers.contains(&summary.number)));
@@ -112,13 +117,20 @@ pub fn after_takeover(
     known: &Header,
     now: Timestamp,
 ) -> Result<Option<Header>, TierError> {
-    let Some((newest, own_claim)) = snapshot::newest_header(store)?.zip(known.claims.last()) else {
-        return Ok(None);
-    };
+    let Some(newest) = snapshot::newest_header(store)? else { return Ok(None) };
+    let Some(own_claim) = known.claims.last() else { return Ok(None) };
+
     let was_owner = newest.claims.contains(own_claim)
         && snapshot::load_header(store, *own_claim)?.cluster_id == known.cluster_id;
-    let may_claim = was_owner && !Probe::send(store)?.is_alive(store, liveness::timeout(&newest, now))?;
-    Ok(may_claim.then_some(newest))
+    if !was_owner {
+        return Ok(None);
+    }
+
+    let probe = Probe::send(store)?;
+    if probe.is_alive(store, liveness::timeout(&newest, now))? {
+        return Ok(None);
+    }
+    Ok(Some(newest))
 }
 
 /// Tries to take the number after `before` for a new owner, and pins the kept snapshots. Only a listing
@@ -133,7 +145,10 @@ pub fn claim(
     let number = before.number + 1;
     let mut kept = before.kept.clone();
     let hours = before.owner.map_or(0, |owner| owner.hours);
-    kept.iter_mut().for_each(|summary| summary.add_pin(PinCause::Restore, time, hours));
+    for summary in &mut kept {
+        summary.add_pin(PinCause::Restore, time, hours);
+    }
+
     let header = Header {
         number,
         token,
@@ -145,6 +160,7 @@ pub fn claim(
         kept,
         owner: before.owner,
     };
+
     let content = Snapshot { header, ..Snapshot::default() }.encode(&Nodes::new(), None);
     match store.create(&snapshot::name(number), content) {
         Ok(()) | Err(StoreError::Exists(_)) => Ok(()),
@@ -174,10 +190,12 @@ pub fn claim_for_restore(
         {
             return Ok(before);
         }
+
         // Each lost header after it may have been a claim.
         let skipped = highest.saturating_sub(before.number);
         before.generation = before.generation.saturating_add(u32::try_from(skipped).unwrap_or(u32::MAX));
         before.number += skipped;
+
         next = before.number + 1;
         claim(store, &before, cluster_id, token, time)?;
     }

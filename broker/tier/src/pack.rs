@@ -67,14 +67,14 @@ pub struct PackRange {
     pub pack: PackName,
     pub position: u64,
     pub len: u64,
-    /// Their CRC-32.
+    /// The CRC-32 of the batches.
     pub crc: u32,
     pub start: Offset,
     pub end: Offset,
 }
 
 impl PackRange {
-    /// Its checked bytes.
+    /// Reads the range's bytes, and checks them.
     pub fn read(&self, store: &dyn Store) -> Result<Bytes, TierError> {
         let name = self.pack.to_string();
         let bytes = store.get(&name, Some(self.position..self.position.saturating_add(self.len)))?;
@@ -87,7 +87,9 @@ impl PackRange {
 pub fn list(store: &dyn Store) -> Result<BTreeMap<PackName, u64>, TierError> {
     let mut packs = BTreeMap::new();
     store.list(PACKS, &mut |object| {
-        packs.extend(PackName::parse(&object.name).map(|pack| (pack, object.len)))
+        if let Some(pack) = PackName::parse(&object.name) {
+            packs.insert(pack, object.len);
+        }
     })?;
     Ok(packs)
 }
@@ -105,11 +107,12 @@ impl<'a> Packer<'a> {
         Self { store, name, content: Vec::new() }
     }
 
-    /// The range exists once a later [`Packer::flush`] has succeeded.
+    /// Adds batches to the current pack. Their range exists once a later [`Packer::flush`] has succeeded.
     pub fn push(&mut self, batches: &[u8], offsets: Range<Offset>) -> Result<PackRange, TierError> {
         if self.content.len() + batches.len() > PACK_BYTES {
             self.flush()?;
         }
+
         let position = self.content.len() as u64;
         let len = batches.len() as u64;
         let crc = crc32fast::hash(batches);
@@ -157,6 +160,7 @@ impl Tail {
         if ranges.first().is_none_or(|first| first.start > tiered_end) {
             return tiered_end;
         }
+
         let mut bytes = if ranges.len() >= RANGES_MAX { new_bytes } else { 0 };
         while let [earlier @ .., last] = ranges
             && last.len <= 2 * bytes
@@ -186,6 +190,7 @@ impl Tail {
             .packs
             .iter()
             .map(|range| (range.pack.to_string(), range.end, range.read(history.store().as_ref())));
+
         let mut batches = Vec::<Batch>::new();
         let mut losses = Vec::new();
         let mut next = head.end;
@@ -203,6 +208,7 @@ impl Tail {
                 Err(error) => return Err(error),
             }
         }
+
         if next == self.end {
             Ok((batches, losses))
         } else {
@@ -234,7 +240,11 @@ fn continuation(batches: &Bytes, next: &mut Offset) -> Option<Bytes> {
     let mut skipped = 0;
     let mut len = 0;
     for view in batch::scan(batches) {
-        let view = view.ok().filter(|view| view.check_crc().is_ok() && view.header.base_offset <= *next)?;
+        let view = view.ok()?;
+        if view.check_crc().is_err() || view.header.base_offset > *next {
+            return None;
+        }
+
         len += view.bytes.len();
         if view.header.next_offset() <= *next {
             skipped = len;

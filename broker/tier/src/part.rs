@@ -17,7 +17,7 @@ const ABORTED_BYTES: usize = 24;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
     pub batches: Bytes,
-    /// In the order of their first offsets.
+    /// The aborted transactions that overlap the batches, in the order of their first offsets.
     pub aborted: Vec<AbortedTransaction>,
 }
 
@@ -27,6 +27,7 @@ impl Body {
         if bytes.len() as u64 != entry.location.len || crc32fast::hash(&bytes) != entry.location.crc {
             return None;
         }
+
         let aborted = decode_aborted(bytes.get(usize::try_from(entry.bytes).ok()?..)?)?;
         bytes.truncate(entry.bytes as usize);
         Some(Self { batches: bytes, aborted })
@@ -53,7 +54,7 @@ pub struct Builder {
     pub writer: (u32, LeaderEpoch),
     /// The head after the last part.
     pub head: Head,
-    /// Its root.
+    /// The root page of that head.
     pub root: Page,
 }
 
@@ -62,7 +63,7 @@ pub struct Builder {
 pub struct Built {
     pub name: PartName,
     pub content: Bytes,
-    /// The head that ends with it.
+    /// The head that ends with this part.
     pub head: Head,
     pub root: Page,
 }
@@ -84,6 +85,7 @@ impl Builder {
         let mut last_epoch = head.last_epoch;
         let mut max_timestamp = Timestamp::NONE;
         let mut bytes = 0;
+
         for view in batch::scan(&batches) {
             let view = view.ok()?;
             let header = view.header;
@@ -91,6 +93,7 @@ impl Builder {
             if !is_next || header.next_offset() <= end {
                 return None;
             }
+
             epochs.assign(header.leader_epoch, end);
             end = header.next_offset();
             last_epoch = header.leader_epoch;
@@ -100,10 +103,12 @@ impl Builder {
         if bytes == 0 || bytes != batches.len() {
             return None;
         }
+
         let stamp = Stamp { generation, leader_epoch, sequence: head.stamp.sequence + 1 };
         let name = PartName { topic_id, partition, stamp, random };
         let before = self.root.entries.last().map(|last| last.location.part);
         let origin = before.filter(|before| before.lineage() != name.lineage()).or(head.origin);
+
         let mut content = batches;
         aborted.sort_unstable_by_key(|aborted| aborted.first_offset);
         for aborted in aborted {
@@ -113,8 +118,10 @@ impl Builder {
         }
         let location = located(name, 0, &content);
         let bytes = bytes as u64;
+
         self.root.producers = producers.as_ref().map(|copy| located(name, location.len, copy));
         content.extend(producers.into_iter().flatten());
+
         let newest = if max_timestamp.raw() >= 0 { max_timestamp } else { now };
         let mut write = |page: &Page| {
             let position = content.len() as u64;
@@ -122,12 +129,14 @@ impl Builder {
             content.extend_from_slice(&encoded);
             located(name, position, &encoded)
         };
+
         self.root.entries.retain(|entry| entry.end > head.start);
         let entry =
             Entry { level: 0, location, start: head.end, end, bytes, max_timestamp, newest, origin: None };
         self.root.push(entry, origin, &mut write);
         epochs.start_from(head.start);
         self.root.epochs = epochs.pairs().to_vec();
+
         let (oldest, written) = if head.root.is_some() { (head.oldest, head.written) } else { (newest, now) };
         let root = Some(write(&self.root));
         self.head = Head {

@@ -39,13 +39,12 @@ pub struct Retention {
 
 impl Retention {
     pub fn new(config: &TopicConfig, untiered_bytes: u64, now: Timestamp) -> Self {
-        let deletes = config.cleanup_policy.delete;
-        let horizon = config.retention_ms.map(|ms| Timestamp::new(now.raw().saturating_sub(ms)));
-        Self {
-            horizon: horizon.filter(|_| deletes),
-            limit: config.retention_bytes.filter(|_| deletes),
-            untiered_bytes,
+        if !config.cleanup_policy.delete {
+            return Self { horizon: None, limit: None, untiered_bytes };
         }
+
+        let horizon = config.retention_ms.map(|ms| Timestamp::new(now.raw().saturating_sub(ms)));
+        Self { horizon, limit: config.retention_bytes, untiered_bytes }
     }
 
     /// Whether [`Retention::apply`] may change the head. Needs no request.
@@ -55,13 +54,20 @@ impl Retention {
     }
 
     /// The head without its expired parts.
+    ///
+    /// Parts expire from the oldest on, up to the first that must stay. A part or a whole page expires if its
+    /// newest record is too old, or if the partition has at least `retention.bytes` without it.
     pub fn apply(&self, history: &History, head: Head) -> Result<Head, TierError> {
+        // The head's own count of bytes is too high after DeleteRecords.
         let mut bytes = 0_u64;
         history.walk::<()>(&head, |entry| {
             let is_partial = entry.is_page() && entry.start < head.start;
-            bytes += if is_partial { 0 } else { entry.bytes };
+            if !is_partial {
+                bytes += entry.bytes;
+            }
             ControlFlow::Continue(is_partial)
         })?;
+
         let mut start = head.start;
         let oldest = history.walk(&head, |entry| {
             let is_whole = !entry.is_page() || entry.start >= head.start;
@@ -75,6 +81,7 @@ impl Retention {
                 ControlFlow::Break(entry.newest)
             }
         })?;
+
         Ok(oldest.map_or(head.emptied(head.end), |oldest| Head { start, bytes, oldest, ..head }))
     }
 

@@ -7,9 +7,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp
 use serde::{Deserialize, Serialize};
 
 use crate::pack::{PackRange, Tail};
-use crate::snapshot::{
-    self, Header, Inexact, Nodes, PartitionSnapshot, Pin, PinCause, Rest, Snapshot, Summary,
-};
+use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary};
 use crate::{Head, decisions};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -37,7 +35,7 @@ pub struct LedTail {
     pub added: Vec<PackRange>,
     /// The leader epoch of the last batch in those ranges.
     pub last_epoch: LeaderEpoch,
-    /// Why they end before the high watermark.
+    /// Why the ranges end before the high watermark.
     pub shortfall: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest: Option<Rest>,
@@ -47,7 +45,7 @@ pub struct LedTail {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub tails: Vec<LedTail>,
-    /// Why it has none.
+    /// Why the broker reports no tails.
     pub obstacle: Option<String>,
     /// Where the report is, if it is too large for a node.
     pub stored: Option<PackRange>,
@@ -72,13 +70,13 @@ pub struct Draft {
     pub nodes: Nodes,
     /// The leaders of the tiered partitions.
     pub leaders: BTreeMap<PartitionKey, BrokerId>,
-    /// Whether a broker waits for it to shut down.
+    /// Whether a broker waits for this round before it shuts down.
     pub is_for_shutdown: bool,
     /// Whether no other clock agrees with its time.
     pub is_unconfirmed: bool,
     /// What was deleted since the previous snapshot.
     pub deletion: Option<PinCause>,
-    /// The offsets of the topics among that.
+    /// The number of offsets in the topics that were deleted.
     pub deleted_offsets: i64,
 }
 
@@ -91,6 +89,7 @@ impl Draft {
         tails.sort_by_key(|led| led.leader_epoch);
         let latest: BTreeMap<_, _> =
             tails.into_iter().map(|led| ((led.topic_id, led.partition), led)).collect();
+
         let unreported = |key: &PartitionKey| match self.leaders.get(key).map(|id| (id, reports.get(id))) {
             None => "it has no leader".to_owned(),
             Some((id, None)) => format!("its leader, broker {id}, is down, too old or too slow"),
@@ -101,6 +100,7 @@ impl Draft {
                 )
             }
         };
+
         for (name, topic) in self.snapshot.topics.iter_mut().filter(|(_, topic)| topic.is_tiered) {
             for (id, partition) in &mut topic.partitions {
                 let key = (topic.id, *id);
@@ -113,6 +113,7 @@ impl Draft {
                         Some(unreported(&key))
                     }
                 };
+
                 // A rewritten tail is whole, unless a restore truncates it for a transaction.
                 let whole = Rest { end: partition.tail.end, has_transactions };
                 let rest = if reason.as_deref() == Some(REWRITTEN) {
@@ -120,11 +121,16 @@ impl Draft {
                 } else {
                     led.and_then(|led| led.rest)
                 };
-                let inexact =
-                    reason.map(|reason| Inexact { partition: Some((name.clone(), *id)), reason, rest });
-                self.snapshot.inexact.extend(inexact);
+                if let Some(reason) = reason {
+                    self.snapshot.inexact.push(Inexact {
+                        partition: Some((name.clone(), *id)),
+                        reason,
+                        rest,
+                    });
+                }
             }
         }
+
         self.deletion = self.deletion.max(deletion(previous, &self.snapshot));
         let remaining = self.snapshot.by_key();
         let deleted = before.iter().filter(|(key, _)| !remaining.contains_key(*key));
@@ -137,7 +143,9 @@ impl Draft {
     pub fn number_after(&mut self, newest: &Header, secret_id: Option<String>, keeping: Keeping) -> bool {
         let mut nodes = crc32fast::Hasher::new();
         for (path, data) in &self.nodes {
-            [path.as_bytes(), b"\0", data.as_slice()].iter().for_each(|field| nodes.update(field));
+            for field in [path.as_bytes(), b"\0", data.as_slice()] {
+                nodes.update(field);
+            }
         }
         let rest = crc32fast::hash(&snapshot::to_json(&(
             &self.snapshot,
@@ -145,6 +153,7 @@ impl Draft {
             newest.generation,
             newest.owner,
         )));
+
         let mut summary = Summary {
             pin: None,
             number: newest.number + 1,
@@ -153,20 +162,30 @@ impl Draft {
             is_sealed: secret_id.is_some(),
             digest: (u64::from(nodes.finalize()) << 32) | u64::from(rest),
         };
+
         let pin_time = if self.is_unconfirmed { UNDATED } else { summary.time };
         if self.is_for_shutdown {
             summary.add_pin(PinCause::Shutdown, pin_time, 0);
         }
+
         let mut all = newest.kept.clone();
         // A restore may have taken long, or run on a machine with a wrong clock.
         let follows_claim = newest.claims.last() == Some(&newest.number);
-        let pins = all.iter_mut().flat_map(|old| &mut old.pin);
-        pins.filter(|pin| follows_claim || pin.time == UNDATED).for_each(|pin| pin.time = pin_time);
-        if let Some((last, cause)) = all.last_mut().zip(self.deletion) {
+        for pin in all.iter_mut().flat_map(|old| &mut old.pin) {
+            if follows_claim || pin.time == UNDATED {
+                pin.time = pin_time;
+            }
+        }
+        if let Some(last) = all.last_mut()
+            && let Some(cause) = self.deletion
+        {
             last.add_pin(cause, pin_time, 0);
-            last.pin = last.pin.map(|pin| Pin { offsets: self.deleted_offsets, ..pin });
+            if let Some(pin) = &mut last.pin {
+                pin.offsets = self.deleted_offsets;
+            }
         }
         all.push(summary);
+
         let kept = keeping.apply(&all);
         let is_due = newest.kept.is_empty()
             || newest.kept.iter().rev().enumerate().any(|(age, old)| {
@@ -184,6 +203,7 @@ fn deletion(before: &Snapshot, after: &Snapshot) -> Option<PinCause> {
         let Some(new) = after.topics.get(name).filter(|new| new.id == old.id && new.is_tiered) else {
             return Some(PinCause::TopicDeletion);
         };
+
         let mut partitions = old.partitions.values().zip(new.partitions.values());
         let is_purged = partitions.any(|(old, new)| new.head.deleted_end > Some(old.head.start));
         (old.retention != new.retention || (is_purged && !name.as_str().ends_with(REPARTITION)))
@@ -199,11 +219,13 @@ impl PartitionSnapshot {
         if later.start > self.head.end {
             self.head = Head { deleted_end: later.deleted_end, ..self.head.emptied(later.start) };
         }
+
         let head = self.head;
         let before = before.zip(led.reused_end);
         let reused = before
             .into_iter()
             .flat_map(|(before, end)| before.tail.packs.iter().filter(move |range| range.end <= end));
+
         self.leader_epoch = led.leader_epoch;
         self.tail = Tail::empty(&head);
         if later.end > head.end {
@@ -213,6 +235,7 @@ impl PartitionSnapshot {
         let is_whole = self.extend(reused.chain(&led.added), led.last_epoch);
         self.tail.previous_end =
             before.map_or(head.end, |(before, _)| before.tail.end.clamp(head.end, self.tail.end));
+
         // The cleaner may have removed a record in favour of one that a restore truncates.
         let is_rewritten =
             self.tail.parts.is_some() && later.start < head.end && later.written != head.written;
@@ -227,7 +250,9 @@ impl PartitionSnapshot {
     /// Keeps what the previous snapshot had, unless a later leader has written the head's end.
     fn carry_over(&mut self, before: Option<&Self>) {
         self.tail = Tail::empty(&self.head);
-        if let Some(before) = before.filter(|before| self.head.last_epoch <= before.tail.last_epoch) {
+        if let Some(before) = before
+            && self.head.last_epoch <= before.tail.last_epoch
+        {
             self.extend(before.tail.packs.iter(), before.tail.last_epoch);
             self.tail.previous_end = self.tail.end;
         }
@@ -264,6 +289,7 @@ impl Keeping {
         let Some(last) = all.last() else { return Vec::new() };
         let is_inherited = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause == PinCause::Restore);
         let eligible = || all.iter().filter(|one| one.is_sealed || !last.is_sealed || is_inherited(one));
+
         let mut hourly = BTreeMap::new();
         for summary in eligible() {
             let first = hourly.entry(summary.time.raw().div_euclid(HOUR_MS)).or_insert(summary);
@@ -271,16 +297,20 @@ impl Keeping {
                 *first = summary;
             }
         }
+
         let is_within = |time: Timestamp, hours: u32| {
             last.time.raw().saturating_sub(time.raw()).max(0) < i64::from(hours) * HOUR_MS
         };
         let is_recent = |summary: &&Summary| is_within(summary.time, self.hours);
         let mut pinned = BTreeMap::<_, Vec<_>>::new();
         for summary in eligible() {
-            if let Some(pin) = summary.pin.filter(|pin| is_within(pin.time, self.hours.max(pin.hours_min))) {
+            if let Some(pin) = summary.pin
+                && is_within(pin.time, self.hours.max(pin.hours_min))
+            {
                 pinned.entry(pin.cause).or_default().push(summary);
             }
         }
+
         for (_, pins) in pinned.iter_mut().filter(|(cause, _)| **cause != PinCause::Restore) {
             // Of the older half, that of the smallest topics goes, or else the one closest to another.
             while pins.len() > PINS_MAX
@@ -293,6 +323,7 @@ impl Keeping {
                 pins.remove(at);
             }
         }
+
         let newest = eligible().rev().take(self.newest.max(1));
         let kept =
             hourly.into_values().filter(is_recent).chain(newest).chain(all.iter().rfind(|one| one.is_exact));

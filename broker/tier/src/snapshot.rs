@@ -91,9 +91,9 @@ impl Summary {
 /// What a header says of its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// How often it looks for a liveness request.
+    /// How often the owner looks for a liveness request.
     pub poll_ms: u32,
-    /// Its `loggos.tier.snapshots.hours`.
+    /// The owner's `loggos.tier.snapshots.hours`.
     pub hours: u32,
     pub has_tiered_topics: bool,
 }
@@ -122,7 +122,7 @@ pub struct Header {
 pub struct TopicSnapshot {
     #[serde(with = "topic_id_text")]
     pub id: TopicId,
-    /// If not, its heads and tails are empty.
+    /// Whether the topic is tiered. If not, its heads and tails are empty.
     pub is_tiered: bool,
     pub partitions: BTreeMap<PartitionId, PartitionSnapshot>,
     /// The effective values of the [`RETENTION_KEYS`]; empty up to release 0.2.0.
@@ -132,9 +132,9 @@ pub struct TopicSnapshot {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionSnapshot {
-    /// That of its state, or of the leader that wrote its tail if that is later.
+    /// The epoch in the partition's state, or that of the leader that wrote its tail if that is later.
     pub leader_epoch: LeaderEpoch,
-    /// It was read before the transactions, so they know the outcome of each transaction in it.
+    /// The head was read before the transactions, so they know the outcome of each transaction in it.
     pub head: Head,
     pub tail: Tail,
 }
@@ -192,7 +192,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Its object. With a secret the nodes are sealed, and the header has to name that secret.
+    /// The snapshot's object. With a secret the nodes are sealed, and the header has to name that secret.
     pub fn encode(&self, nodes: &Nodes, secret: Option<&ClusterSecret>) -> Bytes {
         assert_eq!(self.header.secret_id.is_some(), secret.is_some(), "the header says whether it is sealed");
         let mut plain = Vec::new();
@@ -200,10 +200,12 @@ impl Snapshot {
             plain.put_u32(field.len() as u32);
             plain.put_slice(field);
         }
+
         let mut nodes = compress(&plain);
         if let Some(secret) = secret {
             nodes = secret.wrap(&name(self.header.number), &nodes).into_bytes();
         }
+
         let mut content = MAGIC.to_vec();
         for section in [to_json(&self.header), compress(&to_json(self)), nodes] {
             content.put_u32(section.len() as u32);
@@ -226,7 +228,7 @@ impl Snapshot {
         (start < end).then(|| Loss { offsets: start..end, cause: inexact.reason.clone() })
     }
 
-    /// Its partitions, for lookups by topic id.
+    /// The snapshot's partitions, for lookups by topic id.
     pub fn by_key(&self) -> BTreeMap<(TopicId, PartitionId), &PartitionSnapshot> {
         self.partitions().map(|(topic_id, id, partition)| ((topic_id, id), partition)).collect()
     }
@@ -247,7 +249,12 @@ pub fn numbers(store: &dyn Store) -> Result<Vec<u64>, TierError> {
     let mut numbers = Vec::new();
     store.list(SNAPSHOTS, &mut |object| {
         let number = object.name.rsplit('/').next().and_then(|digits| digits.parse::<u64>().ok());
-        numbers.extend(number.filter(|number| name(*number) == object.name && *number < u64::MAX));
+        if let Some(number) = number
+            && name(number) == object.name
+            && number < u64::MAX
+        {
+            numbers.push(number);
+        }
     })?;
     numbers.sort_unstable();
     Ok(numbers)
@@ -344,6 +351,7 @@ fn read_sections<const N: usize>(store: &dyn Store, number: u64) -> Result<[Vec<
         content.extend_from_slice(chunk);
         if split::<N>(&content).is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
+
     let is_intact =
         |sections: &[(u32, &[u8]); N]| sections.iter().all(|(crc, section)| crc32fast::hash(section) == *crc);
     let sections = split::<N>(&content).filter(is_intact).ok_or_else(|| corrupt(number))?;
@@ -356,7 +364,8 @@ fn split<const N: usize>(content: &[u8]) -> Option<[(u32, &[u8]); N]> {
     let mut sections = [(0, &content[..0]); N];
     for section in &mut sections {
         let len = take_u32(&mut rest)?;
-        *section = (take_u32(&mut rest)?, rest.split_off(..len as usize)?);
+        let crc = take_u32(&mut rest)?;
+        *section = (crc, rest.split_off(..len as usize)?);
     }
     Some(sections)
 }

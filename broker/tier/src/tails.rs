@@ -71,6 +71,7 @@ impl PendingTail {
         if losses.len() != self.losses {
             return Err(StoreError::NotFound(format!("after offset {}", self.old.head.end)).into());
         }
+
         batches.truncate(self.known_len);
         batches.extend(batch::split(self.markers.clone().into()).map_while(Result::ok));
         Ok(batches)
@@ -119,10 +120,12 @@ impl Converter {
         let &Conversion { partition: TopicPartition { ref topic, partition }, topic_id, writer, .. } =
             conversion;
         let PartitionSnapshot { head, tail, .. } = &conversion.old;
+
         let mut losses = loss::find(history, head, conversion.reads_all)?;
         let gaps = loss::gaps(&losses);
         let (batches, tail_losses) = tail.read(head, history)?;
         losses.extend_from_slice(&tail_losses);
+
         let known_len = decisions.known_len(&batches, tail.previous_end);
         let finished = decisions.finish(
             &Participant::Partition(topic.clone(), partition),
@@ -150,6 +153,7 @@ impl Converter {
             let head = Head { tail_end: Some(last.header.next_offset()), ..head };
             return Ok(Converted { head, losses, tail: Some(tail) });
         }
+
         let root = history.root_to_continue(&head)?;
         let mut builder = Builder { topic_id, partition, writer, head, root };
         let mut batches = finished.batches.iter().peekable();
@@ -160,6 +164,7 @@ impl Converter {
                 content.extend_from_slice(&next.to_bytes());
                 end = next.header.next_offset();
             }
+
             let aborted = finished.producers.aborted(builder.head.end..end);
             let built = builder.push(content, aborted, None, random, now);
             let built =
@@ -180,9 +185,12 @@ fn last_marker(
     let mut parts = Vec::new();
     history.walk::<()>(head, |entry| {
         let is_recent = entry.max_timestamp.raw() >= since.raw().saturating_sub(CLOCK_SKEW_MS);
-        parts.extend((is_recent && entry.level == 0).then_some(*entry));
+        if is_recent && entry.level == 0 {
+            parts.push(*entry);
+        }
         ControlFlow::Continue(is_recent)
     })?;
+
     for part in parts.iter().rev() {
         let batches = batch::split(history.body(part)?.batches).map_while(Result::ok);
         if let Some(last) = batches.filter(|batch: &Batch| batch.header.producer_id == producer).last() {

@@ -41,6 +41,7 @@ type Tree = BTreeMap<String, Znode>;
 pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
     let connection = session.connection();
     session.sync().await?;
+
     let earlier = topics(session).await?;
     let mut tree = read(session, &SETTINGS).await?;
     let heads = heads_of(&read(session, &[HEADS]).await?)?;
@@ -49,13 +50,16 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
     draft.snapshot.header.time = clock::now();
     let last_change = groups.iter().filter(|(path, _)| path.starts_with(TRANSACTIONS));
     let last_change = last_change.map(|(_, node)| node.modified).max();
+
     let mut deleted = session.children(DELETE_TOPICS).await?;
     tree.extend(groups.into_iter().chain(read(session, &["/brokers", PRODUCER_IDS]).await?));
     deleted.extend(session.children(DELETE_TOPICS).await?);
+
     // A new connection may be with a server that lags.
     if session.connection() != connection {
         return Err(RegistryError::Lost);
     }
+
     for (name, node) in tree.iter().filter_map(|(path, node)| Some((topic_name(path)?, node))) {
         if node.data.is_empty() || deleted.iter().any(|marked| marked == name.as_str()) {
             continue;
@@ -69,26 +73,32 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
             }
             continue;
         }
+
         let config = tree.get(&path::topic_config(&name)).map(|node| ConfigRecord::from_bytes(&node.data));
         let mut configs = config.transpose()?.map(|record| record.config).unwrap_or_default();
         let is_tiered = remote_storage_enable.is_enabled(&configs);
         configs.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
+
         let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
         for partition in record.partitions.into_keys() {
             let state = tree.get(&path::state(&name, partition));
             let state = state.map(|node| PartitionState::from_bytes(&node.data)).transpose()?;
             let (leader, leader_epoch) =
                 state.map_or((BrokerId::NONE, LeaderEpoch::NONE), |state| (state.leader, state.leader_epoch));
-            let head = heads.get(&(id, partition)).copied().filter(|_| is_tiered).unwrap_or_default();
+            let head = match heads.get(&(id, partition)) {
+                Some(head) if is_tiered => *head,
+                _ => Head::default(),
+            };
             topic
                 .partitions
                 .insert(partition, PartitionSnapshot { leader_epoch, head, tail: Tail::empty(&head) });
-            draft
-                .leaders
-                .extend((is_tiered && leader != BrokerId::NONE).then_some(((id, partition), leader)));
+            if is_tiered && leader != BrokerId::NONE {
+                draft.leaders.insert((id, partition), leader);
+            }
         }
         draft.snapshot.topics.insert(name, topic);
     }
+
     draft.snapshot.inexact.extend(reason.map(|reason| Inexact { reason, ..Inexact::default() }));
     tree.retain(|path, _| match segments(path)[..] {
         ["brokers" | "config", "topics", name, ..] => {
@@ -114,7 +124,9 @@ pub async fn topics(session: &Session) -> Result<BTreeMap<TopicName, TopicId>, R
     let mut ids = BTreeMap::new();
     for (path, node) in get(session, paths).await?.into_iter().filter(|(_, node)| !node.data.is_empty()) {
         let id = TopicRecord::from_bytes(&node.data)?.id().unwrap_or_default();
-        ids.extend(topic_name(&path).map(|name| (name, id)));
+        if let Some(name) = topic_name(&path) {
+            ids.insert(name, id);
+        }
     }
     Ok(ids)
 }
@@ -159,15 +171,18 @@ fn heads_of(tree: &Tree) -> Result<BTreeMap<PartitionKey, Head>, RegistryError> 
 async fn transactions_and_groups(session: &Session) -> Result<(Tree, Option<String>), RegistryError> {
     let mut transactions = read(session, &[TRANSACTIONS]).await?;
     let mut groups = read(session, &[GROUPS]).await?;
+
     for attempt in 0..=ATTEMPTS {
         let is_atomic = attempt > 0 && session.reads_many_atomically();
         let busy = if is_atomic { last_changed(transactions.iter().chain(&groups)) } else { Vec::new() };
         let at_once = if busy.is_empty() { Vec::new() } else { session.get_many(&busy).await? };
+
         let later_transactions = read(session, &[TRANSACTIONS]).await?;
         if later_transactions == transactions {
             transactions.append(&mut groups);
             return Ok((transactions, None));
         }
+
         let later_groups = read(session, &[GROUPS]).await?;
         let is_busy: BTreeSet<_> = busy.iter().collect();
         if is_same_except(&transactions, &later_transactions, &is_busy)
@@ -176,16 +191,21 @@ async fn transactions_and_groups(session: &Session) -> Result<(Tree, Option<Stri
             transactions.append(&mut groups);
             for (path, node) in busy.into_iter().zip(at_once) {
                 transactions.remove(&path);
-                transactions.extend(node.map(|node| (path, node)));
+                if let Some(node) = node {
+                    transactions.insert(path, node);
+                }
             }
             return Ok((transactions, None));
         }
+
         transactions = later_transactions;
         groups = later_groups;
     }
-    let reason = match session.reads_many_atomically() {
-        true => "more transactions and offsets change at once than one request can read",
-        false => "transactions changed while they were read, and this ZooKeeper has no multiRead",
+
+    let reason = if session.reads_many_atomically() {
+        "more transactions and offsets change at once than one request can read"
+    } else {
+        "transactions changed while they were read, and this ZooKeeper has no multiRead"
     };
     transactions.append(&mut groups);
     Ok((transactions, Some(reason.to_owned())))
@@ -196,16 +216,17 @@ fn is_transactional(path: &str) -> bool {
     matches!(segments(path)[..], ["transactions", _, _] | ["consumers", _, "offsets", _, _])
 }
 
-/// As many of those nodes as one request can read.
+/// The paths of the transactional nodes that changed last, as many as one request can read.
 fn last_changed<'a>(nodes: impl Iterator<Item = (&'a String, &'a Znode)>) -> Vec<String> {
     let mut nodes: Vec<_> = nodes.filter(|(path, _)| is_transactional(path)).collect();
     nodes.sort_by_key(|(_, node)| Reverse(node.modified));
-    let mut paths = 0;
-    let mut data = 0;
+
+    let mut path_bytes = 0;
+    let mut data_bytes = 0;
     let fitting = nodes.into_iter().take_while(|(path, node)| {
-        paths = paths + path.len() + OVERHEAD.0;
-        data = data + node.data.len() + OVERHEAD.1;
-        paths <= PATH_BYTES_MAX && data <= DATA_BYTES_MAX
+        path_bytes += path.len() + OVERHEAD.0;
+        data_bytes += node.data.len() + OVERHEAD.1;
+        path_bytes <= PATH_BYTES_MAX && data_bytes <= DATA_BYTES_MAX
     });
     fitting.map(|(path, _)| path.clone()).collect()
 }
@@ -238,6 +259,7 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
                 _ => parents.push(path.clone()),
             }
         }
+
         for child in children(session, parents).await? {
             // A share partition's state and its base must be of one time, so one request reads both.
             let is_share = matches!(segments(&child)[..], ["consumers", _, "shares", _, _]);
@@ -249,7 +271,7 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
     Ok(tree)
 }
 
-/// Those of these nodes that exist and are persistent.
+/// The nodes at `paths` that exist and are persistent.
 async fn get(session: &Session, paths: Vec<String>) -> Result<Tree, RegistryError> {
     let mut tree = Tree::new();
     let mut batches = paths.chunks(READ_BATCH).collect::<Vec<_>>();

@@ -37,7 +37,7 @@ pub struct Decisions {
 #[derive(Debug)]
 pub struct Finished {
     pub batches: Vec<Batch>,
-    /// The state after them, which has their aborted transactions.
+    /// The producer state after the batches, which has their aborted transactions.
     pub producers: Producers,
 }
 
@@ -93,6 +93,7 @@ impl Decisions {
     pub fn known_len(&self, tail: &[Batch], previous_end: Offset) -> usize {
         let is_recent = |at: usize| tail[at].header.base_offset >= previous_end;
         let markers = || tail.iter().enumerate().filter_map(|(at, batch)| Some((at, Marker::of(batch)?)));
+
         // A producer id that the snapshot lacks is either newer, or has expired or used up its epochs.
         let is_old = |at: usize, marker: &Marker| {
             !is_recent(at)
@@ -103,6 +104,7 @@ impl Decisions {
             .filter(|(at, marker)| is_old(*at, marker) && !self.later_producers.contains(&marker.producer_id))
             .map(|(_, marker)| marker.producer_id)
             .collect();
+
         let is_known = |marker: &Marker| match self.record(marker.producer_id) {
             Some(record) if marker.coordinator_epoch == record.number => {
                 record.state != TransactionState::Ongoing
@@ -129,7 +131,10 @@ impl Decisions {
         let ReadTail { batches: mut tail, known_len } = tail;
         let truncated = tail.split_off(known_len);
         let mut producers = Producers::default();
-        tail.iter().for_each(|batch| producers.appended(batch, now));
+        for batch in &tail {
+            producers.appended(batch, now);
+        }
+
         let mut markers = Vec::new();
         for (&producer_id, state) in producers.states().filter(|(_, state)| state.transaction.is_some()) {
             let record = self.record(producer_id);
@@ -139,6 +144,8 @@ impl Decisions {
                         && decision.producer.id == producer_id
                         && record.participants.contains(partition) =>
                 {
+                    // The open transaction is either the decided one or the producer's next. It is the
+                    // decided one if the decision's marker has not come before it.
                     let is_earlier = |number| precedes(Sequence::new(number), Sequence::new(decision.number));
                     let next =
                         truncated.iter().filter_map(Marker::of).find(|one| one.producer_id == producer_id);
@@ -152,9 +159,11 @@ impl Decisions {
                 }
                 _ => false,
             };
+
             let coordinator_epoch = record.map_or(0, |record| record.number);
             markers.push(Marker { producer_id, producer_epoch: state.epoch, committed, coordinator_epoch });
         }
+
         for marker in markers {
             let mut batch = marker.to_batch(now);
             batch.header.base_offset = tail.last().map_or(Offset::ZERO, |last| last.header.next_offset());
@@ -192,7 +201,9 @@ fn records_in(nodes: &Nodes) -> Result<BTreeMap<TransactionalId, TransactionReco
     for (path, data) in nodes.iter().filter(|(_, data)| !data.is_empty()) {
         if let ["", "transactions", _, name] = path.split('/').collect::<Vec<_>>()[..] {
             let record = TransactionRecord::from_bytes(data).map_err(|error| (path.clone(), error))?;
-            records.extend(path::transaction_of(name).map(|id| (id, record)));
+            if let Some(id) = path::transaction_of(name) {
+                records.insert(id, record);
+            }
         }
     }
     Ok(records)

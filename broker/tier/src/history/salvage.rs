@@ -36,6 +36,7 @@ impl History {
         if !matches!(error, TierError::Corrupt(_)) || location.len == 0 {
             return Ok(error.is_data_loss());
         }
+
         let name = location.part.to_string();
         let alone = self.store.get(&name, Some(location.range()))?;
         let longer = self.store.get(&name, Some(0..location.range().end))?;
@@ -63,6 +64,7 @@ impl History {
         if end <= head.start {
             return Ok((head.emptied(head.start), Page::default()));
         }
+
         let mut root = Page { epochs: self.root(head)?.epochs.clone(), ..Page::default() };
         root.epochs.retain(|(_, first)| *first < end);
         self.walk(&Head { gaps: None, ..*head }, |entry| {
@@ -85,6 +87,7 @@ impl History {
             }
             ControlFlow::Continue(false)
         })?;
+
         Ok((Head { end, bytes: root.entries.iter().map(|entry| entry.bytes).sum(), ..*head }, root))
     }
 
@@ -101,6 +104,7 @@ impl History {
         if let Some(known) = self.unrivalled.lock().get(lost) {
             return Ok(Some(known));
         }
+
         let part = lost.part;
         let mut rivals = Vec::new();
         let precedes = |other: &PartName| {
@@ -110,11 +114,12 @@ impl History {
         self.store.list(&part.directory(), &mut |object| {
             rivals.extend(PartName::parse(&object.name).filter(precedes))
         })?;
+
         let [only] = rivals[..] else { return Ok(None) };
-        Ok(self
-            .trailer(&only)?
-            .map(Arc::new)
-            .inspect(|root| self.unrivalled.lock().insert(*lost, Arc::clone(root))))
+        let Some(root) = self.trailer(&only)? else { return Ok(None) };
+        let root = Arc::new(root);
+        self.unrivalled.lock().insert(*lost, Arc::clone(&root));
+        Ok(Some(root))
     }
 
     fn salvage(&self, head: &Head, lost: &Entry) -> Result<Page, TierError> {
@@ -123,16 +128,19 @@ impl History {
             Some(own) => own,
             None => self.predecessor(head, lost)?,
         };
+
         let start = lost.start.max(head.start);
         page.entries.retain(|entry| entry.start < lost.end && entry.end > start);
         let first = page.entries.first().map_or(start, |first| first.start);
         let end = page.entries.last().map_or(start, |last| last.end);
+
         let gap = |start, end| {
             let level = if head.skips(end) { 0 } else { Entry::LOST };
             (start < end).then_some(Entry { level, start, end, bytes: 1, ..*lost })
         };
         page.entries.splice(..0, gap(start, first));
         page.entries.extend(gap(end, lost.end));
+
         if page.epochs.last().is_none_or(|(epoch, first)| *epoch < head.last_epoch && *first < end) {
             page.epochs.push((head.last_epoch, end));
         }
@@ -144,6 +152,7 @@ impl History {
         if let Some(known) = self.salvaged.lock().get(&lost.location) {
             return Ok(Page::clone(&known));
         }
+
         let part = lost.location.part;
         let mut listed = BTreeSet::new();
         self.store.list(&part.directory(), &mut |object| listed.extend(PartName::parse(&object.name)))?;
@@ -153,12 +162,14 @@ impl History {
                 && other.stamp.sequence < part.stamp.sequence
         };
         let candidates = Vec::from_iter(listed.iter().rev().filter(is_earlier).take(CANDIDATES_MAX));
+
         let end = |root: &Page| root.entries.last().map(|last| last.end);
         // A failed upload has the stamp of its retry, and may list parts that never arrived.
         let absent = |root: &Page| {
             let live = root.entries.iter().filter(|entry| entry.end > head.start);
             live.filter(|entry| !listed.contains(&entry.location.part)).count()
         };
+
         for rivals in candidates.chunk_by(|one, other| one.stamp == other.stamp) {
             let roots = rivals.iter().map(|rival| self.trailer(rival)).collect::<Result<Vec<_>, _>>()?;
             if let Some(root) =
@@ -170,7 +181,9 @@ impl History {
                 return Ok(root);
             }
         }
-        Ok(lost.origin.map(|origin| self.trailer(&origin)).transpose()?.flatten().unwrap_or_default())
+
+        let Some(origin) = lost.origin else { return Ok(Page::default()) };
+        Ok(self.trailer(&origin)?.unwrap_or_default())
     }
 
     /// The root at the end of a part. It has no checksum, but each of its entries has one.
@@ -179,10 +192,14 @@ impl History {
             Err(error) if error.is_data_loss() => return Ok(None),
             content => content?,
         };
+
         let position = content.windows(PAGE_PREFIX.len()).rposition(|window| window == PAGE_PREFIX);
-        Ok(position.and_then(|position| Page::decode(&content[position..])).filter(|root| {
-            root.entries.last().is_some_and(|last| last.location.part == *part)
-                && root.entries.windows(2).all(|pair| pair[0].end == pair[1].start)
-        }))
+        let Some(root) = position.and_then(|position| Page::decode(&content[position..])) else {
+            return Ok(None);
+        };
+
+        let ends_with_part = root.entries.last().is_some_and(|last| last.location.part == *part);
+        let is_contiguous = root.entries.windows(2).all(|pair| pair[0].end == pair[1].start);
+        Ok((ends_with_part && is_contiguous).then_some(root))
     }
 }

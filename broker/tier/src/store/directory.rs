@@ -52,7 +52,8 @@ impl DirectoryStore {
     /// Whether anything was ever written to the store. Fails if it has disappeared.
     fn exists(&self) -> Result<bool, StoreError> {
         let exists = self.disk.exists(&self.root.join(INCOMING)).map_err(|error| self.failed(&error))?;
-        if self.was_seen.fetch_or(exists, Ordering::Relaxed) && !exists {
+        let was_seen = self.was_seen.fetch_or(exists, Ordering::Relaxed);
+        if was_seen && !exists {
             return Err(self.unmounted());
         }
         Ok(exists)
@@ -71,9 +72,12 @@ impl DirectoryStore {
 
     fn create_root(&self) -> io::Result<()> {
         let mut existing = self.root.as_path();
-        while let Some(parent) = existing.parent().filter(|_| !self.disk.exists(existing).unwrap_or(true)) {
+        while let Some(parent) = existing.parent()
+            && !self.disk.exists(existing).unwrap_or(true)
+        {
             existing = parent;
         }
+
         self.disk.create_dir_all(&self.root.join(INCOMING))?;
         let mut changed = self.root.ancestors().take_while(|parent| parent.starts_with(existing));
         changed.try_for_each(|parent| self.disk.sync_dir(parent))
@@ -85,6 +89,7 @@ impl DirectoryStore {
         if now.abs_diff(self.cleaned.load(Ordering::Relaxed)) < ABANDONED_MS.unsigned_abs() {
             return;
         }
+
         self.cleaned.store(now, Ordering::Relaxed);
         for entry in self.disk.list(&incoming).unwrap_or_default() {
             if now - entry.modified > ABANDONED_MS {
@@ -106,18 +111,21 @@ impl DirectoryStore {
             self.was_seen.store(true, Ordering::Relaxed);
         }
         self.remove_abandoned();
+
         let temporary = self.root.join(INCOMING).join(format!("{:032x}", rand::random::<u128>()));
         let write = || {
             let file = self.disk.open(&temporary, OpenMode { create: true, ..OpenMode::default() })?;
             file.write_all_at(&[IoSlice::new(content)], 0)?;
             file.write_out(content.len() as u64)?;
             file.sync_data()?;
+
             self.disk.create_dir_all(path.parent().unwrap_or(&self.root))?;
             let published = publish(&temporary, &path)?;
-            // Another writer may have created one of them, and not synced it yet.
+            // Another writer may have created one of the parent directories, and not synced it yet.
             self.parents(&path).try_for_each(|parent| self.disk.sync_dir(parent))?;
             Ok::<_, io::Error>(published)
         };
+
         let written = write();
         let _ = self.disk.remove_file(&temporary);
         written.map_err(|error| self.failed(&error))
@@ -150,6 +158,7 @@ impl Store for DirectoryStore {
         let Err(error) = self.write(name, &content, |from, to| Ok(self.disk.hard_link(from, to)))? else {
             return Ok(());
         };
+
         match error.kind() {
             ErrorKind::AlreadyExists if self.get(name, None)? == content => Ok(()),
             ErrorKind::AlreadyExists => Err(StoreError::Exists(name.to_owned())),
@@ -174,6 +183,7 @@ impl Store for DirectoryStore {
             }
             opened => opened.map_err(|error| self.failed(&error))?,
         };
+
         let Range { mut start, end } = range.unwrap_or(0..u64::MAX);
         let end = end.min(file.len().map_err(|error| self.failed(&error))?);
         let mut buffer = vec![0; end.saturating_sub(start).min(READ_BYTES) as usize];
@@ -199,14 +209,16 @@ impl Store for DirectoryStore {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(self.failed(&error)),
             _ => Ok(()),
         };
+
         let mut directories = BTreeSet::new();
         for path in names.iter().filter_map(|name| self.path(name).ok()) {
             unless_missing(self.disk.remove_file(&path))?;
             directories.extend(self.parents(&path).map(Path::to_owned));
         }
+
         for directory in directories.iter().rev() {
             unless_missing(self.disk.sync_dir(directory))?;
-            // Those of deleted topics would pile up.
+            // The directories of deleted topics would pile up.
             if self.parents(directory).count() > 1 {
                 self.disk.remove_dir_if_empty(directory);
             }

@@ -38,7 +38,8 @@ impl Store for MemoryStore {
     }
 
     fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
-        let (objects, prefix) = (self.objects.lock().clone(), format!("{directory}/"));
+        let objects = self.objects.lock().clone();
+        let prefix = format!("{directory}/");
         for (name, content) in objects.into_iter().filter(|(name, _)| name.starts_with(&prefix)) {
             visit(Object { name, len: content.len() as u64 });
         }

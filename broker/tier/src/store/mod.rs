@@ -90,9 +90,11 @@ pub fn redacted(url: &str) -> String {
 
 /// As [`redacted`], with all options: only the values of keys, secrets and tokens are hidden.
 pub fn without_secrets(url: &str) -> String {
-    let Some((_, query)) = url.split_once('?').filter(|_| scheme(url).is_some()) else {
+    if scheme(url).is_none() {
         return redacted(url);
-    };
+    }
+    let Some((_, query)) = url.split_once('?') else { return redacted(url) };
+
     let is_secret = |name: &str| ["key", "secret", "token"].iter().any(|word| name.contains(word));
     let options = query.split('&').filter_map(|option| option.split_once('='));
     let options =

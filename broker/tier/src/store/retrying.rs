@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Object, Sink, Store, StoreError};
 
-/// Their pauses add up to about 13 s.
+/// The pauses of so many retries add up to about 13 s.
 pub(super) const RETRIES: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
@@ -81,6 +81,7 @@ impl Store for Retrying {
                 has_begun = true;
                 visit(object);
             });
+            // Only the outer result is retried.
             if has_begun { Ok(listed) } else { listed.map(Ok) }
         })?
     }

@@ -62,6 +62,7 @@ pub(super) fn classify(url: &str, object: Option<&str>, error: &Error) -> StoreE
     if matches!(error, Error::NotImplemented { .. }) {
         return StoreError::Unconditional(format!("they are switched off for {url}"));
     }
+
     let text = error.to_string();
     let Some(status) = status(error) else {
         let mut cause: &dyn std::error::Error = error;
@@ -70,10 +71,12 @@ pub(super) fn classify(url: &str, object: Option<&str>, error: &Error) -> StoreE
         }
         return StoreError::Unavailable(format!("{url}: {cause}"));
     };
+
     let code = element(&text, "<Code>");
     let message = element(&text, "<Message>");
     let response =
         format!("{url} responds {status} {code}: {message}").trim_end_matches([' ', ':', '.']).to_owned();
+
     match (status, code.as_str(), object) {
         (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated", Some(name)) => {
             StoreError::Archived(name.to_owned())

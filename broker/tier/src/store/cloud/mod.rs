@@ -39,7 +39,7 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
 pub(super) struct CloudStore {
     client: Box<dyn options::Client>,
     prefix: Path,
-    /// Without credentials.
+    /// The store's URL, without credentials.
     url: String,
     is_probed: AtomicBool,
     /// The longest wait for a response, or for its next bytes.
@@ -98,6 +98,7 @@ impl CloudStore {
                 if let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, &mut request).await {
                     return Ok(response);
                 }
+
                 let elapsed = began.elapsed();
                 if is_sending.load(Ordering::Relaxed) {
                     sent_after = elapsed;
@@ -155,6 +156,7 @@ impl Store for CloudStore {
             Err(error @ (StoreError::Exists(_) | StoreError::Unavailable(_))) => error,
             written => return written.map(drop),
         };
+
         // It may be our own write, whose response was lost.
         match (self.get(name, None), error) {
             (Ok(found), _) if found == content => Ok(()),
@@ -172,11 +174,13 @@ impl Store for CloudStore {
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(());
         }
+
         let range = range.map(|range| match i64::try_from(range.end) {
             Ok(_) => GetRange::Bounded(range),
             Err(_) => GetRange::Offset(range.start),
         });
         let failed = |error: Error| errors::classify(&self.url, Some(name), &error);
+
         block_on(async {
             let options = GetOptions { range, ..GetOptions::default() };
             let mut chunks = match self.within(self.client.get_opts(&self.path(name), options)).await? {
@@ -205,6 +209,7 @@ impl Store for CloudStore {
                     .map_err(|error| errors::classify(&self.url, None, &error))?;
                 Ok(())
             })?;
+
             let Some(object) = next.take() else { return Ok(()) };
             let below = object.location.as_ref().strip_prefix(self.prefix.as_ref()).unwrap_or_default();
             visit(Object { name: below.trim_start_matches('/').to_owned(), len: object.size });

@@ -75,7 +75,7 @@ pub(super) enum OptionsError {
     Scheme,
     #[error("credentials don't go before the bucket; put them into the environment, as in AWS_ACCESS_KEY_ID")]
     User,
-    /// It isn't repeated, since it may be a piece of a secret.
+    /// The option's name isn't repeated, since it may be a piece of a secret.
     #[error("option {0} of its query is unknown")]
     Unknown(usize),
     #[error("a custom endpoint needs credentials, in the environment or the URL's query; give one of: {}", .0.join("; "))]
@@ -110,17 +110,20 @@ impl Cloud {
         let query: Vec<_> = query.collect::<Result<_, _>>()?;
         let mut all: Vec<_> = environment.into_iter().filter_map(parse).collect();
         let endpoints = keys(self.endpoints);
+
         // A mixture of both, such as these keys with that session token, would be neither.
         for group in [&endpoints, &keys(&self.credentials.join(" "))] {
             if query.iter().any(|(key, _)| group.contains(key)) {
                 all.retain(|(key, _)| !group.contains(key));
             }
         }
+
         let may_use_machine = machine == MachineCredentials::EnvironmentsEndpoint
             && !query.iter().any(|(key, _)| endpoints.contains(key));
         all.extend(query);
         let Some((_, endpoint)) = all.iter().find(|(key, _)| endpoints.contains(key)) else { return Ok(all) };
-        // Otherwise the machine's own credentials would be fetched, and used with that endpoint.
+
+        // A custom endpoint needs credentials, or the machine's own would be fetched and used with it.
         let is_off =
             |value: &str| ["", "0", "false", "off", "no", "n"].contains(&value.to_lowercase().as_str());
         let is_given = |needed: &K| all.iter().any(|(key, value)| key == needed && !is_off(value));
@@ -131,6 +134,7 @@ impl Cloud {
                 Err(OptionsError::NoCredentials(self.credentials))
             };
         }
+
         if endpoint.starts_with("http://") {
             all.extend(parse(("allow_http".to_owned(), true.to_string())));
         }
@@ -159,6 +163,7 @@ pub(super) fn client(
     {
         return Err(OptionsError::User);
     }
+
     let connector = Connector::default();
     let mut timeout = DEFAULT_TIMEOUT;
     macro_rules! build {
@@ -175,6 +180,7 @@ pub(super) fn client(
             Box::new(builder.build()?)
         }};
     }
+
     let client: Box<dyn Client> = match scheme {
         ObjectStoreScheme::AmazonS3 => build!(AmazonS3Builder, S3),
         ObjectStoreScheme::GoogleCloudStorage => build!(GoogleCloudStorageBuilder, GCS),

@@ -87,12 +87,16 @@ impl Transport {
         if headers.get("x-amz-content-sha256").is_some_and(|hash| hash.len() == SHA256_HEX_LEN) {
             return Ok(());
         }
+
         let checksum = BASE64_STANDARD.encode(Md5::digest(content));
         headers.insert("content-md5", checksum.parse().expect("base64 is valid in a header"));
+
         let signature = headers.get("authorization").and_then(|value| value.to_str().ok());
         let account =
             signature.and_then(|text| Some(text.strip_prefix("SharedKey ")?.split_once(':')?.0.to_owned()));
-        if let Some((account, provider)) = account.zip(self.connector.azure.get()) {
+        if let Some(account) = account
+            && let Some(provider) = self.connector.azure.get()
+        {
             headers.remove("authorization");
             let credential = provider.get_credential().await?;
             AzureAuthorizer::new(&credential, &account).try_authorize(request)?;
@@ -104,8 +108,10 @@ impl Transport {
     async fn try_page(&self, request: HttpRequest) -> Option<HttpResponse> {
         let (parts, body) = self.client.execute(request).await.ok()?.into_parts();
         let body = body.bytes().await.ok()?;
-        (!matches!(parts.status.as_u16(), 408 | 429 | 500..))
-            .then(|| HttpResponse::from_parts(parts, body.into()))
+        if matches!(parts.status.as_u16(), 408 | 429 | 500..) {
+            return None;
+        }
+        Some(HttpResponse::from_parts(parts, body.into()))
     }
 }
 
@@ -120,6 +126,7 @@ impl HttpService for Transport {
                 *request.body_mut() = content.into_payload().into();
             }
         }
+
         let mut query = request.uri().query().unwrap_or_default().split('&');
         if query.any(|pair| pair.starts_with("continuation-token=") || pair.starts_with("marker=")) {
             for failures in 0..RETRIES {
@@ -129,6 +136,7 @@ impl HttpService for Transport {
                 tokio::time::sleep(backoff(failures)).await;
             }
         }
+
         self.client.execute(request).await
     }
 }
