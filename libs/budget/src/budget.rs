@@ -25,7 +25,7 @@ const SHORT_COORDINATOR_BYTES: usize = 4 << 10;
 /// A queue for the budget. Each waits for something else, so none may stop the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// It waits for the broker's disk.
+    /// Produce requests, which wait for the broker's disk.
     Produce,
     /// Kafka's other requests.
     Broker,
@@ -33,7 +33,7 @@ pub enum Lane {
     Coordinator,
     /// The reader moves short requests here, because long ones can take seconds to arrive or to be checked.
     ShortProduce,
-    /// Likewise, because a session's pings wait behind its request.
+    /// The reader moves ZooKeeper's short requests here, because a session's pings wait behind its request.
     ShortCoordinator,
     /// The reader moves the requests of a slow link here, so that they wait only for each other.
     SlowProduce,
@@ -82,7 +82,7 @@ struct Accounts {
     parked: usize,
     /// The part of [`Lane::ShortProduce`] that was charged.
     charged_short: usize,
-    /// At most one for each connection.
+    /// The requests that wait in each lane, with their bytes. A connection has at most one.
     waiting: [VecDeque<(usize, oneshot::Sender<Permit>)>; Lane::ALL.len()],
 }
 
@@ -137,7 +137,8 @@ impl Budget {
 
     /// Counts bytes that are in memory already.
     pub fn charge(&'static self, lane: Lane, bytes: usize) -> Permit {
-        let (mut state, lane) = (self.state.lock(), lane.for_length(bytes));
+        let mut state = self.state.lock();
+        let lane = lane.for_length(bytes);
         let mut permit = self.grant(&mut state, lane, bytes);
         if lane == Lane::ShortProduce {
             permit.is_charged_short = true;
@@ -154,6 +155,7 @@ impl Budget {
             if state.admits(lane) {
                 return self.grant(&mut state, lane, bytes);
             }
+
             let (sender, granted) = oneshot::channel();
             let queue = &mut state.waiting[lane as usize];
             if queue.len() == queue.capacity() {
@@ -162,6 +164,7 @@ impl Budget {
             queue.push_back((bytes, sender));
             granted
         };
+
         WAITS_TOTAL.increment(1);
         granted.await.expect("a waiting request leaves its queue with a permit")
     }
@@ -169,10 +172,12 @@ impl Budget {
     /// A permit for the received part of a stalled request, unless such parts fill half of the budget.
     pub(crate) fn park(&'static self, bytes: usize) -> Option<Permit> {
         let mut state = self.state.lock();
-        (state.parked + bytes <= state.limit / 2).then(|| {
-            state.parked += bytes;
-            Permit { budget: self, lane: None, bytes, is_charged_short: false }
-        })
+        if state.parked + bytes > state.limit / 2 {
+            return None;
+        }
+
+        state.parked += bytes;
+        Some(Permit { budget: self, lane: None, bytes, is_charged_short: false })
     }
 
     #[inline]
@@ -202,9 +207,12 @@ impl Budget {
             }
         }
         self.publish(&state);
+
         // A permit that nobody takes is dropped, which needs the lock.
         drop(state);
-        admitted.into_iter().for_each(|(permit, sender)| drop(sender.send(permit)));
+        for (permit, sender) in admitted {
+            drop(sender.send(permit));
+        }
     }
 
     fn publish(&self, state: &Accounts) {

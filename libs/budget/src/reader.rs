@@ -104,7 +104,10 @@ impl FrameReader {
     #[inline]
     pub fn head(&self, decoder: FrameDecoder) -> Result<Option<usize>, FrameError> {
         let has_head = decoder.missing(&self.bytes)? == 0 || self.bytes.len() >= PREFIX_LEN + SMALL_BYTES;
-        Ok(self.bytes.first_chunk().filter(|_| has_head).map(|prefix| u32::from_be_bytes(*prefix) as usize))
+        if !has_head {
+            return Ok(None);
+        }
+        Ok(self.bytes.first_chunk().map(|prefix| u32::from_be_bytes(*prefix) as usize))
     }
 
     /// Reads more of a head; false at the end of the stream. It is safe to cancel.
@@ -112,6 +115,7 @@ impl FrameReader {
         if !self.bytes.is_empty() {
             self.acknowledge(stream);
         }
+
         loop {
             stream.readable().await?;
             match self.read_ahead(stream) {
@@ -135,6 +139,7 @@ impl FrameReader {
         if lane.is_some() {
             self.waited = Duration::ZERO;
         }
+
         if self.filled() < len && !self.read_body(stream, len)? {
             // Boxed, so that a connection's task doesn't carry its state.
             permit = Box::pin(self.await_body(stream, len, lane, permit)).await?;
@@ -162,6 +167,7 @@ impl FrameReader {
         let mut deadline = granted_at + FRAME_TIMEOUT;
         let mut filled_at_grant = 0;
         let mut parked = None;
+
         loop {
             let now = Instant::now();
             let filled = self.filled();
@@ -170,18 +176,25 @@ impl FrameReader {
                 let why = format!("it stalled after {filled} of a request's {len} bytes");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why));
             }
+
+            // The bytes since the grant have earned the permit until this time. After it, the frame is
+            // parked: only what has arrived counts, and it queues again when more comes.
             let earned = granted_at + PACE.mul_f64((filled - filled_at_grant) as f64 / len as f64);
             if now >= earned && permit.is_some() {
                 parked = self.budget.park(filled);
-                drop(permit.take_if(|_| parked.is_some()));
+                if parked.is_some() {
+                    drop(permit.take());
+                }
                 self.release_buffer(len);
             }
+
             self.acknowledge(stream);
             let check_at = if now < earned { earned } else { now + STALL_CHECK };
             let readable = timeout_at(check_at, stream.readable()).await;
             self.waited += now.elapsed();
             let Ok(readable) = readable else { continue };
             readable?;
+
             if let Some(_parked) = parked.take() {
                 let queued_at = Instant::now();
                 permit = self.acquire(lane, len).await;
@@ -189,6 +202,7 @@ impl FrameReader {
                 filled_at_grant = filled;
                 deadline += granted_at - queued_at;
             }
+
             if self.read_body(stream, len)? {
                 return Ok(permit);
             }
@@ -213,6 +227,7 @@ impl FrameReader {
         if let Some(large) = self.large.take() {
             return Bytes::from_owner(large);
         }
+
         self.bytes.advance(PREFIX_LEN);
         let frame = self.bytes.split_to(len).freeze();
         // The next head must not keep this frame's memory while it waits for a permit.
@@ -227,14 +242,16 @@ impl FrameReader {
         if self.large.is_none() && len - self.filled() > LARGE_BYTES {
             let bytes = std::mem::take(&mut self.bytes);
             let mut begun = &bytes[PREFIX_LEN..];
-            self.large.insert(PooledFrame::new(len)?).fill(|spare| begun.read(spare))?;
+            let large = self.large.insert(PooledFrame::new(len)?);
+            large.fill(|spare| begun.read(spare))?;
         }
+
         while let missing @ 1.. = len.saturating_sub(self.filled()) {
             let read = match &mut self.large {
                 Some(large) => large.fill(|spare| try_read(stream, spare)),
                 None => {
-                    self.bytes
-                        .reserve(missing + if self.budget.is_full() { 0 } else { len.min(LARGE_BYTES) });
+                    let read_ahead_bytes = if self.budget.is_full() { 0 } else { len.min(LARGE_BYTES) };
+                    self.bytes.reserve(missing + read_ahead_bytes);
                     stream.try_read_buf(&mut self.bytes)
                 }
             };
@@ -269,6 +286,7 @@ fn try_read(stream: &Stream, buffer: &mut [u8]) -> io::Result<usize> {
     if stream.is_tls() {
         return stream.try_read(buffer);
     }
+
     let mut count = 0;
     let read = stream.tcp().try_io(Interest::READABLE, || {
         count = (&*socket2::SockRef::from(stream.tcp())).read(buffer)?;

@@ -101,7 +101,7 @@ pub struct Agreement {
     reference: Reference,
     /// When the latest survey began, by the monotonic clock.
     began: Option<i64>,
-    /// Its servers, this one included.
+    /// The number of servers in the latest survey, this one included.
     servers: usize,
     /// The offsets of the peers that have responded.
     offsets: Vec<i64>,
@@ -126,15 +126,24 @@ impl Agreement {
         self.began = Some(now.monotonic);
         self.servers = servers;
         self.offsets.clear();
+
         let own = now.offset();
         let step = self.step.take();
         self.reference = match self.reference {
             Reference::Majority(offset) if servers > 1 => Reference::Majority(offset),
             _ if servers > 1 => Reference::Unknown,
             Reference::Alone(offset) | Reference::Majority(offset) if !agree(offset, own) => {
-                let step = step.filter(|(offset, _)| agree(*offset, own)).unwrap_or((own, now.monotonic));
-                self.step = (now.monotonic - step.1 < PROBATION_MS).then_some(step);
-                Reference::Alone(if self.step.is_some() { offset } else { own })
+                // The own clock has stepped. Its probation goes on, unless it has stepped again.
+                let (stepped_offset, since) = match step {
+                    Some((stepped_offset, since)) if agree(stepped_offset, own) => (stepped_offset, since),
+                    _ => (own, now.monotonic),
+                };
+                if now.monotonic - since < PROBATION_MS {
+                    self.step = Some((stepped_offset, since));
+                    Reference::Alone(offset)
+                } else {
+                    Reference::Alone(own)
+                }
             }
             _ => Reference::Alone(own),
         };
@@ -150,10 +159,12 @@ impl Agreement {
 
     /// Records the `wall` clock in a peer's response. Each peer responds once in a survey.
     pub fn record(&mut self, wall: i64, now: Reading) {
-        let Some(began) = self.began.filter(|began| now.monotonic - began <= ROUND_TRIP_MAX_MS) else {
+        let Some(began) = self.began else { return };
+        if now.monotonic - began > ROUND_TRIP_MAX_MS {
             return;
-        };
+        }
         self.offsets.push(wall.saturating_sub(began.midpoint(now.monotonic)));
+
         let own = now.offset();
         let quorum = self.servers / 2 + 1;
         let mut offsets = [self.offsets.as_slice(), &[own]].concat();

@@ -24,6 +24,7 @@ impl LineBudget {
     /// Counts a line, if one more may be written now.
     pub fn take(&mut self, now: Instant) -> bool {
         while self.recent.pop_front_if(|at| now.saturating_duration_since(*at) >= MINUTE).is_some() {}
+
         let is_allowed = self.recent.len() < self.per_minute;
         if is_allowed {
             self.recent.push_back(now);
@@ -35,9 +36,9 @@ impl LineBudget {
 /// How many lines were suppressed before the one that is to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suppressed {
-    /// Those with its key, since the last line with that key.
+    /// The suppressed lines with the same key, since the last line with that key.
     pub same_key: u64,
-    /// All, since the last line.
+    /// All suppressed lines, since the last line.
     pub total: u64,
 }
 
@@ -71,11 +72,16 @@ impl<K: Copy + Eq + Hash> LogLimiter<K> {
     /// Counts an event; `Some` if it is to be logged.
     pub fn admit(&mut self, key: K, now: Instant) -> Option<Suppressed> {
         let before = self.keys.get(&key).copied();
-        if before.is_some_and(|muted| now < muted.until) || !self.budget.take(now) {
-            *self.keys.get_mut(&key).map_or(&mut self.untracked, |muted| &mut muted.suppressed) += 1;
+        let is_muted = before.is_some_and(|muted| now < muted.until);
+        if is_muted || !self.budget.take(now) {
+            match self.keys.get_mut(&key) {
+                Some(muted) => muted.suppressed += 1,
+                None => self.untracked += 1,
+            }
             self.since_last_line += 1;
             return None;
         }
+
         self.keys.remove(&key);
         if self.keys.len() >= self.keys_max {
             self.untracked += self.evict(now).iter().map(|(_, count)| count).sum::<u64>();
@@ -86,6 +92,7 @@ impl<K: Copy + Eq + Hash> LogLimiter<K> {
             let pause = recurring.map_or(MINUTE, |muted| (muted.pause * 2).min(self.pause_max));
             self.keys.insert(key, Muted { until: now + pause, pause, suppressed: 0 });
         }
+
         let same_key = before.map_or(0, |muted| muted.suppressed);
         Some(Suppressed { same_key, total: std::mem::take(&mut self.since_last_line) })
     }
@@ -96,7 +103,9 @@ impl<K: Copy + Eq + Hash> LogLimiter<K> {
         let mut due = self.evict(now);
         let excess = due.split_off(due.len().min(self.budget.per_minute));
         let others = std::mem::take(&mut self.untracked) + excess.iter().map(|(_, count)| count).sum::<u64>();
-        due.extend((others > 0).then_some((None, others)));
+        if others > 0 {
+            due.push((None, others));
+        }
         due
     }
 

@@ -15,7 +15,7 @@ pub struct TokenBucket {
     rate: f64,
     /// The bucket holds the tokens of this long.
     window: Duration,
-    /// It holds at least so many, however low the rate.
+    /// The bucket holds at least so many tokens, however low the rate.
     capacity_min: f64,
     forgives_debt: bool,
     tokens: f64,
@@ -69,7 +69,7 @@ impl TokenBucket {
         Err(Duration::try_from_secs_f64((1.0 - self.tokens) / self.rate).unwrap_or(DEBT_MAX))
     }
 
-    /// Whether it holds a token, given that the rate has been `rate` since its last use.
+    /// Whether the bucket holds a token, given that the rate has been `rate` since its last use.
     pub fn has_token(&mut self, rate: f64, now: Instant) -> bool {
         self.rate = rate;
         self.tokens = self.tokens_at(now);
@@ -77,7 +77,7 @@ impl TokenBucket {
         self.tokens >= 1.0
     }
 
-    /// Whether it is full.
+    /// Whether the bucket is full.
     pub fn is_full(&self, now: Instant) -> bool {
         self.tokens_at(now) >= self.capacity()
     }

@@ -63,13 +63,13 @@ pub enum Unit {
 /// The declaration of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Descriptor {
-    /// The name of its family.
+    /// The name of the metric's family.
     pub name: &'static str,
-    /// Its type.
+    /// The metric's type in Prometheus.
     pub kind: Kind,
-    /// Its unit.
+    /// What the metric's values measure.
     pub unit: Unit,
-    /// Its HELP text.
+    /// The metric's HELP text.
     pub help: &'static str,
 }
 
@@ -85,7 +85,7 @@ pub fn declared() -> Vec<&'static Descriptor> {
 /// A declared metric, whose series are recorded through handles of type `H`.
 #[derive(Debug)]
 pub struct Metric<H> {
-    /// Its declaration.
+    /// The metric's declaration.
     pub descriptor: Descriptor,
     /// The key of the series without labels, hashed at compile time.
     key: Key,
