@@ -37,6 +37,7 @@ impl Tier {
         if !is_under_way(&topic.configs) {
             return remote_storage_enable.is_enabled(&topic.configs);
         }
+
         let partitions: Vec<_> = topic.partitions.keys().map(|partition| (topic.id, *partition)).collect();
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {

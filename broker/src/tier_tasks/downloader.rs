@@ -24,6 +24,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             () = async { tokio::time::sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
         }
         while running.try_join_next().is_some() {}
+
         if running.len() < THREADS_MAX {
             let configs = tier.table.configs();
             let limits = CacheLimits {

@@ -52,6 +52,7 @@ impl Reporter {
         if !self.is_used() {
             return Err(SnapshotRequestError::Unused);
         }
+
         let obstacle = match catalog::request_snapshot(&self.tier.registry, Purpose::Check, timeout).await {
             Ok(status) => status.obstacle,
             Err(RegistryError::Timeout) => return Err(SnapshotRequestError::Timeout),
@@ -65,11 +66,13 @@ impl Reporter {
         if !self.is_used() {
             return facts;
         }
+
         let mut led = self.tier.partitions();
         led.retain(|partition| partition.leads() && partition.config().remote_storage_enable);
         led.retain(|partition| query.topic.as_ref().is_none_or(|topic| topic == partition.topic()));
         let upload = query.upload;
         let measure = move || Vec::from_iter(led.into_iter().map(|one| (measure(&one, upload), one)));
+
         let mut backlog_bytes = 0;
         let mut lost = Vec::new();
         for (measured, partition) in tokio::task::spawn_blocking(measure).await.unwrap_or_default() {
@@ -88,6 +91,7 @@ impl Reporter {
                 facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
             }
         }
+
         if may_describe(Resource::CLUSTER) {
             facts.store = Some(self.store(backlog_bytes, lost).await);
         }
@@ -99,6 +103,7 @@ impl Reporter {
             *self.last_read.lock() = read;
         }
         let (catalog, status) = self.last_read.lock().clone();
+
         let mut store = StoreFacts::default();
         store.url = self.url.clone();
         store.is_in_data_dir = self.is_in_data_dir;
@@ -112,6 +117,7 @@ impl Reporter {
         store.snapshots = catalog.newest.kept.iter().map(snapshot_facts).collect();
         store.exact_until = status.exact_current.max(catalog.newest_exact_snapshot().map(|last| last.time));
         store.interval_ms = self.tier.table.configs().loggos_tier_snapshot_interval.as_millis() as i64;
+
         let garbage = status.collection.obstacle.map(|why| format!("garbage is left: {why}"));
         let missing = status
             .collection
@@ -149,9 +155,11 @@ fn measure(partition: &Partition, upload: bool) -> PartitionTier {
     facts.high_watermark = partition.high_watermark();
     facts.stable_end =
         if upload { partition.remote.request_upload() } else { partition.remote.uploadable_end() };
+
     facts.tiered_bytes = head.bytes;
     facts.local_bytes = log.size();
     facts.untiered_bytes = log.bytes_from(head.end.max(facts.local_start)).unwrap_or_default();
+
     let backlog = partition.remote.backlog(clock::now()).unwrap_or_default();
     facts.backlog_bytes = backlog.due.map_or(0, |_| backlog.bytes);
     facts.obstacle = partition.remote.obstacle();

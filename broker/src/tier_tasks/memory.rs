@@ -37,6 +37,7 @@ impl Memory {
         let spare = (bytes >= LARGE_BYTES).then(|| Arc::clone(&self.spare));
         let permits = if spare.is_some() { PART_BYTES as u32 } else { bytes as u32 };
         let permit = Arc::clone(&self.budget).acquire_many_owned(permits).await;
+
         let full = || Vec::with_capacity(PART_BYTES + TRAILER_BYTES);
         let buffer = spare.as_ref().map(|spare| spare.lock().pop().unwrap_or_else(full)).unwrap_or_default();
         Reservation { buffer, spare, _permit: permit.expect("the budget is never closed") }
@@ -53,7 +54,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let is_full_size = (PART_BYTES..BUDGET_BYTES).contains(&self.buffer.capacity());
-        if let Some(spare) = self.spare.as_ref().filter(|_| is_full_size) {
+        if is_full_size && let Some(spare) = &self.spare {
             spare.lock().push(std::mem::take(&mut self.buffer));
         }
     }

@@ -104,7 +104,7 @@ pub struct Tier {
     incomplete_listing: Mutex<Option<Timestamp>>,
     /// This broker's replicas that may have a head.
     partitions: Mutex<PartitionSet>,
-    /// Whether there are any, so that the tasks sleep otherwise.
+    /// Whether `partitions` has any replica. The tasks sleep otherwise.
     is_used: watch::Sender<bool>,
     /// When a config change last waited for a snapshot.
     config_snapshot: Mutex<Option<Instant>>,
@@ -145,7 +145,7 @@ impl Tier {
         self.partitions.lock().values().cloned().collect()
     }
 
-    /// Sleeps for `pause`, and then until there are such replicas.
+    /// Sleeps for `pause`, and then until there are replicas that may have a head.
     async fn next_round(&self, pause: Duration) -> Vec<Arc<Partition>> {
         tokio::time::sleep(pause).await;
         let _ = self.is_used.subscribe().wait_for(|is_used| *is_used).await;
@@ -165,6 +165,7 @@ impl Tier {
         if self.generation().is_none() {
             return;
         }
+
         // The last server of an ensemble has no registry to wait for.
         let lease_ends = async {
             let mut held = Instant::now();
@@ -182,12 +183,13 @@ impl Tier {
                 Err(error) => Some(error.to_string()),
             },
         };
+
         if let Some(reason) = reason {
             tracing::warn!(?purpose, reason, "the last snapshot in the tier may lack the newest records");
         }
     }
 
-    /// The same before a change of a tiered topic's configs, if that can delete records.
+    /// Waits for a snapshot before a change of a tiered topic's configs, if that can delete records.
     pub(crate) async fn snapshot_before_change(&self, before: &Configs, after: &Configs) {
         let deletes = disabling::is_under_way(after)
             || RETENTION_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
@@ -212,6 +214,7 @@ impl Tier {
             let (leader, stored) = partition.remote.leadership(epoch).ok_or(TaskError::Overtaken)?;
             let head = change(stored.head).ok_or(TaskError::Overtaken)?;
             assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
+
             let latest = match heads::commit(&self.registry, &leader, stored.version, head).await {
                 Ok(committed) => committed,
                 Err(error) if error.retriable() || matches!(error, RegistryError::Refused { .. }) => {
@@ -221,6 +224,7 @@ impl Tier {
                 }
                 Err(error) => return Err(error.into()),
             };
+
             partition.remote.learn_head(latest);
             if latest.head == head {
                 return Ok(());
@@ -237,7 +241,7 @@ async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     join(WORK_DEADLINE, tasks::spawn_blocking(work)).await
 }
 
-/// The same for bulk work, which yields to requests.
+/// Runs bulk work that waits for the disk or the store, and yields to requests.
 async fn in_background<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,

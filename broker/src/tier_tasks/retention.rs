@@ -29,6 +29,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
             let disabled = disabled.filter(|partition| partition.remote.is_tiered());
             tier.expire(disabled.cloned().collect(), locally).await;
+
             let table = Arc::clone(&tier.table);
             let is_owner = tier.generation().is_some();
             let (used, disk_bytes) =
@@ -38,16 +39,20 @@ pub(super) async fn run(tier: Arc<Tier>) {
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
                 let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;
             }
+
             let listing = *tier.incomplete_listing.lock();
             let evict = move || {
                 for partition in partitions {
                     let remote = &partition.remote;
+                    // The local copy may be the only one if the store isn't ours, or has lost objects.
                     let may_evict = is_owner && !remote.suspects_losses(listing);
-                    let evicted = remote.follow_head_start().and_then(|()| match may_evict {
-                        true => remote
-                            .roll_for_eviction(disk_bytes, clock::now())
-                            .and(remote.evict(is_short, clock::now())),
-                        false => Ok(()),
+                    let evicted = remote.follow_head_start().and_then(|()| {
+                        if !may_evict {
+                            return Ok(());
+                        }
+                        let rolled = remote.roll_for_eviction(disk_bytes, clock::now());
+                        let evicted = remote.evict(is_short, clock::now());
+                        rolled.and(evicted)
                     });
                     if let Err(error) = evicted {
                         report(&partition, "evict segments", &TieringError::from(error).into());
@@ -57,6 +62,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             let _ = tasks::spawn_blocking(evict).await;
         }
     };
+
     let expire_all = async |rule: Rule| {
         loop {
             let partitions = tier.next_round(tier.table.configs().log_retention_check_interval).await;
@@ -65,6 +71,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             tier.table.log_starts.notify_one();
         }
     };
+
     let inherit_all = async {
         loop {
             let partitions = tier.next_round(EVICTION_INTERVAL).await.into_iter();
@@ -74,6 +81,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             futures::stream::iter(lacking).for_each_concurrent(CHECKS_MAX, inherit).await;
         }
     };
+
     // Apart, so that neither of the first two waits for the store.
     tokio::join!(evict_all, expire_all(locally), expire_all(by_parts), inherit_all);
 }
@@ -126,6 +134,7 @@ impl Tier {
         if offset <= head.start {
             return Ok(());
         }
+
         let changed =
             self.change_head(partition, epoch, |current| Some(current.deleting_before(offset))).await;
         changed.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)

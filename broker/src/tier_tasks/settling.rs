@@ -36,6 +36,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let (finished, mut settled) = tokio::sync::mpsc::unbounded_channel();
     // Each partition is in `busy` from its read until its one message, which bounds the channel.
     let (jobs, mut queued) = tokio::sync::mpsc::unbounded_channel();
+
     let settle_all = async {
         let mut running = FuturesUnordered::new();
         loop {
@@ -48,6 +49,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             }
         }
     };
+
     let follow = async {
         let mut busy = BTreeSet::new();
         let mut refreshed = Instant::now();
@@ -57,17 +59,21 @@ pub(super) async fn run(tier: Arc<Tier>) {
             while let Ok(key) = settled.try_recv() {
                 busy.remove(&key);
             }
+
             let mut partitions = tier.partitions();
             let is_refresh = refreshed.elapsed() >= REFRESH_INTERVAL;
             partitions.retain(|partition| {
                 (is_refresh || partition.remote.unsettled_epoch().is_some())
                     && !busy.contains(&key(partition))
             });
-            refreshed = if is_refresh { Instant::now() } else { refreshed };
+            if is_refresh {
+                refreshed = Instant::now();
+            }
             for (partition, settler) in read(&tier, partitions).await.unwrap_or_default() {
                 busy.insert(key(&partition));
                 let _ = jobs.send((partition, settler));
             }
+
             let is_used = *tier.is_used.borrow();
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
@@ -75,6 +81,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             }
         }
     };
+
     tokio::select! { () = settle_all => {}, () = follow => {} }
 }
 
@@ -91,6 +98,7 @@ fn track(tier: &Tier, changed: PartitionSet) {
             partitions.remove(&key);
         }
     }
+
     let is_used = !partitions.is_empty();
     tier.is_used.send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
 }
@@ -103,18 +111,21 @@ pub(super) async fn read(
     if partitions.is_empty() {
         return Ok(Vec::new());
     }
+
     // Noted first: after an election, no earlier leader moves the head.
     let epochs: Vec<_> = partitions.iter().map(|partition| partition.remote.unsettled_epoch()).collect();
     let keys: Vec<_> = partitions.iter().map(|partition| key(partition)).collect();
     let heads = heads::read(&tier.registry, &keys).await;
     let heads =
         heads.inspect_err(|error| tracing::debug!(%error, "can't read the heads of tiered partitions"))?;
+
     let unsettled = move || {
         let all = partitions.into_iter().zip(epochs).zip(heads);
         let unsettled = all.filter_map(|((partition, epoch), stored)| {
             partition.remote.learn_head(stored);
             let settler = Settler::new(&partition.remote, epoch?, stored);
-            (!settler.try_settle()).then_some((partition, settler))
+            let is_settled = settler.try_settle();
+            if is_settled { None } else { Some((partition, settler)) }
         });
         unsettled.collect()
     };
@@ -129,7 +140,9 @@ async fn settle(
     restarts: &Semaphore,
     downloads: &Semaphore,
 ) -> (TopicId, PartitionId) {
-    let _turn = if partition.config().cleanup_policy.compact { downloads } else { restarts }.acquire().await;
+    let turns = if partition.config().cleanup_policy.compact { downloads } else { restarts };
+    let _turn = turns.acquire().await;
+
     let settled: Result<(), TaskError> = async {
         loop {
             let settling = settler.clone();
@@ -145,6 +158,7 @@ async fn settle(
         }
     }
     .await;
+
     if let Err(error) = settled {
         report(&partition, "bring a new leader's log up to the tier", &error);
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -57,6 +57,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
         is_link_fast: Arc::default(),
         slow_link: Arc::new(Semaphore::new(1)),
     });
+
     let tier = &uploader.tier;
     let mut turns = JoinSet::new();
     let mut queue = VecDeque::new();
@@ -65,23 +66,36 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let mut backoff = BACKOFF.first;
     let key = |partition: &Partition| (partition.topic_id(), partition.id());
     let mut check = Box::pin(tier.next_round(CHECK_INTERVAL));
+
     loop {
         while turns.len() < limit
             && let Some(partition) = queue.pop_front()
         {
             turns.spawn(tasks::child(Arc::clone(&uploader).turn(partition, backoff)));
         }
+
         tokio::select! {
             partitions = &mut check => {
                 let due = tasks::spawn_blocking(move || due(partitions)).await.unwrap_or_default();
                 let is_owner = tier.generation().is_some();
-                queue.extend(due.into_iter().filter(|partition| is_owner && queued.insert(key(partition))));
+                for partition in due {
+                    if is_owner && queued.insert(key(&partition)) {
+                        queue.push_back(partition);
+                    }
+                }
                 check = Box::pin(tier.next_round(CHECK_INTERVAL));
             }
             Some(Ok((partition, outcome))) = turns.join_next() => {
                 match outcome {
-                    Ok(_) => (limit, backoff) = ((limit + 1).min(PARTITIONS_MAX), BACKOFF.first),
-                    Err(true) => (limit, backoff) = (limit.div_ceil(2), BACKOFF.after(backoff)),
+                    Ok(_) => {
+                        limit = (limit + 1).min(PARTITIONS_MAX);
+                        backoff = BACKOFF.first;
+                    }
+                    // The store has failed.
+                    Err(true) => {
+                        limit = limit.div_ceil(2);
+                        backoff = BACKOFF.after(backoff);
+                    }
                     Err(false) => {}
                 }
                 if outcome == Ok(true) {
@@ -123,6 +137,7 @@ impl Uploader {
             }
             Err(error) => error,
         };
+
         report(&partition, "upload", &error);
         let is_outage = match &error {
             TaskError::Tiering(TieringError::Tier(error)) => !error.is_data_loss(),
@@ -146,15 +161,18 @@ impl Uploader {
             )
         });
         let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
+
         let mut in_flight = VecDeque::new();
         let mut has_uploaded = false;
-        for _ in 0..if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS } {
+        let parts_max = if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS };
+        for _ in 0..parts_max {
             let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
                 Ok(memory) => memory,
                 Err(_) if in_flight.is_empty() => return Err(TaskError::Timeout),
                 // On a slow link, the parts in flight still arrive.
                 Err(_) => continue,
             };
+
             let began = Instant::now();
             let next = in_background(WORK_DEADLINE, move || {
                 let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
@@ -162,14 +180,21 @@ impl Uploader {
             });
             let built;
             (upload, built, memory) = next.await?;
-            let Some(built) = built.filter(|_| self.tier.generation() == Some(generation)) else { break };
+            let Some(built) = built else { break };
+            if self.tier.generation() != Some(generation) {
+                break;
+            }
+
             let pause = self.pause_after(began.elapsed(), built.content.len());
             in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory))));
             tokio::time::sleep(pause).await;
+
+            // Commits are in order and stop at the first error, so a head never reaches a missing part.
             while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
                 has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;
             }
         }
+
         for put in in_flight {
             has_uploaded |= self.commit(partition, &mut upload, put.await).await?;
         }
@@ -178,7 +203,8 @@ impl Uploader {
 
     /// All partitions share `remote.log.manager.copy.max.bytes.per.second`.
     fn pause_after(&self, took: Duration, bytes: usize) -> Duration {
-        let (mut quota, now) = (self.quota.lock(), Instant::now());
+        let mut quota = self.quota.lock();
+        let now = Instant::now();
         quota.set_rate(self.tier.table.configs().remote_log_manager_copy_max_bytes_per_second as f64, now);
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(took, bytes, None))
     }
@@ -193,21 +219,31 @@ impl Uploader {
         let is_fast = Arc::clone(&self.is_link_fast);
         let slow_link = Arc::clone(&self.slow_link);
         let timeout = if history.store().has_timeouts() { Duration::MAX } else { WORK_DEADLINE };
+
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
             let bytes = content.len() as u64;
             let put = history.store().put(&name.to_string(), content.clone());
             memory.release(content);
             put?;
+
             TIER_UPLOADED_BYTES_TOTAL.increment(bytes);
-            head.root.into_iter().zip([root]).for_each(|(location, root)| history.remember(location, root));
+            if let Some(location) = head.root {
+                history.remember(location, root);
+            }
             Ok::<_, TierError>(head)
         });
+
         async move {
             if !is_large {
                 return put.await;
             }
-            let _permit = slow_link.acquire().await.ok().filter(|_| !is_fast.load(Ordering::Relaxed));
+
+            let mut permit = slow_link.acquire().await.ok();
+            if is_fast.load(Ordering::Relaxed) {
+                drop(permit.take());
+            }
+
             let began = Instant::now();
             let outcome = put.await;
             is_fast.store(outcome.is_ok() && began.elapsed() < SLOW_PUT, Ordering::Relaxed);
@@ -226,6 +262,7 @@ impl Uploader {
         if !upload.may_commit(&head) {
             return Ok(false);
         }
+
         self.tier.change_head(partition, upload.epoch(), upload.change_to(head)).await?;
         upload.committed(head);
         Ok(true)

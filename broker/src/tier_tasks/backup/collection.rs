@@ -25,7 +25,7 @@ const FORK_MAX_MS: i64 = 3_600_000;
 /// A round that has ended, with no snapshot pending.
 pub(super) struct Finished {
     pub snapshot: Snapshot,
-    /// Those of the snapshot before.
+    /// The topics of the snapshot before.
     pub earlier_topics: Vec<TopicId>,
     pub catalog: Catalog,
     /// The version of the round's node.
@@ -64,9 +64,12 @@ impl Collecting {
 
 /// Enters a collection in the status, and logs what is new.
 pub(super) fn record(collection: &mut Collection, outcome: Outcome) {
-    if let Some(error) = outcome.obstacle.as_ref().filter(|_| collection.obstacle.is_none()) {
+    if collection.obstacle.is_none()
+        && let Some(error) = &outcome.obstacle
+    {
         tracing::warn!(%error, "garbage collection leaves objects in the tier");
     }
+
     let time = Some(clock::now());
     *collection = Collection {
         time,
@@ -82,6 +85,7 @@ impl Backup {
         collecting.existed.extend(round.snapshot.topics.values().map(|topic| topic.id));
         collecting.existed.extend(&round.earlier_topics);
         collecting.is_clean &= !round.is_written;
+
         let Ok(status) = catalog::status(&self.tier.registry).await else { return };
         let interval = self.tier.table.configs().loggos_tier_orphan_scan_interval;
         let since = status.collection.scanned.map(|time| clock::now().raw().abs_diff(time.raw()));
@@ -90,10 +94,15 @@ impl Backup {
         if collecting.running.is_some() || (collecting.is_clean && !scans) {
             return;
         }
+
         let roots = match self.roots(collecting, round).await {
             Ok(roots) => roots,
-            Err(error) => return tracing::info!(%error, "garbage collection waits for the next round"),
+            Err(error) => {
+                tracing::info!(%error, "garbage collection waits for the next round");
+                return;
+            }
         };
+
         let history = self.tier.history.retrying();
         let is_owner = self.is_owner();
         let mut collector = std::mem::take(&mut collecting.collector);
@@ -106,6 +115,10 @@ impl Backup {
     }
 
     /// Removes the heads of deleted topics, and reads the others.
+    ///
+    /// Heads without a topic are those of a deleted topic or of an unfinished fork. They go only if the
+    /// topic is known to have existed, or after `FORK_MAX_MS`. A fork that takes longer then fails, because
+    /// it creates its topic on the condition that the node of its heads exists.
     async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
@@ -113,6 +126,7 @@ impl Backup {
         let names = session.latest_children(heads::HEADS).await?;
         let mut forks = Vec::new();
         let (mut heads, mut topics) = heads_and_topics(session).await?;
+
         let mut has_removed = false;
         for name in names {
             let Some(id) = TopicId::parse(&name).filter(|id| !topics.contains(id)) else { continue };
@@ -137,13 +151,16 @@ impl Backup {
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }
+
         collecting.existed.clone_from(&topics);
         topics.extend(forks);
+
         // Another controller's round could have read a head that has moved since.
         let fence = session.get_latest(ROUND).await?.map(|node| node.version);
         if fence != Some(round.fence) || session.connection() != connection {
             return Err(RegistryError::Conflict);
         }
+
         let epochs =
             round.snapshot.partitions().map(|(topic_id, id, state)| ((topic_id, id), state.leader_epoch));
         let epochs = epochs.collect();

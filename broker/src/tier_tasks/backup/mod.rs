@@ -107,6 +107,7 @@ impl Backup {
         {
             return;
         }
+
         tokio::join!(
             self.follow(),
             self.guard_ownership(),

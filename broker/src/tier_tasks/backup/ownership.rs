@@ -72,7 +72,7 @@ impl Backup {
         self.check_or_reset(false).await
     }
 
-    /// The same. If it `may_reset`, the controller claims a store that is lost or was taken over.
+    /// As `check_ownership`. If it `may_reset`, the controller claims a store that is lost or was taken over.
     pub(super) async fn check_or_reset(
         &self,
         may_reset: bool,
@@ -85,6 +85,7 @@ impl Backup {
             Ok::<_, BackupError>(owned)
         };
         let outcome = outcome.await;
+
         let known = self.tier.ownership.borrow().clone();
         let ownership = match &outcome {
             Ok((catalog, _)) => {
@@ -99,6 +100,7 @@ impl Backup {
             }
             Err(_) => known.clone(),
         };
+
         match &outcome {
             Err(BackupError::Refused(
                 Refusal::OtherCluster(_) | Refusal::MissingSnapshot(_) | Refusal::NotEmpty,
@@ -106,9 +108,11 @@ impl Backup {
             Ok(_) | Err(BackupError::Refused(_)) => self.tier.history.set_right_store(true),
             Err(_) => {}
         }
+
         let has_verdict = matches!(outcome, Ok(_) | Err(BackupError::Refused(_)));
         checked.backoff = if has_verdict { BACKOFF.first } else { BACKOFF.after(checked.backoff) };
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
+
         match (&outcome, &ownership) {
             (Ok(_), Ownership::Owner { generation }) => {
                 let has_recovered = checked.failure.take().is_some();
@@ -128,6 +132,7 @@ impl Backup {
             }
             _ => {}
         }
+
         self.tier.ownership.send_replace(ownership);
         outcome
     }
@@ -138,6 +143,7 @@ impl Backup {
             let (catalog, version) = catalog::read(registry).await?;
             let cluster_id = self.metadata.view().cluster_id.clone();
             let known = catalog.clone();
+
             match self.on_store(move |store| ownership::check(store, &cluster_id, &known)).await? {
                 Verdict::Created(header) if self.is_controller() => {
                     let catalog = Catalog { is_restoring: catalog.is_restoring, ..Catalog::of(header) };
@@ -198,6 +204,7 @@ impl Backup {
         if !self.is_controller() || self.admin.require(Feature::Tiering).await.is_err() {
             return Err(BackupError::Unclaimed);
         }
+
         let heads = walk::all_heads(registry.session()).await?;
         if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
@@ -216,11 +223,14 @@ impl Backup {
         version: Option<i32>,
     ) -> Result<(), BackupError> {
         let missing = Some((clock::now(), 1));
-        let is_recorded = self
-            .change_status(|status| (status.collection.missing, status.collection.scanned) = (missing, None));
+        let is_recorded = self.change_status(|status| {
+            status.collection.missing = missing;
+            status.collection.scanned = None;
+        });
         if !is_recorded.await {
             return Err(RegistryError::Conflict.into());
         }
+
         self.claim_after(before, catalog, version).await
     }
 

@@ -28,6 +28,7 @@ impl Backup {
                 continue;
             }
             last = Some(round.id);
+
             let failed =
                 |error: BackupError| Report { obstacle: Some(error.to_string()), ..Report::default() };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
@@ -56,6 +57,7 @@ impl Backup {
         if self.tier.generation().is_none() {
             self.check_ownership().await?;
         }
+
         let began = Instant::now();
         let mut ready_by = READY_DEADLINE;
         let partitions = loop {
@@ -70,6 +72,7 @@ impl Backup {
             }
             tokio::time::sleep(READY_POLL).await;
         };
+
         let previous = self.previous(round.previous).await?;
         let is_owner = self.is_owner();
         let name = PackName { number: round.number, broker: self.me, random: rand::random() };
@@ -81,16 +84,21 @@ impl Backup {
             for partition in partitions {
                 let before = previous.get(&(partition.topic_id(), partition.id())).copied();
                 // A paused topic keeps its intact ranges, since nothing would replace them.
-                let packs = packs.as_ref().filter(|_| !partition.config().remote_log_copy_disable);
+                let packs = match &packs {
+                    Some(packs) if !partition.config().remote_log_copy_disable => Some(packs),
+                    _ => None,
+                };
                 let before = before.filter(|before| packs.is_none_or(|packs| before.tail.is_within(packs)));
                 let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
                 report.tails.extend(partition.remote.pack_tail(before, &mut packer, is_late)?);
             }
             packer.flush()?;
+
             let encoded = report.encode();
             if encoded.len() <= NODE_BYTES_MAX {
                 return Ok(encoded);
             }
+
             let stored = Some(packer.push(&encoded, Offset::ZERO..Offset::ZERO)?);
             packer.flush()?;
             Ok(Report { stored, ..Report::default() }.encode())

@@ -32,7 +32,8 @@ const REASONS_MAX: usize = 10;
 impl Backup {
     pub(super) async fn lead_rounds(&self) {
         let mut collecting = Collecting::default();
-        let mut last = (Instant::now(), false);
+        let mut last_began = Instant::now();
+        let mut has_succeeded = false;
         let mut served = 0;
         let mut checked = None;
         loop {
@@ -41,36 +42,45 @@ impl Backup {
                 self.change_status(|status| collection::record(&mut status.collection, outcome)).await;
             }
             if !self.is_controller() {
-                last = (Instant::now(), false);
+                last_began = Instant::now();
+                has_succeeded = false;
                 served = 0;
                 collecting.forget();
                 continue;
             }
+
             let (request, answered, purpose, problems) = {
                 let seen = self.seen.borrow();
                 let collection = &seen.status.collection;
                 let problems = (collection.missing, collection.obstacle.clone());
                 (seen.request, seen.status.request.max(served), seen.purpose, Some(problems))
             };
-            let pause = if last.1 { self.interval() } else { self.interval().min(RETRY_PAUSE) };
-            if request <= answered && last.0.elapsed() < pause {
+            let pause = if has_succeeded { self.interval() } else { self.interval().min(RETRY_PAUSE) };
+            if request <= answered && last_began.elapsed() < pause {
                 continue;
             }
+
             let began = Instant::now();
             let purpose = (request > answered).then_some(purpose);
             let finished = self.round(purpose, purpose.is_some() || problems != checked).await;
-            checked = if finished.is_ok() { problems } else { checked };
+            if finished.is_ok() {
+                checked = problems;
+            }
             collecting.is_scan_requested |= matches!(purpose, Some(Purpose::Check | Purpose::Reset));
-            last = (began, finished.is_ok());
+            last_began = began;
+            has_succeeded = finished.is_ok();
+
             let is_recorded = self.change_status(|status| record(status, request, &finished)).await;
-            served = if is_recorded { request } else { served };
+            if is_recorded {
+                served = request;
+            }
             if let Ok(finished) = finished {
                 self.begin_collection(&mut collecting, finished).await;
             }
         }
     }
 
-    /// Returns whether it was written.
+    /// Changes the status in the registry; returns whether it was written.
     pub(super) async fn change_status(&self, change: impl FnOnce(&mut Status)) -> bool {
         let registry = &self.tier.registry;
         let Ok(mut status) = catalog::status(registry).await else { return false };
@@ -87,10 +97,12 @@ impl Backup {
         if catalog.is_restoring {
             return Err(BackupError::Restoring);
         }
+
         let confirmed = loggos_registry::clock::confirmed();
         let mut draft = walk::draft(session).await?;
         // Older snapshots expire by the time of this one.
         draft.snapshot.header.time = confirmed.unwrap_or(draft.snapshot.header.time);
+
         // The tails of an earlier owner's snapshot may have records that the restore has truncated.
         let newest = &catalog.newest;
         let mut number = Some(newest.number).filter(|number| !newest.claims.contains(number));
@@ -103,6 +115,7 @@ impl Backup {
             }
             previous => previous?,
         };
+
         let round = Round {
             id: rand::random(),
             number: newest.number + 1,
@@ -111,6 +124,7 @@ impl Backup {
             checks_packs: checks,
         };
         let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
+
         let secret = self.secret()?;
         let configs = self.tier.table.configs();
         let keeping = Keeping {
@@ -123,6 +137,7 @@ impl Backup {
         for topic in draft.snapshot.topics.values_mut() {
             topic.retention = effective_retention(&topic.retention, &configs);
         }
+
         let mut before = newest.clone();
         before.owner = Some(Owner {
             poll_ms: self.interval().min(liveness::POLL_MAX).as_millis() as u32,
@@ -133,6 +148,7 @@ impl Backup {
             let numbers = self.on_store(snapshot::numbers).await?;
             before.kept.retain(|summary| numbers.contains(&summary.number));
         }
+
         let is_required = purpose.is_some() || before != *newest || number.is_none();
         let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
         let transactions = walk::transactions(session).await?;
@@ -142,11 +158,13 @@ impl Backup {
             Ok((draft.number_after(&before, secret_id, keeping), draft))
         });
         let (is_due, draft) = composed.await?;
+
         // A pending upload may still arrive, and reach parts that a collection would delete.
         let is_written = is_due || is_required || catalog.pending.is_some();
-        let (snapshot, catalog) = match is_written {
-            true => self.write(draft, secret, catalog, version, fence).await?,
-            false => (draft.snapshot, catalog),
+        let (snapshot, catalog) = if is_written {
+            self.write(draft, secret, catalog, version, fence).await?
+        } else {
+            (draft.snapshot, catalog)
         };
         Ok(Finished { snapshot, earlier_topics, catalog, fence, is_written })
     }
@@ -167,9 +185,12 @@ impl Backup {
 
     /// The secret that seals snapshots. The operator of an open cluster may never have saved it.
     fn secret(&self) -> Result<Option<ClusterSecret>, BackupError> {
-        let is_secured = self.trust.mode() == Mode::Required;
-        let secret = || self.trust.credentials().map(|own| own.secret().clone()).ok_or(BackupError::NoSecret);
-        is_secured.then(secret).transpose()
+        if self.trust.mode() != Mode::Required {
+            return Ok(None);
+        }
+
+        let credentials = self.trust.credentials().ok_or(BackupError::NoSecret)?;
+        Ok(Some(credentials.secret().clone()))
     }
 
     /// Waits for the reports of those `leaders` that live and can write one.
@@ -190,6 +211,7 @@ impl Backup {
             if missing.is_empty() || began.elapsed() >= REPORT_DEADLINE || !self.is_controller() {
                 return Ok(reports);
             }
+
             tokio::time::sleep(REPORT_POLL).await;
             for id in missing {
                 let node = session.get(&catalog::report_path(id)).await?;
@@ -229,6 +251,7 @@ impl Backup {
             Op::Set { path: CATALOG.to_owned(), data: catalog.to_bytes(), version },
         ];
         self.tier.registry.session().multi(&ops).await?;
+
         let created = self.on_store(move |store| {
             let Draft { snapshot, nodes, .. } = draft;
             store
@@ -236,6 +259,7 @@ impl Backup {
             Ok(snapshot)
         });
         let created = created.await;
+
         // If another cluster has taken the number, the check names the cause.
         let (catalog, _) = self.check_ownership().await?;
         let snapshot = created?;
@@ -265,11 +289,17 @@ fn record(status: &mut Status, request: i32, finished: &Result<Finished, BackupE
             return;
         }
     };
-    if let Some(reason) = snapshot.inexact.first().filter(|_| status.inexact.is_empty()) {
+
+    if status.inexact.is_empty()
+        && let Some(reason) = snapshot.inexact.first()
+    {
         tracing::info!(%reason, "the snapshot in the tier is inexact");
     }
+
     status.obstacle = None;
     status.inexact = snapshot.inexact.iter().take(REASONS_MAX).map(ToString::to_string).collect();
     status.current = Some(snapshot.header.time);
-    status.exact_current = if snapshot.is_exact() { status.current } else { status.exact_current };
+    if snapshot.is_exact() {
+        status.exact_current = status.current;
+    }
 }

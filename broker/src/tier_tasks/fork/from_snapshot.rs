@@ -26,9 +26,9 @@ const TAIL_BYTES_MAX: u32 = 16 << 20;
 
 /// What a snapshot has of a topic.
 pub(super) struct Kept {
-    /// It is exact if this topic is.
+    /// The snapshot's summary, in which `is_exact` is about this topic alone.
     pub summary: Summary,
-    /// Each with the source's end at that time, if that is known.
+    /// Each partition with the source's end at that time, if that is known.
     partitions: Vec<(PartitionSnapshot, Option<Offset>)>,
     decisions: Arc<Decisions>,
     is_partial: bool,
@@ -45,7 +45,10 @@ pub(super) struct Guard {
 impl Guard {
     pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
         let (catalog, version) = catalog::read(registry).await?;
-        let version = version.filter(|_| catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot));
+        if !catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot) {
+            return Err(ForkError::Overtaken.into());
+        }
+
         let of_parts = match catalog.newest.owner {
             Some(_) => Op::Check { path: heads::topic_path(self.parts_id), version: -1 },
             // A controller of release 0.2.0 spares the new parts only until its next round.
@@ -71,22 +74,23 @@ impl Forker<'_> {
         let credentials = self.trust.credentials();
         let wanted = name.clone();
         let defaults = self.reporter.tier.table.configs();
+
         let search = move || -> Result<Option<Source>, SnapshotError> {
             for summary in kept.into_iter().rev().filter(|summary| summary.time <= at) {
                 let snapshot = snapshot::load(&store, summary.number)?;
                 let topic = snapshot.topics.get(&wanted);
                 let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
+
                 let secret = credentials.as_ref().map(|credentials| credentials.secret());
                 let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
-                let (Ok(record), Ok(mut configs), Ok(decisions)) = (
-                    TopicRecord::from_bytes(node(path::topic(&wanted))),
-                    ConfigRecord::from_bytes(node(path::topic_config(&wanted))),
-                    Decisions::of(&snapshot, &nodes),
-                ) else {
+                let Ok(record) = TopicRecord::from_bytes(node(path::topic(&wanted))) else { continue };
+                let Ok(mut configs) = ConfigRecord::from_bytes(node(path::topic_config(&wanted))) else {
                     continue;
                 };
+                let Ok(decisions) = Decisions::of(&snapshot, &nodes) else { continue };
                 keep_retention(&mut configs.config, &topic.retention, &defaults);
+
                 let short = |id| {
                     snapshot.inexact.iter().find(|one| {
                         one.partition.as_ref().is_some_and(|(name, other)| (name, *other) == (&wanted, id))
@@ -102,6 +106,7 @@ impl Forker<'_> {
                     .inexact
                     .iter()
                     .all(|one| one.partition.as_ref().is_some_and(|(name, _)| *name != wanted));
+
                 return Ok(Some(Source {
                     name: wanted,
                     id: topic.id,
@@ -124,6 +129,7 @@ impl Forker<'_> {
             }
             Ok(None)
         };
+
         let found = match timeout_at(self.deadline, tokio::task::spawn_blocking(search)).await {
             Ok(Ok(found)) => found.map_err(|error| ForkError::Store(error.to_string()))?,
             _ => return Err(ForkError::Timeout.into()),
@@ -143,6 +149,7 @@ impl Forker<'_> {
         let round = session.get_latest(ROUND).await?.map(|node| node.version);
         let parts_id = TopicId::from_bytes(rand::random());
         session.create_path(&heads::topic_path(parts_id)).await?;
+
         let copy = async {
             let mut shares = self.convert(topic, source, kept, parts_id).await?;
             for (share, start) in shares.iter_mut().zip(starts) {
@@ -152,6 +159,7 @@ impl Forker<'_> {
             self.copy_heads(topic.id, source, &Originals::Converted(shares, guard)).await
         };
         let copied = copy.await;
+
         let _ = session.delete(&heads::topic_path(parts_id)).await;
         copied
     }
@@ -161,6 +169,7 @@ impl Forker<'_> {
         if self.may_undelete {
             return Ok(Vec::new());
         }
+
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let heads = heads::read(self.registry(), &keys).await?;
         // Checked last, since a deleted topic loses its heads.
@@ -191,6 +200,7 @@ impl Forker<'_> {
                     reads_all: is_compacted && kept.is_partial,
                 }
             }));
+
         let history = Arc::new(tier.history.retrying());
         let decisions = Arc::clone(&kept.decisions);
         let converter = Converter { history, decisions, is_read_only: false };
@@ -198,13 +208,17 @@ impl Forker<'_> {
         let converted = converted
             .map_err(|_| ForkError::Timeout)?
             .map_err(|(_, error)| ForkError::Store(error.to_string()))?;
+
         let mut losses = converted
             .iter()
             .zip(&source.partitions)
             .flat_map(|(one, id)| one.losses.iter().map(move |loss| format!("{}-{id}, {loss}", source.name)));
-        if let Some(first) = losses.next().filter(|_| !kept.is_partial) {
+        if let Some(first) = losses.next()
+            && !kept.is_partial
+        {
             return Err(ForkError::Lost(1 + losses.count(), first));
         }
+
         Ok(converted
             .iter()
             .zip(&kept.partitions)

@@ -45,7 +45,7 @@ const NOT_INHERITED: [&str; 5] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a fork waits for the transactions that were open at its request.
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
-/// How long it waits for an obstacle to pass, and for one leader's response.
+/// How long a fork waits for an obstacle to pass, and for one leader's response.
 const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
 /// The heads in one write, and the writes in a row that may fail their checks.
 const BATCH_MAX: usize = 256;
@@ -125,7 +125,7 @@ pub struct Source {
     id: TopicId,
     configs: Configs,
     replication_factor: usize,
-    /// The highest of its partitions.
+    /// The highest leader epoch of the source's partitions.
     leader_epoch: LeaderEpoch,
     partitions: Vec<PartitionId>,
     snapshot: Option<Kept>,
@@ -167,7 +167,10 @@ struct Goal {
 impl Goal {
     fn updated(known: Option<Self>, leader: &PartitionTier, waits_for_transactions: bool) -> Self {
         let high_watermark = known.map_or(leader.high_watermark, |known| known.high_watermark);
-        let end = known.filter(|_| !waits_for_transactions).map_or(leader.stable_end, |known| known.end);
+        let end = match known {
+            Some(known) if !waits_for_transactions => known.end,
+            _ => leader.stable_end,
+        };
         Self { high_watermark, end: end.min(high_watermark), log_start: leader.log_start }
     }
 
@@ -194,9 +197,11 @@ impl Forker<'_> {
             }
             _ => return Err(ForkError::InvalidTime.into()),
         };
+
         for (key, value) in source.configs.iter().filter(|(key, _)| !NOT_INHERITED.contains(&key.as_str())) {
             spec.configs.entry(key.clone()).or_insert_with(|| value.clone());
         }
+
         let count = source.partitions.len();
         let requested = match &mut spec.placement {
             Placement::Explicit(assigned) => assigned.len(),
@@ -214,6 +219,7 @@ impl Forker<'_> {
                 *partitions as usize
             }
         };
+
         if requested != count || !keys::remote_storage_enable.is_enabled(&spec.configs) {
             return Err(ForkError::Unlike(count).into());
         }
@@ -229,6 +235,7 @@ impl Forker<'_> {
         if !keys::remote_storage_enable.is_enabled(&topic.configs) {
             return Err(ForkError::Untiered(name).into());
         }
+
         let states = topic.partitions.values().filter_map(|one| one.state.as_ref());
         let factors =
             topic.partitions.values().map(|one| one.replicas.len().saturating_sub(one.removing.len()));
@@ -249,9 +256,11 @@ impl Forker<'_> {
         let copied = match &source.snapshot {
             Some(kept) => self.copy_snapshot(topic, source, kept).await,
             None => {
-                self.copy_heads(topic.id, source, &Originals::Live(self.upload_tails(source).await?)).await
+                let goals = self.upload_tails(source).await?;
+                self.copy_heads(topic.id, source, &Originals::Live(goals)).await
             }
         };
+
         let session = self.registry().session();
         let parent = heads::topic_path(topic.id);
         let created = match copied {
@@ -268,6 +277,8 @@ impl Forker<'_> {
             }
             Err(error) => Err(error),
         };
+
+        // The fork's topic is known not to exist after these errors, so nothing uses its heads.
         if created.is_err() {
             let _ = walk::remove_heads(session, topic.id).await;
         }
@@ -282,12 +293,14 @@ impl Forker<'_> {
         let mut goals = BTreeMap::new();
         let mut connections = BTreeMap::new();
         let mut pending: BTreeSet<PartitionId> = source.partitions.iter().copied().collect();
+
         loop {
             let topic = self.metadata.view().topic_by_id(source.id).cloned();
             let leader_of = |id: &PartitionId| Some(topic.as_ref()?.partitions.get(id)?.leader);
             let leaders: BTreeSet<BrokerId> = pending.iter().filter_map(leader_of).collect();
             let queries = leaders.into_iter().map(|id| self.query(id, connections.remove(&id), &query));
             let responses = join_all(Vec::from_iter(queries)).await;
+
             let waits_for_transactions = began.elapsed() < TRANSACTION_WAIT;
             let mut obstacle = None;
             for (broker, connection, mut facts) in responses.into_iter().flatten() {
@@ -302,6 +315,7 @@ impl Forker<'_> {
                     if !leader.is_serving || !store.is_owner {
                         continue;
                     }
+
                     let goal = Goal::updated(goals.get(&id).copied(), &leader, waits_for_transactions);
                     goals.insert(id, goal);
                     if goal.is_reached_by(leader.tiered_end) {
@@ -313,6 +327,7 @@ impl Forker<'_> {
                     }
                 }
             }
+
             let Some(&first) = pending.first() else { return Ok(goals.into_values().collect()) };
             let obstacle =
                 obstacle.filter(|(id, _)| pending.contains(id) && began.elapsed() >= OBSTACLE_WAIT);
@@ -338,12 +353,10 @@ impl Forker<'_> {
     ) -> Option<(BrokerId, Option<Connection>, TierFacts)> {
         let deadline = Instant::now() + OBSTACLE_WAIT;
         if broker == self.me {
-            return Some((
-                broker,
-                None,
-                timeout_at(deadline, self.reporter.query(query, |_| true)).await.ok()?,
-            ));
+            let facts = timeout_at(deadline, self.reporter.query(query, |_| true)).await.ok()?;
+            return Some((broker, None, facts));
         }
+
         let connection = match connection {
             Some(connection) => connection,
             None => self.dialer.connect(broker, deadline).await.ok()?,
@@ -364,6 +377,7 @@ impl Forker<'_> {
     ) -> Result<Vec<Share>, AdminError> {
         let session = self.registry().session();
         session.create_path(&heads::topic_path(id)).await?;
+
         let mut copied = Vec::new();
         let mut batch_len = BATCH_MAX;
         let mut conflicts = 0;
@@ -376,6 +390,7 @@ impl Forker<'_> {
                     Head { stamp: Stamp::default(), ..share.head }.to_bytes(),
                 )
             }));
+
             match session.multi(&ops).await {
                 Ok(_) => {
                     copied.extend(shares);
@@ -407,8 +422,10 @@ impl Forker<'_> {
                 return Ok((shares[batch].to_vec(), guard.checks(self.registry()).await?));
             }
         };
+
         let keys: Vec<_> = source.partitions[batch.clone()].iter().map(|id| (source.id, *id)).collect();
         let stored = heads::read(self.registry(), &keys).await?;
+
         let mut shares = Vec::new();
         let mut checks = Vec::new();
         for ((&(id, partition), stored), goal) in keys.iter().zip(stored).zip(&goals[batch]) {

@@ -80,7 +80,7 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// What it takes of a cache of `capacity` bytes.
+    /// The bytes that this demand takes of a cache of `capacity` bytes.
     fn size(self, capacity: u64) -> u64 {
         if self.bytes == 0 { 0 } else { self.bytes.max(capacity / PARTS_MAX) }
     }
@@ -110,8 +110,9 @@ struct Slot<R, T> {
     wanted: Moment,
     /// When the current wait or the current use began.
     since: Moment,
-    /// Whether its last reader is done with it, and how many were.
+    /// Whether the last reader is done with the part.
     is_read: bool,
+    /// How many readers have been done with the part.
     readers: u32,
     failures: u32,
     retry_at: Moment,
@@ -214,6 +215,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         if self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(&key) {
             return Err(Unready::Pending);
         }
+
         self.counter += 1;
         let slot = self.slots.entry(key).or_insert_with(|| Slot {
             reader: reader.clone(),
@@ -229,6 +231,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
             is_lost: false,
             in_memory: false,
         });
+
         let is_reached = demand.distance == 0 && slot.demand.distance > 0;
         if is_reached || slot.is_read || now.since(slot.wanted) >= IDLE_MS {
             slot.ticket = self.counter;
@@ -238,6 +241,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         slot.reader = reader;
         slot.wanted = now;
         slot.is_read = false;
+
         let hangs = match &slot.state {
             Download::Ready(value) => {
                 // There is room for another part ahead.
@@ -268,6 +272,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         if !is_bad(value) {
             return false;
         }
+
         self.evicted.push(value.clone());
         if slot.failures > 0 {
             self.disk_failed = Some(now);
@@ -289,8 +294,10 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         self.has_changed = true;
         let is_awaited = |slot: &&mut Slot<R, T>| matches!(slot.state, Download::Running { attempt: running, .. } if running == attempt);
         let Some(slot) = self.slots.get_mut(key).filter(is_awaited) else {
-            return self.evicted.extend(result.ok());
+            self.evicted.extend(result.ok());
+            return;
         };
+
         match result {
             Ok(value) => {
                 slot.state = Download::Ready(value);
@@ -349,7 +356,9 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         for (key, slot) in &self.slots {
             running += usize::from(matches!(slot.state, Download::Running { .. }));
             if matches!(slot.state, Download::Queued) {
-                queue.extend((slot.retry_at <= now).then_some((slot.demand.distance, slot.ticket, *key)));
+                if slot.retry_at <= now {
+                    queue.push((slot.demand.distance, slot.ticket, *key));
+                }
             } else if slot.in_memory == in_memory {
                 let size = slot.demand.size(capacity);
                 let evictable = slot.evictable(now);
@@ -361,6 +370,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 victims.extend(evictable.map(|evictable| Victim { evictable, wanted, key: *key, size }));
             }
         }
+
         queue.sort_unstable();
         victims.sort_unstable();
         let mut victims = VecDeque::from(victims);
@@ -377,9 +387,11 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         let mut is_blocked = false;
         for (distance, _, key) in queue {
             // Read-ahead leaves some requests to the readers that wait.
-            if running >= self.requests_max - if distance > 0 { self.requests_max / 8 } else { 0 } {
+            let reserved = if distance > 0 { self.requests_max / 8 } else { 0 };
+            if running >= self.requests_max - reserved {
                 break;
             }
+
             let demand = self.slots[&key].demand;
             let size = demand.size(capacity);
             if size > 0 {
@@ -395,6 +407,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 if is_blocked {
                     continue;
                 }
+
                 while used + size > capacity
                     && let Some(victim) = victims.pop_front()
                 {
@@ -405,9 +418,11 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 ahead += if distance > 0 { size } else { 0 };
                 self.quota.0 -= demand.bytes as f64;
             }
+
             running += 1;
             starts.extend(self.start(key, in_memory, now));
         }
+
         self.has_changed = false;
         (std::mem::take(&mut self.evicted), starts)
     }
@@ -435,7 +450,9 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
             let is_expired = match slot.state {
                 Download::Queued => idle >= IDLE_MS,
                 Download::Running { attempt, since } => {
-                    timed_out.extend((now.since(since) >= REQUEST_TIMEOUT_MS).then_some((*key, attempt)));
+                    if now.since(since) >= REQUEST_TIMEOUT_MS {
+                        timed_out.push((*key, attempt));
+                    }
                     false
                 }
                 Download::Ready(_) if slot.demand.bytes == 0 => idle >= KEEP_MS.1,
@@ -443,8 +460,11 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                     idle >= KEEP_MS.0 || (slot.in_memory != in_memory && slot.evictable(now).is_some())
                 }
             };
-            expired.extend(is_expired.then_some(*key));
+            if is_expired {
+                expired.push(*key);
+            }
         }
+
         expired.iter().for_each(|key| self.evict(key));
         timed_out.iter().for_each(|(key, attempt)| self.finish(key, *attempt, Err(Failure::Store), now));
     }

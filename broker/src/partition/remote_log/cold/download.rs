@@ -40,12 +40,14 @@ impl Job {
             Work::Remove(values) => values.iter().filter_map(Value::part).for_each(|part| part.remove()),
             Work::Download(cold, Start { key, reader, attempt, in_memory }) => {
                 let partition = reader.upgrade();
-                let result = partition
-                    .as_deref()
-                    .map_or(Err(Failure::Outdated), |partition| cold.download(partition, key, in_memory));
+                let result = match partition.as_deref() {
+                    Some(partition) => cold.download(partition, key, in_memory),
+                    None => Err(Failure::Outdated),
+                };
+
                 let has_news = !matches!(result, Err(Failure::Store | Failure::Disk));
                 cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
-                if let Some(partition) = partition.filter(|_| has_news) {
+                if has_news && let Some(partition) = partition {
                     partition.replica.progress.waiters.moved();
                 }
             }
@@ -58,6 +60,7 @@ impl ColdReads {
         let current =
             || partition.remote.head().filter(|head| head.root.is_some() && head.written == key.manifest);
         let head = current().ok_or(Failure::Outdated)?;
+
         let result = match key.item {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
             Item::Part(part) => match self.download_part(&key, part, in_memory) {
@@ -74,6 +77,7 @@ impl ColdReads {
                 found.map(|found| Value::Found(Arc::new(found))).map_err(DownloadError::Tier)
             }
         };
+
         let topic = partition.topic();
         let id = partition.id();
         match result {
@@ -94,7 +98,9 @@ impl ColdReads {
             // Otherwise the object may have expired, or been replaced, and was collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
-                if partition.remote.set_obstacle(Some(format!("{UNREADABLE}: {error}"))) | self.may_warn() {
+                let is_news = partition.remote.set_obstacle(Some(format!("{UNREADABLE}: {error}")));
+                let may_warn = self.may_warn();
+                if is_news || may_warn {
                     tracing::error!(%topic, partition = %id, %error, "{UNREADABLE}; consumers wait until the object is restored or its records are deleted");
                 }
                 Err(Failure::Lost)
@@ -131,6 +137,7 @@ impl ColdReads {
         let mut left = part.bytes;
         let mut trailer = Vec::new();
         let mut written = Ok(());
+
         let read = self.history.store().read(&name, Some(part.location.range()), &mut |chunk| {
             TIER_DOWNLOADED_BYTES_TOTAL.increment(chunk.len() as u64);
             self.cache.lock().note_progress(key, clock::moment());
@@ -143,11 +150,14 @@ impl ColdReads {
         });
         written.map_err(DownloadError::Disk)?;
         read.map_err(|error| DownloadError::Tier(error.into()))?;
+
         let of_batches = crc.clone().finalize();
         crc.update(&trailer);
-        let aborted =
-            part::decode_aborted(&trailer).filter(|_| left == 0 && crc.finalize() == part.location.crc);
-        let cached = aborted.and_then(|aborted| writer.finish(of_batches, part.end, aborted));
+        let is_intact = left == 0 && crc.finalize() == part.location.crc;
+        let cached = match part::decode_aborted(&trailer) {
+            Some(aborted) if is_intact => writer.finish(of_batches, part.end, aborted),
+            _ => None,
+        };
         cached.ok_or(DownloadError::Tier(TierError::Corrupt(name)))
     }
 }

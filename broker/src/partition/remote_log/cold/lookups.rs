@@ -23,6 +23,7 @@ impl ColdReads {
         if let Some(TimedOffset { offset, timestamp, .. }) = cached {
             return Some(NextRecord::Found { offset, timestamp });
         }
+
         let parts = self.query(&evicted, Query::Parts(offset), 0).unwrap_or_default();
         let found = |part: &Entry| NextRecord::Found { offset, timestamp: part.max_timestamp };
         Some(parts.entries.first().map_or(NextRecord::Unknown, found))
@@ -44,6 +45,7 @@ impl ColdReads {
             (None, Some(evicted)) => self.epochs(&evicted)?.end_of(epoch, evicted.upto),
             (local, _) => local,
         };
+
         let start = partition.log_start();
         Ok(found.filter(|(_, end)| *end >= start).unwrap_or((epoch, start)))
     }
@@ -106,6 +108,7 @@ impl ColdReads {
             else {
                 return Ok(local);
             };
+
             let from = evicted.head.start;
             let local_start = evicted.upto;
             for entry in &self.query(&evicted, Query::GreatestTime { from, upto: local_start }, 0)?.entries {
@@ -117,6 +120,7 @@ impl ColdReads {
                     greatest = greatest.max(within);
                 }
             }
+
             if greatest.raw() < 0 { Ok(None) } else { self.offset_at(partition, greatest, upto) }
         })
     }
@@ -130,14 +134,17 @@ fn at_one_start(
     if !partition.remote.has_head() {
         return search();
     }
+
     loop {
-        let starts = (partition.log.log_start(), partition.log_start());
-        if starts.1 > starts.0 {
+        let local_start = partition.log.log_start();
+        let log_start = partition.log_start();
+        if log_start > local_start {
             // The log is about to follow the head's start.
             return Err(Unready::Pending);
         }
+
         let found = search();
-        if starts == (partition.log.log_start(), partition.log_start()) {
+        if (local_start, log_start) == (partition.log.log_start(), partition.log_start()) {
             return found;
         }
     }

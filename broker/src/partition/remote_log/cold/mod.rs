@@ -203,6 +203,7 @@ impl ColdReads {
                 return Ok(());
             }
         }
+
         let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
         let evicted = evicted.ok_or(Unready::Pending)?;
         let mut from = request.offset;
@@ -217,6 +218,7 @@ impl ColdReads {
                 *read = local;
                 return Ok(());
             }
+
             let part = self.part_with(&evicted, from)?;
             let next = self.with_part(&evicted, part, |cached| cached.next_with_records(from))?;
             if let Some(next) = next.filter(|next| *next < evicted.upto) {
@@ -225,6 +227,7 @@ impl ColdReads {
             self.release(&evicted, part);
             from = part.end.min(evicted.upto);
         }
+
         self.slice(&evicted, self.part_with(&evicted, request.offset)?, request, read)
     }
 
@@ -242,6 +245,7 @@ impl ColdReads {
             let aborted = if request.read_committed { cached.aborted_in(&slice, from) } else { Vec::new() };
             Ok(Some((slice, aborted, is_last)))
         })?;
+
         // Otherwise its first batch doesn't fit into this response, and the fetch has to repeat the read.
         if let Some((slice, aborted, is_last)) = found {
             let is_half_read = slice.position() + slice.len() as u64 >= part.bytes / 2;
@@ -265,6 +269,7 @@ impl ColdReads {
             evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(2).count()
         });
         let count = [2 * usize::from(is_half_read), AHEAD_PARTS_MAX / 2, AHEAD_PARTS_MAX][behind];
+
         let mut next = part.end;
         let mut listed = Arc::<Page>::default();
         for distance in 1..=count {
@@ -276,7 +281,11 @@ impl ColdReads {
                 listed = self.query(evicted, Query::Parts(next), distance).unwrap_or_default();
                 part = in_list(&listed);
             }
-            let Some(part) = part.filter(|_| next < evicted.upto) else { return };
+
+            let Some(part) = part else { return };
+            if next >= evicted.upto {
+                return;
+            }
             let _ = self.want(evicted, Item::Part(part), distance);
             next = part.end;
         }
@@ -286,6 +295,7 @@ impl ColdReads {
         if let Some(part) = self.with_cache(|cache| evicted.known_part(cache, offset)) {
             return Ok(part);
         }
+
         let found = self.query(evicted, Query::Parts(offset), 0)?;
         // There is none if retention has passed it.
         found.entries.first().filter(|entry| entry.start <= offset).map(Part::from).ok_or(Unready::Pending)
@@ -329,14 +339,16 @@ impl ColdReads {
         }
     }
 
-    /// The same for a reader that needs the part only once.
+    /// Reads from a part and releases it, for a reader that needs the part only once.
     fn search<T>(
         &self,
         evicted: &Evicted<'_>,
         part: Part,
         read: impl FnOnce(&Arc<CachedPart>) -> Result<T, LogError>,
     ) -> Result<T, Unready> {
-        self.with_part(evicted, part, read).inspect(|_| self.release(evicted, part))
+        let found = self.with_part(evicted, part, read)?;
+        self.release(evicted, part);
+        Ok(found)
     }
 
     fn release(&self, evicted: &Evicted<'_>, part: Part) {
@@ -359,10 +371,16 @@ impl ColdReads {
         result
     }
 
+    /// Whether a warning is due. If so, the next is due only after `WARNING_INTERVAL_MS`.
     fn may_warn(&self) -> bool {
-        let (mut warned, now) = (self.warned.lock(), clock::moment());
-        warned.take_if(|last| now.since(*last) >= WARNING_INTERVAL_MS);
-        warned.is_none().then(|| *warned = Some(now)).is_some()
+        let mut warned = self.warned.lock();
+        let now = clock::moment();
+        if warned.is_some_and(|last| now.since(last) < WARNING_INTERVAL_MS) {
+            return false;
+        }
+
+        *warned = Some(now);
+        true
     }
 
     /// The jobs that are due. Each must be run.

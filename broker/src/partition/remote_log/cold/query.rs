@@ -9,7 +9,7 @@ use loggos_tier::{Entry, Head, History, Page};
 /// The most parts that are read ahead of a reader.
 pub(super) const AHEAD_PARTS_MAX: usize = 24;
 
-/// Its result holds for every later head of the manifest, since the tier has all offsets before `upto`.
+/// A lookup. Its result holds for every later head of the manifest, as the tier has all before `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Query {
     /// The part with this offset, and the next ones that need no other page.
@@ -36,7 +36,9 @@ impl Query {
                 if entries.len() > AHEAD_PARTS_MAX || (entry.level > 0 && !entries.is_empty()) {
                     return ControlFlow::Break(());
                 }
-                entries.extend((entry.level == 0 && entry.end > offset).then_some(*entry));
+                if entry.level == 0 && entry.end > offset {
+                    entries.push(*entry);
+                }
                 ControlFlow::Continue(entry.end > offset)
             })?,
             Self::Time { time, from, upto } => History::walk_pages(head, page, |entry| {
@@ -53,20 +55,19 @@ impl Query {
                     greatest = Some(*entry);
                 }
                 let crosses = !is_within && entry.start < upto && entry.end > from;
-                entries.extend((crosses && entry.level == 0).then_some(*entry));
+                if crosses && entry.level == 0 {
+                    entries.push(*entry);
+                }
                 ControlFlow::<(), _>::Continue(crosses)
             })?,
             Self::Epochs { .. } => {
-                found.epochs = head
-                    .entry()
-                    .as_ref()
-                    .map(page)
-                    .transpose()?
-                    .map(|root| root.epochs.clone())
-                    .unwrap_or_default();
+                if let Some(root) = head.entry() {
+                    found.epochs = page(&root)?.epochs.clone();
+                }
                 None
             }
         };
+
         found.entries.splice(..0, greatest);
         Ok(found)
     }
