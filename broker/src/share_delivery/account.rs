@@ -53,7 +53,7 @@ pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 8] {
 pub(super) struct Account {
     pub group: GroupId,
     pub is_over_budget: AtomicBool,
-    /// With the version of the view that they are from.
+    /// The group's configs, with the version of the view that they are from.
     config: Mutex<Option<(u64, Arc<GroupConfig>)>>,
     memory: AtomicUsize,
     totals: Mutex<BTreeMap<TopicName, Tally>>,
@@ -65,7 +65,7 @@ pub(super) struct Account {
 #[derive(Default)]
 pub(super) struct Memory {
     bytes: AtomicUsize,
-    /// The groups that take any.
+    /// How many groups take any memory.
     groups: AtomicUsize,
     lines: Mutex<LineBudget>,
 }
@@ -87,8 +87,8 @@ impl Memory {
     pub fn check(&self, account: &Account, limit: usize) -> bool {
         let bytes = account.memory.load(Relaxed);
         let is_over = self.bytes.load(Relaxed) > limit && bytes > limit / self.groups.load(Relaxed).max(1);
-        if !account.is_over_budget.swap(is_over, Relaxed) && is_over && self.lines.lock().take(Instant::now())
-        {
+        let was_over = account.is_over_budget.swap(is_over, Relaxed);
+        if is_over && !was_over && self.lines.lock().take(Instant::now()) {
             tracing::warn!(group = %account.group, bytes, "a share group's waiting records exceed its part of loggos.share.state.max.bytes; their partitions deliver nothing new to it");
         }
         is_over
@@ -97,7 +97,8 @@ impl Memory {
 
 impl Account {
     pub fn config(&self, table: &Table) -> Arc<GroupConfig> {
-        let (view, mut known) = (table.view(), self.config.lock());
+        let view = table.view();
+        let mut known = self.config.lock();
         known.take_if(|(version, _)| *version != view.version);
         let parse = || (view.version, view.group_config(&self.group, &table.configs()));
         Arc::clone(&known.get_or_insert_with(parse).1)
@@ -109,6 +110,7 @@ impl Account {
         let topic = partition.topic();
         let partition = partition.id();
         self.totals.lock().entry(topic.clone()).or_default().add(tally);
+
         if tally.dropped > 0 {
             tracing::warn!(%group, %topic, %partition, records = tally.dropped, last_offset = tally.last_dropped.raw(), "dropped records at the delivery count limit or after their rejection; no dead letter keeps them");
         }
@@ -117,7 +119,8 @@ impl Account {
         }
         if tally.expired > 0 {
             tracing::warn!(%group, %topic, %partition, records = tally.expired, "records were deleted before the share group had finished them; raise or hold the topic's retention, or add members");
-            let (id, mut expired) = (TopicPartition::new(topic.clone(), partition), self.expired.lock());
+            let id = TopicPartition::new(topic.clone(), partition);
+            let mut expired = self.expired.lock();
             let before = expired.get(&id).map_or(0, |(records, _)| *records);
             expired.insert(id, (before + tally.expired, Instant::now()));
         }
@@ -158,6 +161,7 @@ impl Shares {
         facts.hold_ms = held.map(|topic| (topic, config.loggos_share_retention_hold_ms)).collect();
         facts.dead_letter_topic = visible(&config.errors_deadletterqueue_topic_name);
         facts.read_committed = config.share_isolation_level == IsolationLevel::ReadCommitted;
+
         if let Some(account) = self.accounts.lock().get(group) {
             facts
                 .expired
@@ -173,6 +177,7 @@ impl Shares {
             tokio::time::sleep(self.table.configs().loggos_facts_interval).await;
             let groups = Vec::from_iter(self.accounts.lock().keys().cloned());
             let Ok(existing) = states::share_groups(registry.session(), &groups).await else { continue };
+
             let view = self.table.view();
             self.accounts.lock().retain(|group, account| {
                 let exists = existing.contains(group) || groups.binary_search(group).is_err();

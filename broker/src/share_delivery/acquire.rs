@@ -111,6 +111,7 @@ impl Shares {
         let now = now();
         claim.touch(now);
         budget.portion.session_age_ms = now.ms_since(session.opened_at);
+
         let mut delivery = Delivery::default();
         let bytes_before = budget.bytes;
         let result = self.fill(session, &claim, budget, &mut delivery).await;
@@ -120,6 +121,7 @@ impl Shares {
                 result => result.map(|()| delivery),
             };
         }
+
         if session.has_ended() {
             // It has ended during this call, after it released its records.
             let _ = claim.change(|state| state.revoke_all(&session.member));
@@ -137,7 +139,8 @@ impl Shares {
         delivery: &mut Delivery,
     ) -> Result<(), Unready> {
         let mut from = Some(Offset::ZERO);
-        while let Some(at_least) = from.filter(|_| !budget.is_spent())
+        while let Some(at_least) = from
+            && !budget.is_spent()
             && let Some(window) = self.window(claim, at_least, budget).await?
         {
             let mut pieces = Vec::new();
@@ -176,6 +179,7 @@ impl Shares {
         let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark()) else {
             return Ok(None);
         };
+
         let read_committed =
             matches!(claim.account.config(&self.table).share_isolation_level, IsolationLevel::ReadCommitted);
         let Read { slice, aborted, .. } = match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
@@ -185,6 +189,7 @@ impl Shares {
         };
         let Some(mut slice) = slice else { return Ok(None) };
         budget.reads += 1;
+
         if !slice.trim() {
             let partition = Arc::clone(partition);
             let is_backlog = slice.has_more();
@@ -223,6 +228,7 @@ fn walk(
         if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
             return Ok(None);
         }
+
         let offsets = header.base_offset..header.next_offset();
         let leader_epoch = header.leader_epoch;
         let is_deliverable = window.is_deliverable(&header);
@@ -233,10 +239,15 @@ fn walk(
             if !skipped.is_empty() {
                 state.skip(&LogBatch { offsets: skipped, leader_epoch });
             }
-            let goes_on = !is_deliverable
-                || state.acquire(&session.member, &batch, &mut budget.portion, &mut taken, now);
-            state.next_offset(offsets.end).filter(|_| goes_on)
+            let goes_on = if is_deliverable {
+                state.acquire(&session.member, &batch, &mut budget.portion, &mut taken, now)
+            } else {
+                true
+            };
+            let next = state.next_offset(offsets.end);
+            if goes_on { next } else { None }
         })?;
+
         if !taken.is_empty() {
             let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()));
             budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
@@ -249,12 +260,14 @@ fn walk(
                 _ => pieces.push(Piece { bytes, excerpt }),
             }
         }
+
         for range in taken {
             match acquired.last() {
                 Some(last) if len(&last.offsets) >= budget.batch_size => acquired.push(range),
                 _ => range.append_to(acquired),
             }
         }
+
         position = offsets.end;
         if next != Some(position) {
             return Ok(next);

@@ -70,7 +70,7 @@ pub(super) struct Attempts {
 
 /// What all claims of a broker share.
 pub(super) struct Queues {
-    /// A claim is in it at most once.
+    /// The queue of claims to write. A claim is in it at most once.
     pub writes: mpsc::UnboundedSender<Arc<Claim>>,
     pub timers: Timers<ClaimKey>,
     pub memory: Memory,
@@ -104,7 +104,7 @@ struct Inner {
     /// Whether the timer will see the next change without being set again.
     is_scheduled: bool,
     reported_at: Option<Instant>,
-    /// Its part of [`Queues::memory`].
+    /// This claim's part of [`Queues::memory`].
     memory: usize,
     sessions: usize,
     /// Sessions wait for the writes up to this one.
@@ -115,7 +115,7 @@ struct Inner {
 pub struct Claim {
     pub(super) group: GroupId,
     pub partition: Arc<Partition>,
-    /// The leader epoch in which it began.
+    /// The leader epoch in which the claim began.
     first_epoch: LeaderEpoch,
     pub(super) account: Arc<Account>,
     /// The [`Uptime`] at which a member last fetched or acknowledged.
@@ -199,24 +199,28 @@ impl Claim {
         let Some((state, _)) = &mut inner.loaded else {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
+
         let next = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
         let before = next(state);
         let result = change(state);
         let has_more = next(state) < before;
-        if state.can_write() && !std::mem::replace(&mut inner.is_queued, true) {
+
+        if state.can_write() && !inner.is_queued {
+            inner.is_queued = true;
             // The receiver is gone only at shutdown.
             let _ = self.queues.writes.send(Arc::clone(self));
         }
+
         let memory = state.memory();
-        if (memory > 0 || state.tally != Tally::default())
-            && !std::mem::replace(&mut inner.is_scheduled, true)
-        {
+        if (memory > 0 || state.tally != Tally::default()) && !inner.is_scheduled {
+            inner.is_scheduled = true;
             self.schedule(TICK);
         }
         if memory != inner.memory {
             let before = std::mem::replace(&mut inner.memory, memory);
             self.queues.memory.resize(&self.account, before, memory);
         }
+
         if has_more {
             inner.wake();
         }
@@ -243,6 +247,7 @@ impl Claim {
         if self.inner.lock().reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             self.report();
         }
+
         let inner = &mut *self.inner.lock();
         inner.is_scheduled = false;
         let state = inner.loaded.as_ref().map(|(state, _)| state);
@@ -299,6 +304,7 @@ impl Claim {
             let message = format!("offset {} is deleted; the log starts at {log_start}", first.start);
             return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
         }
+
         if let Some(first) = ranges.ranges().next() {
             self.partition.retention.extend_holds(first.start);
         }
@@ -343,6 +349,7 @@ impl Claim {
         if self.has_ended() {
             return;
         }
+
         inner.awaited = state.durable() + 1;
         inner.loaded = Some((state, path));
         drop(inner);
@@ -409,15 +416,18 @@ impl Claim {
         self.partition.leader.epoch_if_led_since(self.first_epoch).is_some()
     }
 
-    /// The leader epoch in which it acts. That is an outdated one unless it is current.
+    /// The leader epoch in which the claim acts. That is an outdated one unless the claim is current.
     pub fn epoch(&self) -> LeaderEpoch {
         self.partition.leader.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
     }
 
-    /// Only a serving leader knows it: another log may start after records that the tier has.
+    /// The log start. Only a serving leader knows it: another log may start after records that the tier has.
     pub(super) fn log_start(&self) -> Option<Offset> {
         let epoch = self.partition.leader.check_committed(self.epoch()).ok()?;
-        Some(self.partition.log_start()).filter(|_| self.partition.leader.check_committed(epoch).is_ok())
+        let log_start = self.partition.log_start();
+        // The leadership may have ended during the read.
+        self.partition.leader.check_committed(epoch).ok()?;
+        Some(log_start)
     }
 
     /// Whether nothing is locked, archiving or unwritten.
@@ -434,6 +444,10 @@ impl Drop for Claim {
 
 impl Inner {
     fn wake(&mut self) {
-        self.watches.retain(|watch| watch.upgrade().inspect(|watch| watch.advanced(0)).is_some());
+        self.watches.retain(|watch| {
+            let Some(watch) = watch.upgrade() else { return false };
+            watch.advanced(0);
+            true
+        });
     }
 }

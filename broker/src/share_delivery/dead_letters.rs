@@ -79,7 +79,7 @@ struct Writer {
 
 pub(super) struct DeadLetters {
     writer: Arc<Writer>,
-    /// A claim is in at most one, and only once.
+    /// A claim is in at most one queue, and only once.
     queues: HashMap<Target, mpsc::UnboundedSender<Arc<Claim>>>,
     tasks: JoinSet<()>,
 }
@@ -93,7 +93,8 @@ impl DeadLetters {
 
     /// Queues a claim at its target, if it has letters that are due.
     pub fn poll(&mut self, claim: &Arc<Claim>) {
-        let (table, mut attempts) = (&self.writer.shares.table, claim.letters.lock());
+        let table = &self.writer.shares.table;
+        let mut attempts = claim.letters.lock();
         if attempts.is_running || attempts.failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return;
         }
@@ -101,6 +102,7 @@ impl DeadLetters {
             *attempts = Attempts::default();
             return;
         }
+
         let Some(name) = letter::target(&claim.account.config(table), &claim.partition) else {
             let _ = claim.change(|state| {
                 while let letters = state.letters(usize::MAX)
@@ -112,9 +114,11 @@ impl DeadLetters {
             *attempts = Attempts::default();
             return;
         };
+
         while self.tasks.try_join_next().is_some() {
             self.queues.retain(|_, queue| !queue.is_closed());
         }
+
         let partitions = table.view().topics.get(&name).map_or(1, |topic| topic.partitions.len().max(1));
         let target = (name, PartitionId::new(claim.partition.id().raw() % partitions as i32));
         let queue = self.queues.entry(target).or_insert_with_key(|target| {
@@ -128,13 +132,17 @@ impl DeadLetters {
 }
 
 fn end_turn(claim: &Claim, error: Option<&LetterError>) {
-    let (error, mut attempts) = (error.map(LetterError::to_string), claim.letters.lock());
-    if let Some(error) = error.as_ref().filter(|_| error != attempts.error) {
+    let error = error.map(LetterError::to_string);
+    let mut attempts = claim.letters.lock();
+    if error != attempts.error
+        && let Some(error) = &error
+    {
         let group = &claim.group;
         let topic = claim.partition.topic();
         let partition = claim.partition.id();
         tracing::warn!(%group, %topic, %partition, error, "can't write dead letters; keeping their records and retrying");
     }
+
     *attempts = Attempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
     claim.schedule(Duration::ZERO);
 }
@@ -168,6 +176,7 @@ impl Writer {
             required => required.is_ok(),
         };
         let _ = claim.change(|state| state.set_stores_pending(is_supported));
+
         let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
         let (producer_id, sequence) = match letters.take_producer(claim) {
             Some(producer) => producer,
@@ -176,11 +185,13 @@ impl Writer {
                 Sequence::new(0),
             ),
         };
+
         let Some(write) = letters.prepare(claim, producer_id, sequence) else { return Ok(()) };
         match claim.wait_until_durable(write, Instant::now()).await {
             Err(_) if claim.has_ended() => return Ok(()),
             stored => stored.map_err(LetterError::Store)?,
         }
+
         let sent = self.services.peers.produce(&topic, *partition, letters.batch.to_bytes(), PRODUCE_TIMEOUT);
         let result = sent.await.map_err(|error| match error {
             PeerError::Rejected(code) => LetterError::Rejected(name.clone(), code),
@@ -221,6 +232,7 @@ impl Writer {
             self.services.groups.metadata.view().topics.get(name).cloned()
         };
         let topic = topic.ok_or_else(|| LetterError::NoTopic(name.clone()))?;
+
         let config = TopicConfig::new(&topic.configs, &broker);
         if !config.errors_deadletterqueue_group_enable {
             return Err(LetterError::NotEnabled(name.clone()));

@@ -25,7 +25,7 @@ const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
 /// A batch that expands by more than this is sent whole.
 const EXPANSION_MAX: usize = 12;
-/// So is one with a record that has more headers than this.
+/// A batch is sent whole if a record has more headers than this.
 const HEADERS_MAX: usize = 1000;
 /// A batch is decompressed as a stream, and so much of it is kept from the first acquired record on.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -42,7 +42,11 @@ pub(super) struct Excerpt {
 impl Excerpt {
     /// `None` if the whole batch is to be sent: it is small, or a quarter of it is acquired.
     pub fn of(header: BatchHeader, acquired: impl Iterator<Item = Offsets>) -> Option<Self> {
-        let ranges: Vec<_> = (header.total_len() > LARGE_BATCH_BYTES).then(|| acquired.collect())?;
+        if header.total_len() <= LARGE_BATCH_BYTES {
+            return None;
+        }
+
+        let ranges: Vec<_> = acquired.collect();
         let records: i64 = ranges.iter().map(loggos_share::len).sum();
         (records * 4 < header.record_count.into()).then_some(Self {
             header,
@@ -73,6 +77,7 @@ impl Window {
         let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
         // The new checksum must not hide a corruption.
         batch.check_crc().ok()?;
+
         let mut stream = RecordStream::new(&batch, CACHE_BYTES.min(batch.len() * EXPANSION_MAX)).ok()?;
         let mut records = Vec::new();
         while let Some(raw) = stream.next_record().ok()? {
@@ -119,19 +124,27 @@ impl Excerpts {
                 let records = window.records.as_ref()?;
                 let first = records.partition_point(|record| record.offset < range.start);
                 for record in records[first..].iter().take_while(|record| record.offset < range.end) {
-                    builder
-                        .skip(i32::try_from(record.offset.raw() - next.raw()).ok().filter(|gap| *gap >= 0)?);
+                    let gap = i32::try_from(record.offset.raw() - next.raw()).ok().filter(|gap| *gap >= 0)?;
+                    builder.skip(gap);
+
                     let key = record.key.as_deref();
                     let value = record.value.as_deref();
                     let view =
                         RecordView { timestamp: record.timestamp, key, value, headers: &record.headers };
-                    (builder.len() + builder.record_len(&view) < slice.len()).then(|| builder.push(&view))?;
+                    if builder.len() + builder.record_len(&view) >= slice.len() {
+                        return None;
+                    }
+                    builder.push(&view);
                     next = record.offset.next();
                 }
                 range.start = window.offsets.end;
             }
         }
-        let mut batch = (!builder.is_empty()).then(|| builder.build())?;
+        if builder.is_empty() {
+            return None;
+        }
+
+        let mut batch = builder.build();
         batch.header.base_offset = header.base_offset;
         batch.header.leader_epoch = header.leader_epoch;
         if matches!(header.timestamp_type(), TimestampType::LogAppendTime) {
@@ -155,12 +168,14 @@ impl Excerpts {
         if let Some(window) = cached() {
             return Some(window);
         }
+
         let permit = Arc::clone(&self.decoders).acquire_owned().await;
         let slice = slice.clone();
         // Another member may have decoded it meanwhile.
         if let Some(window) = cached() {
             return Some(window);
         }
+
         let decoding = tokio::task::spawn_blocking(move || {
             let offsets = offset..header.next_offset();
             let mut window = Window {
@@ -175,6 +190,7 @@ impl Excerpts {
             (Arc::new(window), permit)
         });
         let (window, _permit) = decoding.await.ok()?;
+
         let mut cache = self.cache.lock();
         cache.push_back(Arc::clone(&window));
         while cache.iter().map(|cached| cached.bytes).sum::<usize>() > CACHE_BYTES {

@@ -27,6 +27,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
     let deadline = Instant::now() + READ_TIMEOUT;
     let holders = view.group_configs.iter().filter(|(_, configs)| configs.contains_key(TOPICS.name));
     let holders: Vec<GroupId> = holders.map(|(group, _)| group.clone()).collect();
+
     let mut local = ByTopic::new();
     let mut is_disk_filling = false;
     if !holders.is_empty() {
@@ -35,6 +36,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         let used = tasks::spawn_blocking(move || usage(&directory).0).await.unwrap_or(0.0);
         is_disk_filling = used * 100.0 >= broker.loggos_share_retention_hold_disk_percent.into();
     }
+
     let mut holds: BTreeMap<PartitionKey, Vec<Hold>> = BTreeMap::new();
     for group in holders {
         let config = view.group_config(&group, &broker);
@@ -44,15 +46,18 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         if held.is_empty() {
             continue;
         }
+
         let states = timeout_at(deadline, states::of_group(registry.session(), &group, &held)).await;
         let states = states.ok().and_then(Result::ok);
         for key in held.iter().flat_map(|(topic, ids)| ids.iter().map(|id| (*topic, *id))) {
             let start = match states.as_ref().map(|states| states.get(&key)) {
+                // The group has no state in this partition.
                 Some(None) => continue,
                 Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
                     continue;
                 }
                 Some(Some(Ok(Some(stored)))) => stored.start(),
+                // The start is unknown, so the group may need every record.
                 _ => Offset::ZERO,
             };
             holds.entry(key).or_default().push(Hold {
@@ -64,9 +69,9 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
             });
         }
     }
+
     for partition in partitions {
-        partition
-            .retention
-            .set_holds(holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default());
+        let own = holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default();
+        partition.retention.set_holds(own);
     }
 }

@@ -85,6 +85,7 @@ impl Shares {
         let earlier = earlier.flat_map(|(offsets, fate)| (0..len(offsets)).map(move |_| *fate));
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
         let log_start = claim.log_start().ok_or(LOST)?;
+
         let mut draft = Draft {
             claim,
             left: &letters.records,
@@ -96,6 +97,7 @@ impl Shares {
             single: None,
             fates: Vec::new(),
         };
+
         while let Some(offset) = draft.next_offset() {
             if offset < log_start {
                 draft.push(None, Fate::Expired);
@@ -109,6 +111,7 @@ impl Shares {
                 }
             }
         }
+
         let Draft { builder, single, fates, .. } = draft;
         if fates.len() < letters.records.len() {
             // After a change of configs, a pending batch may no longer fit.
@@ -124,6 +127,7 @@ impl Shares {
             .slice
             .ok_or(ErrorCode::OFFSET_NOT_AVAILABLE)?;
         claim.partition.check(&mut slice)?;
+
         let batch = Batch::from_bytes(&slice.read().or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?).ok();
         // The letter's new checksum must not hide a corruption.
         let batch = batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset() > offset);
@@ -140,7 +144,7 @@ struct Draft<'a> {
     left: &'a [(Offset, u16, Cause)],
     /// The fates in the pending batch.
     earlier: Vec<Fate>,
-    /// The same for all, so that a repeated batch is no larger.
+    /// All letters share one timestamp, so that a repeated batch is no larger.
     timestamp: Timestamp,
     batch_bytes: usize,
     max_bytes: usize,
@@ -159,8 +163,10 @@ impl Draft<'_> {
     fn copy(&mut self, source: &Batch) {
         let end = source.header.next_offset();
         let Ok(mut stream) = RecordStream::new(source, DEFAULT_RECORDS_LIMIT) else {
-            return self.lose(end, Fate::Dropped);
+            self.lose(end, Fate::Dropped);
+            return;
         };
+
         while self.next_offset().is_some_and(|next| next < end) {
             match stream.next_record() {
                 Ok(Some(record)) => {
@@ -190,13 +196,16 @@ impl Draft<'_> {
             None | Some(Fate::DeadLettered) => (record, fate),
             Some(loss) => (None, *loss),
         };
+
         let own = headers(self.claim, offset, count, cause);
         let Some(mut all) = record.map_or(Some(Vec::new()), |record| record.headers(HEADERS_MAX)) else {
-            return self.push(None, Fate::Dropped);
+            self.push(None, Fate::Dropped);
+            return;
         };
         // A letter's own headers replace those of a letter that it is about.
         all.retain(|header| own.iter().all(|own| own.key != header.key));
         all.extend(own);
+
         let (key, value) = record.map_or((None, None), |record| (record.key, record.value()));
         let letter = RecordView { timestamp: self.timestamp, key, value, headers: &all };
         if self.builder.len() + self.builder.record_len(&letter) <= self.batch_bytes {
@@ -205,6 +214,7 @@ impl Draft<'_> {
             self.left = &self.left[1..];
             return;
         }
+
         if self.builder.is_empty() {
             let mut builder =
                 BatchBuilder::new(BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() });
@@ -214,7 +224,8 @@ impl Draft<'_> {
             if record.is_some() && (batch.len() > self.max_bytes || plain_bytes > DEFAULT_RECORDS_LIMIT) {
                 let Claim { group, partition, .. } = self.claim;
                 tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset = offset.raw(), "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");
-                return self.push(None, Fate::Dropped);
+                self.push(None, Fate::Dropped);
+                return;
             }
             self.single = Some(batch);
             self.fates.push(fate);

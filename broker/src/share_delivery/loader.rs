@@ -49,6 +49,7 @@ pub(super) async fn run(
                 continue;
             }
         };
+
         for (claim, nodes) in claims.into_iter().zip(nodes) {
             let Some(nodes) = nodes else {
                 claim.end(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -81,10 +82,12 @@ pub(super) async fn run(
 async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
     let session = registry.session();
     session.sync().await?;
+
     let groups: BTreeSet<_> = claims.iter().map(|claim| &claim.group).collect();
     let parents: Vec<_> = groups.iter().map(|group| path::shares(group)).collect();
     let listings: Vec<_> = parents.iter().map(|parent| session.children(parent)).collect();
     let topics: BTreeMap<_, _> = groups.into_iter().zip(try_join_all(listings).await?).collect();
+
     let path_of = |claim: &Arc<Claim>| {
         let is_its_own = |name: &&String| path::share_topic_of(name) == Some(claim.partition.topic_id());
         let name = topics.get(&claim.group)?.iter().find(is_its_own)?;
@@ -94,6 +97,7 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
     let both: Vec<_> =
         paths.iter().flatten().flat_map(|path| [path.clone(), path::share_base(path)]).collect();
     let mut found = if both.is_empty() { Vec::new() } else { session.get_many(&both).await? }.into_iter();
+
     let nodes = paths.into_iter().map(|path| {
         let path = path?;
         let node = found.next()?;
@@ -118,6 +122,7 @@ impl Shares {
                     .map(Stored::starting_at)
             }
         };
+
         match fitted {
             Ok(mut stored) => {
                 // A successor needs the epoch to detect a truncation.
@@ -158,12 +163,14 @@ fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Un
     if stored.end_epoch > LeaderEpoch::NONE && stored.end_epoch < claim.epoch() {
         end = end.min(cold.epoch_end(partition, stored.end_epoch)?.1);
     }
+
     if end < stored.end {
         // A leader that is about to yield to a longer log knows nothing about the end.
         partition.leader.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
         if !partition.replica.knows_high_watermark() {
             return Err(Unready::Pending);
         }
+
         let group = &claim.group;
         let topic = partition.topic();
         tracing::warn!(%group, %topic, partition = %partition.id(), stored = stored.end.raw(), log = %end, "a share group is ahead of the log, which was truncated; delivery continues at the truncation");

@@ -97,7 +97,7 @@ pub struct Shares {
     is_stopping: AtomicBool,
     accounts: Mutex<BTreeMap<GroupId, Arc<Account>>>,
     claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
-    /// A claim is in it at most once.
+    /// The queue of claims to load. A claim is in it at most once.
     loads: mpsc::UnboundedSender<Arc<Claim>>,
     queues: Arc<Queues>,
     sessions: session::Sessions,
@@ -134,6 +134,7 @@ impl Shares {
     pub(crate) async fn run(self: Arc<Self>, inbox: Inbox, services: Services) {
         let services = Arc::new(services);
         let registry = &services.registry;
+
         // A task of its own, so that its scans delay no acknowledgement.
         let mut upkeep = tokio::task::JoinSet::new();
         let shares = Arc::clone(&self);
@@ -145,6 +146,7 @@ impl Shares {
                 survey::run(&shares.table, &own)
             );
         }));
+
         tokio::join!(
             loader::run(&self, registry, inbox.loads),
             store::run(&self, registry, inbox.writes),
@@ -167,13 +169,15 @@ impl Shares {
     /// The partitions that this broker delivers to `group`.
     pub fn statuses(&self, group: &GroupId) -> Vec<ShareStatus> {
         let claims: Vec<_> = {
-            let (all, first) = (self.claims.lock(), (group.clone(), (TopicId::NONE, PartitionId::new(0))));
+            let all = self.claims.lock();
+            let first = (group.clone(), (TopicId::NONE, PartitionId::new(0)));
             all.range(first..)
                 .map(|(_, claim)| claim)
                 .take_while(|claim| claim.group == *group)
                 .cloned()
                 .collect()
         };
+
         let status = |claim: &Arc<Claim>| {
             self.configure(claim);
             claim.advance();
@@ -191,7 +195,8 @@ impl Shares {
     /// The claim for this broker's current leadership, which begins to load if it is new.
     pub fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
         let epoch = partition.leader.check_leased(LeaderEpoch::NONE)?;
-        let (key, mut claims) = ((group.clone(), (partition.topic_id(), partition.id())), self.claims.lock());
+        let key = (group.clone(), (partition.topic_id(), partition.id()));
+        let mut claims = self.claims.lock();
         if let Some(claim) = claims.get(&key).filter(|claim| claim.is_current()) {
             return Ok(Arc::clone(claim));
         }
@@ -215,6 +220,7 @@ impl Shares {
         if !partition.leads() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         let claim = self.claims.lock().get(&(group.clone(), (partition.topic_id(), partition.id()))).cloned();
         let claim = claim.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         self.configure(&claim);
@@ -305,8 +311,10 @@ impl Shares {
         if !is_unused && !claim.has_ended() && claim.is_current() {
             return Some(Arc::clone(claim));
         }
+
         let claim = claims.remove(key)?;
         drop(claims);
+
         let code = claim.durable().err().unwrap_or(claim::LOST);
         if !is_unused && code == claim::LOST {
             self.sweep_again(&claim.partition);

@@ -25,7 +25,7 @@ pub(super) type Sessions = Mutex<HashMap<(GroupId, MemberId), Arc<Session>>>;
 #[derive(Default)]
 struct Entry {
     claim: Option<Attachment>,
-    /// Whether it has left the session, and stays only because the member may hold records.
+    /// Whether the partition has left the session, and stays only because the member may hold records.
     is_forgotten: bool,
     last_error: Option<ErrorCode>,
 }
@@ -76,6 +76,7 @@ impl Shares {
                 format!("this broker has {limit} share sessions; see group.share.max.share.sessions");
             return Err(Failure::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
         }
+
         let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
         let state = Mutex::new(SessionState { entries, ..SessionState::default() });
@@ -94,6 +95,7 @@ impl Shares {
     ) -> Result<Arc<Session>, ErrorCode> {
         let session = self.sessions.lock().get(&(group, member)).cloned();
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
+
         let mut state = session.state.lock();
         if epoch != -1 && epoch != state.epoch.checked_add(1).unwrap_or(1) {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
@@ -128,6 +130,7 @@ impl Shares {
                 let message = "the session names too many partitions that this broker doesn't have";
                 return Err(Failure::new(ErrorCode::INVALID_REQUEST, message));
             }
+
             let entry = entries.entry(key).or_default();
             if std::mem::take(&mut entry.is_forgotten)
                 && let Some(Attachment { claim, .. }) = &entry.claim
@@ -135,13 +138,15 @@ impl Shares {
                 entry.claim = Some(session.attach(Arc::clone(claim)));
             }
         }
+
         for key in forgotten {
             entries.entry(key).and_modify(|entry| entry.is_forgotten = true);
         }
         entries.retain(|_, Entry { claim, is_forgotten, .. }| {
-            let Some(Attachment { claim, .. }) = claim.as_ref().filter(|_| *is_forgotten) else {
-                return !*is_forgotten;
-            };
+            if !*is_forgotten {
+                return true;
+            }
+            let Some(Attachment { claim, .. }) = claim.as_ref() else { return false };
             claim.partition.unwatch(&session.watch, 0);
             claim.is_current() && !claim.is_idle()
         });
@@ -163,6 +168,7 @@ impl Shares {
             let claim = self.claim(&session.group, partition)?;
             entry.claim = Some(session.attach(claim));
         }
+
         let Attachment { claim, sequence } = entry.claim.as_ref().ok_or(Unready::Pending)?;
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
@@ -173,7 +179,7 @@ impl Shares {
 }
 
 impl Session {
-    /// Its partitions, beginning with another one at each call so that none starves.
+    /// The session's partitions, beginning with another one at each call so that none starves.
     pub fn partitions(&self) -> Vec<PartitionKey> {
         let mut state = self.state.lock();
         let mut keys: Vec<_> =
@@ -211,10 +217,12 @@ impl Session {
     }
 
     fn close(self: &Arc<Self>, sessions: &Sessions, counts_attempt: bool) {
-        let (key, mut sessions) = ((self.group.clone(), self.member.clone()), sessions.lock());
+        let key = (self.group.clone(), self.member.clone());
+        let mut sessions = sessions.lock();
         if sessions.get(&key).is_some_and(|current| Arc::ptr_eq(current, self)) {
             sessions.remove(&key);
         }
+
         // Under the lock, so that a new session of the member loses no record to this release.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
             let _ = attached.claim.change(|state| {

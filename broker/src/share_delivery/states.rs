@@ -64,6 +64,7 @@ pub(crate) async fn read(
     if !paths.is_empty() {
         session.sync().await?;
     }
+
     for chunk in paths.chunks(READS) {
         let names = Vec::from_iter(chunk.iter().map(|(_, path)| path.clone()));
         for ((key, path), node) in chunk.iter().zip(session.get_many(&names).await?) {
@@ -102,6 +103,7 @@ pub(crate) async fn log_offsets(
             _ => remote.push(key),
         }
     }
+
     let starts = list_offsets(table, peers, &remote, EARLIEST).await;
     let ends = list_offsets(table, peers, &remote, LATEST).await;
     offsets.extend(starts.into_iter().filter_map(|(key, start)| Some((key, start..*ends.get(&key)?))));
@@ -131,10 +133,12 @@ async fn list_offsets(
             ),
         }
     }
+
     let calls = requests.into_iter().map(|(leader, request)| async move {
         let request = request.with_replica_id(messages::BrokerId(-1));
         peers.call(leader, &request, LIST_OFFSETS_VERSION).await.unwrap_or_default()
     });
+
     let mut offsets = BTreeMap::new();
     for topic in join_all(calls).await.into_iter().flat_map(|response| response.topics) {
         let Some(known) = view.topics.get(&TopicName::new(topic.name.as_str())) else { continue };

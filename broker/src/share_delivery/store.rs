@@ -57,6 +57,7 @@ pub(super) async fn run(
                 next = queue.try_recv().ok();
             }
         }
+
         let began = Instant::now();
         let cost = round.len().max(bytes * ROUND_NODES / ROUND_BYTES);
         while !round.is_empty() {
@@ -71,11 +72,13 @@ pub(super) async fn run(
                 }
             }
         }
+
         // Offset commits wait behind a round, so it is little larger than the budget needs at this latency.
         round_nodes = ((1.5 * CLUSTER_BUDGET * began.elapsed().as_secs_f64()) as usize)
             .clamp(ROUND_NODES_MIN, ROUND_NODES);
         WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
         WRITTEN_BYTES.increment(bytes as u64);
+
         budget.set_rate(CLUSTER_BUDGET / shares.table.view().brokers.len().max(1) as f64, Instant::now());
         let pause = budget.take(cost as f64, Instant::now());
         if pause >= PAUSE_MIN {
@@ -94,6 +97,7 @@ async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), Re
         ops.extend(pending.ops());
         owners.resize(ops.len(), at);
     }
+
     let refused = match session.multi(&ops).await {
         Ok(_) => {
             round.drain(..).for_each(|pending| pending.claim.written(pending.write.sequence));
@@ -102,6 +106,7 @@ async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), Re
         Err(RegistryError::Refused { part, .. }) => owners.get(part).copied().unwrap_or(0),
         Err(error) => return Err(error),
     };
+
     // An earlier attempt may have succeeded without a response, and other nodes may have changed as well.
     session.sync().await?;
     let paths: Vec<_> = round.iter().map(|pending| pending.path.clone()).collect();
@@ -128,6 +133,7 @@ impl Pending {
             }
             BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
         };
+
         let leadership = write.is_claim.then(|| {
             let partition = &claim.partition;
             let role = claim.partition.replica.role();

@@ -31,6 +31,7 @@ pub(super) async fn run(table: &Table, services: &Services) {
             partitions = services.groups.quarantine.catch_async(survey).await.unwrap_or(0);
         }
     };
+
     let expire = async {
         loop {
             tokio::time::sleep(table.configs().offsets_retention_check_interval).await;
@@ -48,6 +49,7 @@ pub(super) async fn run(table: &Table, services: &Services) {
             }
         }
     };
+
     tokio::join!(lend, expire);
 }
 
@@ -66,6 +68,7 @@ async fn find_backlogs(
         let Ok(states) = states::read(services.registry.session(), &Vec::from_iter(paths)).await else {
             continue;
         };
+
         let backlog = |(key, state): (_, Result<Option<loggos_share::Stored>, _>)| {
             let records = state.ok()??.backlog(logs.get(&key)?.clone(), clock::now());
             (records > 0).then_some((key, records))
@@ -74,6 +77,7 @@ async fn find_backlogs(
         // The next survey tries again.
         let _ = services.groups.set_backlogs(&group, backlogs).await;
     }
+
     *logs = states::log_offsets(table, &services.peers, &Vec::from_iter(partitions)).await;
     count
 }
@@ -93,11 +97,13 @@ async fn expire_if_abandoned(
     {
         return None;
     }
+
     // An older group coordinator would ignore the tombstone.
     services.admin.require(Feature::ShareRetention).await.ok()?;
     let paths = services.groups.share_partitions(group).await.ok()?;
     let states = states::read(services.registry.session(), &Vec::from_iter(paths.clone())).await.ok()?;
     let logs = states::log_offsets(table, &services.peers, &Vec::from_iter(states.keys().copied())).await;
+
     let mut finished = BTreeMap::new();
     for (key, state) in states {
         let Some(stored) = state.ok()? else { continue };
@@ -107,7 +113,11 @@ async fn expire_if_abandoned(
         }
         finished.insert(key, stored);
     }
-    services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?.then_some(())?;
+
+    let has_expired = services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?;
+    if !has_expired {
+        return None;
+    }
     tracing::info!(%group, "removed a share group without records to finish, which had no members for offsets.retention.minutes");
     Some(())
 }

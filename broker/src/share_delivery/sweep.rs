@@ -17,9 +17,9 @@ use super::states::{self, ByTopic};
 use super::{Services, Shares};
 use crate::partition::Partition;
 
-/// Before each sweep, which also keeps it out of the way of a failover.
+/// The pause before each sweep, which also keeps it out of the way of a failover.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After a sweep, for each group that it had to look at.
+/// The pause after a sweep, for each group that it had to look at.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const LIST_GROUPS_VERSION: i16 = 5;
 
@@ -40,6 +40,7 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
             }
         }
         drop(partitions);
+
         tokio::select! {
             _ = applied.changed() => {}
             () = shares.table.log_starts.notified() => {}
@@ -50,6 +51,7 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
 /// At least the share groups that the live brokers coordinate; `None` unless all respond.
 async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId>> {
     let mut groups = services.groups.share_group_ids().await.ok()?;
+
     let request = ListGroupsRequest::default().with_types_filter(vec![StrBytes::from_static_str("share")]);
     let mut others = Vec::from_iter(shares.table.view().brokers.keys().copied());
     others.retain(|broker| *broker != shares.table.me());
@@ -72,6 +74,7 @@ async fn sweep(
 ) -> Result<u32, RegistryError> {
     let mut by_topic = ByTopic::new();
     partitions.iter().for_each(|one| by_topic.entry(one.topic_id()).or_default().push(one.id()));
+
     let listed = match list_groups(shares, services).await {
         Some(groups) => groups,
         None => services.registry.groups().group_ids().await?,
@@ -80,9 +83,12 @@ async fn sweep(
     let session = services.registry.session();
     let all = Vec::from_iter(&BTreeSet::from_iter(listed) | &*known);
     *known = states::share_groups(session, &all).await?;
+
     for group in known.iter() {
         for ((topic, id), state) in states::of_group(session, group, &by_topic).await? {
-            if let (Ok(Some(stored)), Some(partition)) = (state, shares.table.get_by_id(topic, id)) {
+            if let Ok(Some(stored)) = state
+                && let Some(partition) = shares.table.get_by_id(topic, id)
+            {
                 shares.sweep(group, &partition, &stored);
             }
         }
@@ -103,6 +109,7 @@ impl Shares {
                 self.sweep_again(partition);
                 return false;
             }
+
             partition.swept_start.store(start, Ordering::Release);
             // No group has anything to do in a partition that never had a record.
             partition.log().log_end().raw() > 0
