@@ -44,7 +44,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 struct PartlyDeleted(HashMap<(TopicId, PartitionId, Offset), Instant>);
 
 impl PartlyDeleted {
-    /// Those that have lasted for `delay`. A segment that retention is about to delete isn't worth rewriting.
+    /// The partitions whose segment has lasted for `delay`. A segment that retention is about to delete isn't
+    /// worth rewriting.
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
@@ -53,7 +54,9 @@ impl PartlyDeleted {
             let key = (partition.topic_id(), partition.id(), base);
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.0.insert(key, since);
-            due.extend((since.elapsed() >= delay).then(|| Arc::clone(partition)));
+            if since.elapsed() >= delay {
+                due.push(Arc::clone(partition));
+            }
         }
         due
     }
@@ -68,12 +71,14 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
         if !std::mem::take(&mut has_backlog) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
         }
+
         let mut partitions = table.all();
         let erased = partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
         partitions.retain(|partition| partition.config().cleanup_policy.compact);
         if partitions.is_empty() && erased.is_empty() {
             continue;
         }
+
         match tokio::time::timeout(REGISTRY_DEADLINE, admin.require(Feature::Compaction)).await {
             // While the registry is unreachable, no broker can join.
             Err(_) | Ok(Err(FeatureError::Registry(_))) => {}
@@ -85,6 +90,7 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
                 is_supported = Some(false);
             }
         }
+
         let paused = pause_reason(&table.configs(), is_supported == Some(true));
         let table = Arc::clone(&table);
         let (done, outcome) = oneshot::channel();
@@ -116,6 +122,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
         .filter_map(|partition| Some((partition.cleaner.prepare(paused)?, partition)))
         .collect();
     due.sort_by(|a, b| b.0.total_cmp(&a.0));
+
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     let mut has_backlog = false;
     for (_, partition) in due {
@@ -144,6 +151,7 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
                 false
             }
         });
+
         if partitions.is_empty() || Instant::now() >= deadline {
             return;
         }
@@ -168,6 +176,7 @@ pub fn set_gauges(partitions: &[Arc<Partition>]) {
     let failed = statuses.iter().filter(|status| status.failure.is_some()).count();
     let oldest = statuses.iter().filter_map(|status| status.dirty_since).min();
     let age_ms = oldest.map_or(0, |oldest| clock::now().raw().saturating_sub(oldest.raw()));
+
     COMPACTION_DIRTY_BYTES.set(dirty_bytes as f64);
     COMPACTION_FAILED_PARTITIONS.set(failed as f64);
     COMPACTION_OLDEST_DIRTY_SECONDS.set(age_ms as f64 / 1000.0);

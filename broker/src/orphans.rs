@@ -39,14 +39,15 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
         if overdue.is_empty() {
             continue;
         }
-        match transactions
-            .find_orphans(&overdue.iter().map(Overdue::as_open_transaction).collect::<Vec<_>>())
-            .await
-        {
+
+        let open: Vec<_> = overdue.iter().map(Overdue::as_open_transaction).collect();
+        match transactions.find_orphans(&open).await {
             Ok(outcomes) => {
-                let orphans =
-                    overdue.iter().zip(outcomes).filter_map(|(open, outcome)| Some((open, outcome?)));
-                orphans.for_each(|(orphan, outcome)| orphan.end(outcome));
+                for (orphan, outcome) in overdue.iter().zip(outcomes) {
+                    if let Some(outcome) = outcome {
+                        orphan.end(outcome);
+                    }
+                }
             }
             Err(code) => {
                 tracing::warn!(%code, "can't look up overdue transactions; retrying at the next check")

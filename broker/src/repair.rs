@@ -66,6 +66,7 @@ impl Repairer {
                 let _ = spawn_blocking(move || table.retry()).await;
                 tried = Instant::now();
             }
+
             let logs = self
                 .table
                 .dir()
@@ -75,6 +76,7 @@ impl Repairer {
             let mut partitions: Vec<_> =
                 logs.filter_map(|log| self.table.get_by_id(log.id().topic_id, log.id().partition)).collect();
             self.leave_isr(&partitions).await;
+
             let mut connections = Connections::new();
             for partition in &partitions {
                 self.repair(partition, &mut connections).await;
@@ -82,6 +84,7 @@ impl Repairer {
             if !partitions.is_empty() {
                 self.table.notify(&partitions);
             }
+
             partitions.retain(|partition| !partition.log().integrity().holes().is_empty());
             CORRUPT_PARTITIONS.set(partitions.len() as f64);
             if !partitions.is_empty() && Instant::now() >= report_at {
@@ -98,6 +101,7 @@ impl Repairer {
                 tracing::debug!(%error, "can't survey a segment; retrying");
             }
         }
+
         let due = partitions.iter().filter(|partition| partition.must_leave());
         let corrupt = Distrusted::of(due.map(|partition| partition.log()));
         if let Err(error) = replaced_directory::distrust_running(&self.registry, self.me, &corrupt).await {
@@ -118,9 +122,11 @@ impl Repairer {
                 response.blocking_recv().unwrap_or(RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION))
             })
         });
+
         while let Some((source, offset, respond)) = requested.recv().await {
             let _ = respond.send(self.fetch(connections, source, partition, offset).await);
         }
+
         let topic = partition.topic();
         let partition = partition.id();
         match repaired.await {
@@ -145,6 +151,7 @@ impl Repairer {
         if !self.metadata.view().brokers.contains_key(&source) {
             return RepairResponse::failed(ErrorCode::BROKER_NOT_AVAILABLE);
         }
+
         let connection = match connections.entry(source) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new
@@ -160,6 +167,7 @@ impl Repairer {
             *connection = None;
             return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
+
         let error = ErrorCode::new(data.error_code);
         let log_start = Offset::new(data.log_start_offset);
         RepairResponse { error, log_start, records: data.records.unwrap_or_default() }

@@ -69,12 +69,14 @@ impl Scrubber {
         let mut logs = BTreeSet::from_iter(self.table.dir().deferred());
         logs.extend(self.table.dir().logs().iter().map(|log| (log.id().topic_id, log.id().partition)));
         let starts = logs.into_iter().map(|(topic, partition)| (topic, partition, Offset::ZERO)).collect();
+
         self.saved_at = Instant::now();
         let mut failed: Vec<ScrubPosition> = Vec::new();
         for start in order(starts, interrupted) {
             failed.extend(self.scrub(start).await);
             tokio::task::coop::consume_budget().await;
         }
+
         // The next pass is hours away, so a transient error gets a second attempt.
         if !failed.is_empty() {
             self.pause(RETRY_PAUSE).await;
@@ -99,6 +101,7 @@ impl Scrubber {
             if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {
                 return None;
             }
+
             let topic = log.id().topic.clone();
             let began = Instant::now();
             let scrubbed = spawn_in_background(move || {
@@ -123,6 +126,7 @@ impl Scrubber {
                     return Some((topic_id, partition, at));
                 }
             }
+
             if self.saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save(Some((topic_id, partition, at))).await;
             }

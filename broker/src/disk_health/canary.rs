@@ -10,9 +10,10 @@ use tokio::runtime::Handle;
 use crate::partition::Table;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// They count as blocked after so many checks if one wait for the disk has lasted as long, and in any case
-/// after so many. Checks are counted, because a pause of the whole process proves nothing.
+/// The network threads count as blocked after so many checks, if one wait for the disk has lasted as long.
+/// Checks are counted, because a pause of the whole process proves nothing.
 const CHECKS_WITH_STALL: u32 = 3;
+/// After so many checks the network threads count as blocked in any case.
 const CHECKS_MAX: u32 = 40;
 
 /// Runs on the coordination thread, and blocks it on purpose. It logs nothing, as that may block too.
@@ -20,6 +21,7 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
     loop {
         let (run, has_run) = mpsc::channel::<()>();
         network.spawn(async { drop(run) });
+
         let mut before = None;
         let mut stalled = 0;
         for check in 1.. {
@@ -27,6 +29,7 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
             if has_run.try_recv() == Err(TryRecvError::Disconnected) {
                 break;
             }
+
             let waits = table.dir().disk_status().waits;
             let mut pairs = before.replace(waits).into_iter().flatten().zip(waits);
             stalled = if pairs.any(|(before, now)| now.is_some() && now == before) { stalled + 1 } else { 0 };

@@ -33,6 +33,7 @@ pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
                 by_leader.entry(partition.replica.leader().0).or_default().entry(partition.topic().clone());
             topic.or_default().insert(partition.id(), partition);
         }
+
         for (leader, followed) in by_leader {
             let starts = log_starts(&peers, leader, &followed).await;
             let _ = tasks::spawn_blocking(move || delete_before(starts)).await;
@@ -55,6 +56,7 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
     });
     let request =
         ListOffsetsRequest::default().with_replica_id(messages::BrokerId(-1)).with_topics(topics.collect());
+
     let mut starts = Vec::new();
     for topic in peers.call(leader, &request, VERSION).await.unwrap_or_default().topics {
         let Some(partitions) = followed.get(&TopicName::new(topic.name.as_str())) else { continue };

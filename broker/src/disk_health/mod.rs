@@ -65,6 +65,7 @@ pub fn departures(
             let read = || TopicConfig::new(&topic.configs, configs).min_insync_replicas;
             if is_hung { (*min_isr.get_or_insert_with(read)).min(partition.replication_factor()) } else { 1 }
         };
+
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.isr.contains(&me)) {
             let can_take_over = |broker: BrokerId| {
                 broker != me

@@ -100,6 +100,7 @@ impl Monitor {
             // It outlasts the slow operations that other disks began at the same time.
             self.slow_until = self.slow_until.max(now.plus(stall.clamp(timeout, timeout * TIMEOUTS_MAX)));
         }
+
         let own_stall =
             if others_are_slow && stall < timeout * TIMEOUTS_MAX { Duration::ZERO } else { stall };
         let fault = match &signs.failure {
@@ -107,10 +108,12 @@ impl Monitor {
             None if signs.is_full => Some((DiskState::Full, "no space is left".to_owned())),
             None => (own_stall >= timeout).then(|| (DiskState::Hung, took_over(timeout))),
         };
+
         let was_sick = self.health.state.is_sick();
         if fault.is_some() || own_stall >= timeout / 2 {
             self.symptom_at = now;
         }
+
         let fault_now = fault.as_ref().map(|(state, _)| *state);
         match fault {
             Some((state, cause)) => {
@@ -125,6 +128,7 @@ impl Monitor {
             }
             None => self.health = DiskHealth::default(),
         }
+
         Diagnosis {
             health: self.health.clone(),
             fault: fault_now,
@@ -134,8 +138,10 @@ impl Monitor {
 
     fn longest_wait(&mut self, signs: &DiskStatus, timeout: Duration, now: Moment) -> Duration {
         // The time for which this process stood still says nothing about the disk.
-        let elapsed_ms = now.since(std::mem::replace(&mut self.sampled, now)).max(0).unsigned_abs();
+        let elapsed_ms = now.since(self.sampled).max(0).unsigned_abs();
+        self.sampled = now;
         let elapsed = Duration::from_millis(elapsed_ms).min(timeout / 5);
+
         for ((known, waited), seen) in self.waits.iter_mut().zip(signs.waits) {
             *waited = if seen.is_some() && seen == *known { *waited + elapsed } else { Duration::ZERO };
             *known = seen;
@@ -144,11 +150,13 @@ impl Monitor {
     }
 
     fn is_probe_due(&mut self, signs: &DiskStatus, now: Moment) -> bool {
-        let has_written = std::mem::replace(&mut self.journal_end, signs.journal_end) != signs.journal_end;
+        let has_written = self.journal_end != signs.journal_end;
+        self.journal_end = signs.journal_end;
         // The journal overwrites its files, so its writes say nothing about free space.
         if has_written && !signs.is_full {
             self.written_at = now;
         }
+
         let pause = if signs.waits_for_space { PROBE_STARVING_MS } else { PROBE_EVERY_MS };
         let is_due = now.since(self.written_at) >= pause;
         if is_due {

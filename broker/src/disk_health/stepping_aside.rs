@@ -46,16 +46,23 @@ impl SteppingAside {
                 BTreeSet::new()
             };
             has_disconnected &= state.is_sick();
+
             let Some(fault) = *samples.borrow() else { continue };
             let situation = Some((fault, self.metadata.view().version, healthy.clone()));
-            if handled == situation || !self.leave(fault, &healthy).await {
+            if handled == situation {
+                continue;
+            }
+            let has_left_all = self.leave(fault, &healthy).await;
+            if !has_left_all {
                 continue;
             }
             handled = situation;
+
             // Requests can be stuck in a write, or behind the journal's backpressure.
             let is_stuck = (fault == DiskState::Hung && !healthy.is_empty())
                 || (self.table.dir().disk_status().waits_for_space && self.metadata.view().brokers.len() > 1);
-            if is_stuck && !std::mem::replace(&mut has_disconnected, true) {
+            if is_stuck && !has_disconnected {
+                has_disconnected = true;
                 (self.shared.disconnect)();
             }
         }
@@ -69,6 +76,7 @@ impl SteppingAside {
         if due.is_empty() {
             return true;
         }
+
         match self.admin.write_elections(&view, due).await {
             Ok(written) if written.is_empty() => {}
             Ok(written) => {
@@ -100,6 +108,7 @@ impl SteppingAside {
             Some((broker, DiskHealth::of(response.results.first()?).state))
         });
         let states: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+
         let healthy: BTreeSet<_> = states
             .iter()
             .filter(|(_, state)| *state == DiskState::Healthy)

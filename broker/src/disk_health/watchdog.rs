@@ -51,10 +51,12 @@ impl Watchdog {
         let shared = Arc::new(Shared { fault, others_are_slow: AtomicBool::new(false), disconnect });
         let (stop, stopped) = mpsc::channel();
         let (probe, probes) = mpsc::sync_channel(1);
+
         let probed = Arc::clone(table);
         let prober = thread::Builder::new()
             .name("disk-probe".to_owned())
             .spawn(move || probes.iter().for_each(|()| probed.dir().probe()))?;
+
         let sampler =
             Sampler { table: Arc::clone(table), shared: Arc::clone(&shared), runtime: Handle::current() };
         let sampler = thread::Builder::new()
@@ -86,16 +88,20 @@ impl Sampler {
         let mut journal_end = None;
         let mut idle_samples = 0u32;
         let mut pause = SAMPLE_EVERY;
+
         while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
             let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
             let status = self.table.dir().disk_status();
             let seen = monitor.observe(&status, others_are_slow, timeout, clock::moment());
-            let is_idle = journal_end.replace(status.journal_end) == Some(status.journal_end)
+
+            let previous_end = journal_end.replace(status.journal_end);
+            let is_idle = previous_end == Some(status.journal_end)
                 && status.waits == [None; 3]
                 && seen.health.state == DiskState::Healthy;
             idle_samples = if is_idle { idle_samples.saturating_add(1) } else { 0 };
             pause = if idle_samples < IDLE_SAMPLES { SAMPLE_EVERY } else { SAMPLE_IDLE_EVERY };
+
             if seen.wants_probe {
                 let _ = probe.try_send(());
             }
@@ -103,6 +109,7 @@ impl Sampler {
             if (before, seen.health.state) != (DiskState::Healthy, DiskState::Healthy) {
                 self.shared.fault.send_replace(seen.fault);
             }
+
             canary.take_if(|(task, _)| task.is_finished());
             if seen.health.state != DiskState::Healthy {
                 // The task also wakes an idle network thread, which takes over the sockets from a blocked
@@ -114,6 +121,7 @@ impl Sampler {
                     (self.shared.disconnect)();
                 }
             }
+
             // Last, because the log may be on the same disk.
             if before != seen.health.state {
                 set_gauges(seen.health.state);

@@ -72,7 +72,7 @@ impl OffsetsTopic {
         self.has_reader.notify_one();
     }
 
-    /// Also waits until the topic has all earlier commits, so that reading up to its end yields them.
+    /// Notes a reader, and waits until the topic has all earlier commits, so that reading it yields them.
     pub(crate) async fn catch_up(&self) {
         self.create_if_named(TOPIC).await;
         let request = self.requested.fetch_add(1, Ordering::AcqRel) + 1;
@@ -80,6 +80,7 @@ impl OffsetsTopic {
         if !self.registry.session().is_connected() {
             return;
         }
+
         let mut completed = self.completed.subscribe();
         let _ = timeout(DEADLINE, completed.wait_for(|completed| *completed >= request)).await;
     }
@@ -87,11 +88,13 @@ impl OffsetsTopic {
     async fn create(&self) -> Result<(), AdminError> {
         let _creating = self.creating.lock().await;
         let Some(shown) = placeholder(&self.metadata.view()) else { return Ok(()) };
+
         let placement = Placement::Automatic { partitions: 1, factor: -1 };
         let spec =
             TopicSpec { name: NAME.clone(), placement, configs: shown.configs.clone(), is_internal: true };
         let mut checked = self.admin.check_topic(&spec).await?;
         checked.topic.id = ID;
+
         // Clients already know the placeholder's leader.
         let leader = shown.partitions[&PARTITION].leader;
         for replicas in checked.topic.replicas.values_mut() {
@@ -99,8 +102,10 @@ impl OffsetsTopic {
             replicas.swap(0, at);
             replicas[0] = leader;
         }
+
         self.admin.create_topic(&checked).await?;
         tracing::info!(topic = TOPIC, "created the topic for its first reader");
+
         self.metadata.wait_for(DEADLINE, |view| view.topics.contains_key(&*NAME)).await;
         while leader == self.table.me()
             && !self.led().is_some_and(|partition| partition.replica.knows_high_watermark())

@@ -17,11 +17,11 @@ use crate::log::{Log, LogError};
 use crate::partition::{Acks, Partition};
 use crate::tasks;
 
-/// How long it goes on after the last read: more than a fetch can wait.
+/// How long the writer goes on after the last read: more than a fetch can wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long changes are gathered, which bounds the reads of the registry per offset.
 const LINGER: Duration = Duration::from_millis(100);
-/// How often it looks for deleted topics and a lost leadership.
+/// How often the writer looks for deleted topics and a lost leadership.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 1 << 20;
@@ -79,6 +79,7 @@ impl OffsetsTopic {
         let log_start = partition.log().log_start();
         let written = tasks::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
         let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
+
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
             let requested = self.requested.load(Ordering::Acquire);
@@ -90,6 +91,7 @@ impl OffsetsTopic {
             }
             self.completed.send_replace(requested);
             *is_failing = false;
+
             let now = Instant::now();
             let mut has_changed = false;
             while self.requested.load(Ordering::Acquire) == requested {
@@ -112,11 +114,13 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
     if records.is_empty() {
         return Ok(());
     }
+
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let timestamp = clock::now();
     for (key, value) in records {
         builder.push(&RecordView { timestamp, key: Some(key), value: value.as_deref(), headers: &[] });
     }
+
     let mut ticket = partition.appender.append(builder.build(), Acks::All, timestamp)?;
     ticket.acknowledged(Instant::now() + DEADLINE).await
 }
