@@ -50,6 +50,7 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
+
     context.security.store.catch_up().await;
     let selected = select(context, &filter);
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
@@ -105,6 +106,7 @@ pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest)
     if !valid.is_empty() && !context.security.is_enforcing() {
         tracing::warn!("ACLs are stored but not enforced until `loggos security required`");
     }
+
     let failures = context.security.store.alter_acls(AclChange::Create, valid, &context.transitions()).await;
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
@@ -139,6 +141,7 @@ impl Audited for DeleteAclsRequest {
 }
 
 pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    // Filters select from this broker's copy of the ACLs. A stale copy would leave newer ACLs in force.
     let is_current = context.security.store.catch_up().await;
     let mut to_delete = BTreeSet::new();
     let mut selections = Vec::new();
@@ -153,11 +156,13 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
         selections.push(selected);
         tokio::task::consume_budget().await;
     }
+
     let failures = context
         .security
         .store
         .alter_acls(AclChange::Delete, to_delete.into_iter().collect(), &context.transitions())
         .await;
+
     let results = selections.into_iter().map(|selected| {
         let acls = || selected.iter().flatten();
         let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();
@@ -202,6 +207,7 @@ fn acl_of(creation: &AclCreation) -> Result<Acl, InvalidAcl> {
     if [resource_name, principal, host].iter().any(|text| !(1..=TEXT_BYTES_MAX).contains(&text.len())) {
         return Err(InvalidAcl::TextLength);
     }
+
     let pattern = ResourcePattern {
         resource_type: ResourceType::decode(creation.resource_type)?,
         name: resource_name.to_string(),
@@ -213,6 +219,7 @@ fn acl_of(creation: &AclCreation) -> Result<Acl, InvalidAcl> {
     if !principal.contains(':') {
         return Err(InvalidAcl::PrincipalType(principal.to_string()));
     }
+
     Ok(Acl {
         pattern,
         entry: AclEntry {

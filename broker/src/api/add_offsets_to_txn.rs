@@ -29,6 +29,7 @@ pub(super) async fn handle(
     if !is_valid_name(&request.group_id) {
         return AddOffsetsToTxnResponse::failed(ErrorCode::INVALID_GROUP_ID);
     }
+
     let producer = Producer::new(request.producer_id.0, request.producer_epoch);
     let add = Operation::Add(producer, vec![Participant::Group(GroupId::new(request.group_id.as_str()))]);
     let added = context.call_transaction_coordinator(&request.transactional_id, add, FENCED).await;

@@ -40,6 +40,7 @@ pub(super) fn guard(
     if check.version >= BROKERS {
         return check.whole(ClusterAction, Resource::CLUSTER, |denial| response.with_error_code(denial.code));
     }
+
     let whole = check.deny(Write, Resource::transactional_id(&request.v3_and_below_transactional_id));
     let topics = &request.v3_and_below_topics;
     let denials: Vec<_> =
@@ -47,6 +48,7 @@ pub(super) fn guard(
     if whole.is_none() && denials.iter().all(Option::is_none) {
         return Verdict::Pass;
     }
+
     let results = topics.iter().zip(denials).map(|(topic, denial)| {
         let error = denial.unwrap_or_else(|| ErrorCode::OPERATION_NOT_ATTEMPTED.into());
         AddPartitionsToTxnTopicResult::denied(&topic.name, &topic.partitions, &error)
@@ -63,6 +65,7 @@ pub(super) async fn handle(
             join_all(request.transactions.iter().map(|requested| for_broker(context, requested))).await;
         return AddPartitionsToTxnResponse::default().with_results_by_transaction(results);
     }
+
     let topics = &request.v3_and_below_topics;
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
@@ -90,6 +93,7 @@ async fn for_broker(
         let request = Request { id: id.clone(), operation, connection: None, max_wait: BROKER_WAIT };
         async move { context.transactions.request(request).await.err().unwrap_or_default() }
     };
+
     let named = participants(&requested.topics, Participant::from_wire);
     let count = named.len();
     let codes = match check_exist(context, &named) {
@@ -99,6 +103,7 @@ async fn for_broker(
         }
         None => vec![run(Operation::Add(producer, named)).await; count],
     };
+
     AddPartitionsToTxnResult::default()
         .with_transactional_id(requested.transactional_id.clone())
         .with_topic_results(results(&requested.topics, codes))

@@ -39,6 +39,7 @@ impl Context {
         if self.is_clustered.load(Ordering::Relaxed) {
             return false;
         }
+
         let view = self.metadata.view();
         let is_alone = view.brokers.keys().chain(view.replica_counts.keys()).all(|id| *id == self.me);
         if !is_alone {
@@ -75,6 +76,7 @@ impl Context {
                 .filter(|one| listener.protocol.is_none() && one.protocol == listener.protocol_name())
         };
         let endpoint = broker.endpoints.named(&listener.name).or_else(plain)?;
+
         let own = if id == self.me { self.local_address(client) } else { None };
         let (host, port) = own.unwrap_or_else(|| (endpoint.host.clone(), endpoint.port));
         Some(Advertised {

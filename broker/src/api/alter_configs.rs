@@ -23,8 +23,10 @@ pub(super) fn guard(
 
 impl Audited for AlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
-        let resources = self.resources.iter().filter(|_| !self.validate_only);
-        resources.map(|resource| action("replace", &as_sets(resource))).collect()
+        if self.validate_only {
+            return Vec::new();
+        }
+        self.resources.iter().map(|resource| action("replace", &as_sets(resource))).collect()
     }
 
     fn errors(response: &AlterConfigsResponse) -> Vec<String> {

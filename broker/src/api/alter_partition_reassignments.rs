@@ -39,6 +39,7 @@ impl Audited for AlterPartitionReassignmentsRequest {
             }
             Ok(Some(Request::Reassign { .. }) | None) | Err(_) => None,
         };
+
         partitions
             .map(|(topic, requested)| match &requested.replicas {
                 Some(replicas) => {
@@ -117,6 +118,7 @@ async fn reassign(
         if !targets.is_empty() {
             results.extend(context.admin.reassign(&name, &targets, terms, deadline).await);
         }
+
         let done = |id: &PartitionId| results.get(id).is_some_and(Result::is_ok);
         let moved: Vec<(PartitionId, Target)> = targets.into_iter().filter(|(id, _)| done(id)).collect();
         if !moved.is_empty() {
@@ -124,11 +126,13 @@ async fn reassign(
             let is_applied = |view: &View| is_applied(view, &name, &moved);
             context.wait_for_view(deadline.saturating_duration_since(Instant::now()), is_applied).await;
         }
+
         let partitions = results.into_iter().map(|(id, result)| {
             ReassignablePartitionResponse::from_result(result).with_partition_index(id.raw())
         });
         responses.push(ReassignableTopicResponse::new(&topic.name, partitions));
     }
+
     AlterPartitionReassignmentsResponse::default()
         .with_error_message(None)
         .with_allow_replication_factor_change(may_resize)
@@ -154,6 +158,7 @@ fn targets(
             .map(|replicas| replicas.iter().map(|broker| BrokerId::new(broker.0)).collect());
         let known = view.topics.get(name).and_then(|topic| topic.partitions.get(&id));
         let before = known.map(PartitionView::replication_factor);
+
         match (&target, before) {
             (Some(target), Some(before)) if !may_resize && target.len() != before => {
                 let message = format!("The replication factor is changed from {before} to {}", target.len());

@@ -27,6 +27,7 @@ pub(super) fn guard(
     if let Some(denial) = check.deny(Read, Resource::group(&request.group_id)) {
         return Verdict::Deny(AlterShareGroupOffsetsResponse::failed(denial));
     }
+
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Read, &topic.topic_name)?;
         let failed = PartitionResult::failed(denial);
@@ -80,6 +81,7 @@ pub(super) async fn handle(
         let id = known.map(|known| known.id.raw()).unwrap_or_default();
         results.push(TopicResult::new(&topic.topic_name, partitions).with_topic_id(id));
     }
+
     let altered = match context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable) {
         Ok(()) => context.groups.alter_share_offsets(&GroupId::new(request.group_id.as_str()), starts).await,
         Err(error) => Err((error.code, error.message)),

@@ -73,12 +73,17 @@ pub(super) async fn handle(
             .or_default()
             .push(Alteration { mechanism: one.mechanism, upsertion: Some(one) });
     }
+
     let mut results = Vec::new();
     let mut wait = Duration::ZERO;
     for (user, alterations) in users {
-        let altered = alter(context, user, &alterations).await.map(|until| wait = wait.max(until));
+        let altered = alter(context, user, &alterations).await;
+        if let Ok(until) = &altered {
+            wait = wait.max(*until);
+        }
         results.push(AlterUserScramCredentialsResult::from_result(altered).with_user(names::text(user)));
     }
+
     // A certificate that is issued after the response is valid.
     tokio::time::sleep(wait).await;
     AlterUserScramCredentialsResponse::default().with_results(results)
@@ -102,6 +107,7 @@ async fn alter(
             wait = revoke_certificates(&context.registry, user).await?;
         }
     }
+
     let entity = ClientEntity::user(user);
     store.alter_entity(&entity, &|configs| apply(&changes, configs), &context.transitions()).await?;
     Ok(wait)
@@ -126,6 +132,7 @@ fn validate(user: &str, alterations: &[Alteration<'_>]) -> Result<Changes, Admin
             "Username must not be empty or longer than {NAME_BYTES_MAX} bytes"
         )));
     }
+
     let mut changes = Changes::new();
     for Alteration { mechanism, upsertion } in alterations {
         let unknown = || AdminError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism");

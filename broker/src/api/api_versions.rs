@@ -27,8 +27,10 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     if context.version() >= FEATURES && is_unnamed {
         return ApiVersionsResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
     }
+
     context.connection.client.set_software(&request.client_software_name, &request.client_software_version);
     context.departed.subscribe(&request.client_software_name, &context.connection.knows_silent);
+
     let hidden = super::telemetry::hidden_apis(context, &request);
     let offered = super::served().filter(|api| !hidden.contains(&api.key));
     let keys = offered.map(|api| {
@@ -44,6 +46,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     if context.version() < FEATURES {
         return response.with_finalized_features_epoch(-1);
     }
+
     let transactions = context.transactions.is_enabled();
     let groups = context.admin.is_offered(Feature::GroupTypes);
     let features = FEATURE_LEVELS.map(|(name, level, gate)| match gate {
@@ -62,6 +65,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_min_version_level(*level)
             .with_max_version_level(*level)
     });
+
     response
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())

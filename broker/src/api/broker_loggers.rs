@@ -89,7 +89,11 @@ pub(super) fn alter(
             format!("Logger {logger:.100} does not exist!"),
         ));
     }
-    for ((logger, change), level) in changes.iter().zip(levels).filter(|_| !validate_only) {
+    if validate_only {
+        return Ok(());
+    }
+
+    for ((logger, change), level) in changes.iter().zip(levels) {
         tracing::info!(logger, ?change, "changing a log level");
         set(AUDIT, get(&[AUDIT]).remove(AUDIT));
         set(target_of(logger), level);

@@ -71,10 +71,12 @@ pub async fn begin(
         delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
     let access = Access::new(security, identity, address, header.client_id.clone());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
+
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
         return Progress::Complete(Outcome::Close("the client has not logged in".to_owned()));
     }
+
     // Clients that are about to log in send ApiVersions too.
     let mut throttle = Throttle::default();
     if header.key() != ApiKey::ApiVersions {
@@ -84,6 +86,7 @@ pub async fn begin(
             Box::pin(throttling::admit(&throttle, header, request.body.len(), permit)).await;
         }
     }
+
     let context = RequestContext {
         broker: Arc::clone(broker),
         connection: Arc::clone(connection),
@@ -92,6 +95,7 @@ pub async fn begin(
         throttle,
         transitions: None,
     };
+
     loop {
         let call = Call { context: &context, request: &request, is_final };
         match throttling::timed(&context.throttle, || dispatch(&call)) {
@@ -136,6 +140,7 @@ impl<'a> Call<'a> {
             self.request.decode().map_err(|error| EarlyExit::Complete(Outcome::of(Err(error))))?;
         let mut responder = Responder { amendment: None, change: None };
         let is_audited = T::IS_AUDITED && self.audits_change() && !body.actions().is_empty();
+
         let mut reasons = Vec::new();
         if let Some(mut check) = self.check(is_audited) {
             let verdict = body.guard(&mut check);
@@ -148,14 +153,15 @@ impl<'a> Call<'a> {
                 }
             }
         }
+
         if is_audited {
             responder.change = self.pending_change(body.actions(), reasons);
         }
         Ok((body, responder))
     }
 
-    /// The same for a handler that reads the body itself. It gets a check unless all is allowed, and must
-    /// have no effect, because it runs again after a denial.
+    /// As [`Call::admit`], for a handler that reads the body itself. `read` gets a check unless all is
+    /// allowed, and must have no effect, because it runs again after a denial.
     pub(super) fn admit_in_place<T>(
         &self,
         read: impl FnOnce(&Request, Option<&mut Check<'_>>) -> Result<T, WireError>,
@@ -195,6 +201,7 @@ impl<'a> Call<'a> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
             return Err(EarlyExit::RefreshAcls);
         }
+
         for ruling in denials.iter().chain(grants.iter().flatten()) {
             self.context.access.report(self.context.header.api.name, ruling);
         }
@@ -204,20 +211,22 @@ impl<'a> Call<'a> {
     }
 
     fn pending_change(&self, actions: Vec<String>, reasons: Vec<String>) -> Option<Box<PendingChange>> {
-        (!actions.is_empty()).then(|| {
-            let errors = vec!["outcome unknown: the connection closed".to_owned()];
-            let event = Event {
-                actions,
-                reasons,
-                errors,
-                ..self.context.access.event(EventKind::Change, self.context.header.api.name)
-            };
-            Box::new(PendingChange {
-                access: self.context.access.clone(),
-                event,
-                transitions: Transitions::default(),
-            })
-        })
+        if actions.is_empty() {
+            return None;
+        }
+
+        let errors = vec!["outcome unknown: the connection closed".to_owned()];
+        let event = Event {
+            actions,
+            reasons,
+            errors,
+            ..self.context.access.event(EventKind::Change, self.context.header.api.name)
+        };
+        Some(Box::new(PendingChange {
+            access: self.context.access.clone(),
+            event,
+            transitions: Transitions::default(),
+        }))
     }
 }
 

@@ -53,10 +53,12 @@ pub(super) async fn describe(
     if response.error_code != 0 {
         return response.with_entries(None);
     }
+
     if request.unknown_tagged_fields.contains_key(&Throttled::TAG) {
         let list = Throttled::encode(&context.security.quotas.throttled());
         response.unknown_tagged_fields.insert(Throttled::TAG, list.into());
     }
+
     context.security.store.catch_up().await;
     let state = context.security.store.state();
     let entries =
@@ -120,8 +122,11 @@ pub(super) fn guard_alter(
 
 impl Audited for AlterClientQuotasRequest {
     fn actions(&self) -> Vec<String> {
-        let entries = self.entries.iter().filter(|_| !self.validate_only);
-        entries
+        if self.validate_only {
+            return Vec::new();
+        }
+        self.entries
+            .iter()
             .map(|entry| {
                 let keys: Vec<&str> = entry.ops.iter().map(|op| op.key.as_str()).collect();
                 entity_of(entry).map_or_else(
@@ -163,6 +168,7 @@ async fn alter_entity(
     if validate_only {
         return Ok(());
     }
+
     let change = |configs: &mut Configs| {
         configs.retain(|key, _| !values.contains_key(key));
         configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
@@ -182,6 +188,7 @@ fn stored_value(entity: &ClientEntity, op: &OpData) -> Result<Option<String>, In
     if op.remove {
         return Ok(None);
     }
+
     if !(value.is_finite() && value > EPSILON) {
         return Err(InvalidQuota::NotPositive(quota));
     }

@@ -28,11 +28,16 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
     let mut results = Vec::new();
     let mut pending = Vec::new();
     for (at, (partition, requested)) in lookups.into_iter().enumerate() {
-        results.push(Err(partition
-            .as_ref()
-            .map_or_else(|absent| absent.code, |_| ErrorCode::KAFKA_STORAGE_ERROR)));
-        pending.extend(partition.ok().map(|partition| (at, partition, requested)));
+        match partition {
+            Ok(partition) => {
+                // This error stays if the lookup doesn't end in time.
+                results.push(Err(ErrorCode::KAFKA_STORAGE_ERROR));
+                pending.push((at, partition, requested));
+            }
+            Err(absent) => results.push(Err(absent.code)),
+        }
     }
+
     let arrived = Instant::now();
     let mut watch = None::<Arc<FetchWatch>>;
     let mut progressed = arrived;
@@ -52,14 +57,17 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
             });
             (pending, ended)
         });
+
         let Ok((left, ended)) = round.await else { return results };
         pending = left;
         for (at, result) in ended {
-            (results[at], progressed) = (result, Instant::now());
+            results[at] = result;
+            progressed = Instant::now();
         }
         if pending.is_empty() || progressed.elapsed() >= STALL_MAX || arrived.elapsed() >= WAIT_MAX {
             return results;
         }
+
         if let Some(watch) = &watch {
             let _ = timeout(POLL, watch.moved()).await;
             watch.take_moved();

@@ -88,6 +88,7 @@ impl Connection {
             if let Poll::Ready(done) = Pin::new(&mut work).poll(task) {
                 return Poll::Ready(Some(done));
             }
+
             let mut timer = self.timer.lock();
             let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
             if timer.deadline() < deadline && timer.as_mut().poll(task).is_pending() {
@@ -102,7 +103,8 @@ impl Connection {
 
     /// Makes a share session end with this connection.
     pub(super) fn keep_share_session(&self, guard: SessionGuard) -> Arc<Session> {
-        let (session, mut guards) = (Arc::clone(&guard.session), self.share_sessions.lock());
+        let session = Arc::clone(&guard.session);
+        let mut guards = self.share_sessions.lock();
         guards.retain(|known| !known.session.has_ended());
         guards.push(guard);
         session

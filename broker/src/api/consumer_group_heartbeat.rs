@@ -46,10 +46,12 @@ pub(super) async fn handle(
     if let Err(message) = check(&request, context.version()) {
         return ConsumerGroupHeartbeatResponse::failed((ErrorCode::INVALID_REQUEST, message));
     }
+
     if subscribes_to_offsets_topic(context, &request) {
         // The broker assigns only topics that exist.
         context.offsets_topic.create_if_named(offsets_topic::TOPIC).await;
     }
+
     let heartbeat = heartbeat(request, context);
     let reply = context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await;
     let error = match reply {
@@ -79,6 +81,7 @@ pub(super) fn check_enabled(context: &RequestContext, protocol: &str) -> Result<
     if configs.group_coordinator_rebalance_protocols.iter().any(|name| name == protocol) {
         return Ok(());
     }
+
     let code = ErrorCode::UNSUPPORTED_VERSION;
     let remedy = "add it to group.coordinator.rebalance.protocols";
     context.log_error_with(code, format_args!("the group protocol {protocol}"), remedy);
@@ -140,6 +143,7 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
         each.collect::<PartitionSet>()
     });
     let timeout = u64::try_from(request.rebalance_timeout_ms).ok();
+
     ConsumerHeartbeat {
         member,
         epoch: request.member_epoch,

@@ -121,11 +121,13 @@ impl Context {
             None
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
+
         let change = |mut before: Configs| match entity {
             Entity::Broker(_) => change(before),
             Entity::Group(_) => {
                 let after = change(before.clone())?;
-                super::group_configs::check(self, &before, &after).map(|()| after)
+                super::group_configs::check(self, &before, &after)?;
+                Ok(after)
             }
             Entity::Topic(name) => {
                 let own = layers::overrides(&before);
@@ -135,18 +137,20 @@ impl Context {
                 disabling::check(self.admin.with_overrides(name, &before, &overrides), must_stay)
             }
         };
-        if let Some(topic) = topic.as_ref().filter(|_| has_history == Some(true) && !validate_only)
+
+        if has_history == Some(true)
+            && !validate_only
+            && let Some(topic) = &topic
             && let Ok(after) = change(Configs::clone(&topic.configs))
         {
             self.tier.snapshot_before_change(&topic.configs, &after).await;
         }
+
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
-            for key in after
-                .keys()
-                .filter(|_| matches!(entity, Entity::Broker(_)))
-                .filter_map(|name| keys::ignored_key(name))
-            {
-                tracing::warn!(config = key.name, why = key.doc, "a dynamic broker config has no effect");
+            if matches!(entity, Entity::Broker(_)) {
+                for key in after.keys().filter_map(|name| keys::ignored_key(name)) {
+                    tracing::warn!(config = key.name, why = key.doc, "a dynamic broker config has no effect");
+                }
             }
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }

@@ -26,8 +26,13 @@ pub(super) fn guard(
 
 impl Audited for CreatePartitionsRequest {
     fn actions(&self) -> Vec<String> {
-        let topics = self.topics.iter().filter(|_| !self.validate_only);
-        topics.map(|topic| format!("grow topic {} to {} partitions", topic.name.0, topic.count)).collect()
+        if self.validate_only {
+            return Vec::new();
+        }
+        self.topics
+            .iter()
+            .map(|topic| format!("grow topic {} to {} partitions", topic.name.0, topic.count))
+            .collect()
     }
 
     fn errors(response: &CreatePartitionsResponse) -> Vec<String> {
@@ -47,6 +52,7 @@ pub(super) async fn handle(
         if request.topics[..at].iter().any(is_same) {
             continue;
         }
+
         let assigned = topic.assignments.as_ref().map(|lists| {
             lists.iter().map(|list| list.broker_ids.iter().map(|id| BrokerId::new(id.0)).collect()).collect()
         });
@@ -58,6 +64,7 @@ pub(super) async fn handle(
         } else {
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
         };
+
         if done.is_ok() && !request.validate_only {
             let count = usize::try_from(topic.count).unwrap_or(0);
             context.charge_mutations(count.saturating_sub(before));
@@ -65,6 +72,7 @@ pub(super) async fn handle(
         }
         results.push(CreatePartitionsTopicResult::from_result(done).with_name(topic.name.clone()));
     }
+
     if !grown.is_empty() {
         let all = |view: &crate::metadata::View| {
             grown.iter().all(|(name, count)| {

@@ -28,7 +28,7 @@ const CONFIGS: i16 = 5;
 /// A fork may take so long even if the request doesn't wait for the topic.
 const FORK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// The topics that it is to be a fork of. The last one counts.
+/// The topics that `topic` is to be a fork of. The last one counts.
 fn sources(topic: &CreatableTopic) -> impl Iterator<Item = &str> {
     topic
         .configs
@@ -46,6 +46,7 @@ pub(super) fn guard(
         let denial = denial.or_else(|| sources(topic).find_map(|source| check.deny_topic(Read, source)))?;
         Some(CreatableTopicResult::default().with_name(topic.name.clone()).with_error(denial))
     });
+
     let has_configs = check.version >= CONFIGS;
     Verdict::amend(move |response: &mut CreateTopicsResponse, access| {
         for topic in &mut response.topics {
@@ -62,12 +63,15 @@ pub(super) fn guard(
 
 impl Audited for CreateTopicsRequest {
     fn actions(&self) -> Vec<String> {
-        let topics = self.topics.iter().filter(|_| !self.validate_only);
+        if self.validate_only {
+            return Vec::new();
+        }
+
         let action = |topic: &CreatableTopic| match sources(topic).last() {
             Some(source) => format!("fork topic {source} as {}", topic.name.0),
             None => format!("create topic {}", topic.name.0),
         };
-        topics.map(action).collect()
+        self.topics.iter().map(action).collect()
     }
 
     fn errors(response: &CreateTopicsResponse) -> Vec<String> {
@@ -80,6 +84,7 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
     let mut created = Vec::new();
     let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
     request.topics.iter().for_each(|topic| *mentions.entry(topic.name.as_str()).or_default() += 1);
+
     let deadline = Instant::now() + admin_timeout(request.timeout_ms).max(FORK_TIMEOUT_MIN);
     for topic in &request.topics {
         let Some(mentioned) = mentions.remove(topic.name.as_str()) else { continue };
@@ -94,6 +99,7 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
         let described = described(context, topic, result);
         results.push(if context.version() >= CONFIGS { described } else { described.with_configs(None) });
     }
+
     let all = |view: &crate::metadata::View| created.iter().all(|name| view.topics.contains_key(name));
     if !created.is_empty() && !context.wait_for_view(admin_timeout(request.timeout_ms), all).await {
         for result in results.iter_mut().filter(|result| result.error_code == 0) {
@@ -127,6 +133,7 @@ async fn create(
         });
         Placement::Explicit(assigned.collect())
     };
+
     let mut configs = Configs::new();
     let mut missing = Vec::new();
     for config in &topic.configs {
@@ -139,6 +146,7 @@ async fn create(
         let message = format!("Null value not supported for topic configs: {}", missing.join(","));
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
     }
+
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
     let may_undelete = sources(topic).all(|source| {
@@ -177,6 +185,7 @@ fn described(
         Err(error) => return entry.with_error(error).with_num_partitions(-1).with_replication_factor(-1),
     };
     entry.unknown_tagged_fields.extend(report.map(|report| (tiering::TAG, report.to_bytes())));
+
     let brokers = context.table.configs();
     let configs = TOPIC_KEYS.iter().filter_map(|key| {
         let first = brokers.sources().topic_synonyms(&topic.configs, key).into_iter().next()?;
@@ -187,6 +196,7 @@ fn described(
                 .with_config_source(first.source.wire()),
         )
     });
+
     let factor = topic.replicas.values().next().map_or(0, Vec::len);
     entry
         .with_topic_id(topic.id.raw())

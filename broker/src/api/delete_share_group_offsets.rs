@@ -19,6 +19,7 @@ pub(super) fn guard(
     if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
         return Verdict::Deny(DeleteShareGroupOffsetsResponse::failed(denial));
     }
+
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Read, &topic.topic_name)?;
         Some(TopicResult::failed(denial).with_topic_name(topic.topic_name.clone()))
@@ -59,12 +60,17 @@ pub(super) async fn handle(
             Ok(deleted) => deleted,
             Err(error) => return response.with_error(error),
         };
+
     let results = request.topics.into_iter().zip(ids).zip(deleted).map(|((topic, id), is_deleted)| {
         let result = TopicResult::default().with_topic_name(topic.topic_name);
-        let message = match id == TopicId::NONE {
-            _ if is_deleted => return result.with_topic_id(id.raw()),
-            true => "There is no such topic.",
-            false => "There is no offset information to delete.",
+        if is_deleted {
+            return result.with_topic_id(id.raw());
+        }
+
+        let message = if id == TopicId::NONE {
+            "There is no such topic."
+        } else {
+            "There is no offset information to delete."
         };
         result.with_error((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message))
     });

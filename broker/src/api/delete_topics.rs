@@ -71,6 +71,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         (topic.name.as_ref().map(names::topic).or(found), Some(id).filter(|id| *id != TopicId::NONE))
     });
     let requested: Vec<(Option<TopicName>, Option<TopicId>)> = by_name.chain(by_either).collect();
+
     let mut results = Vec::with_capacity(requested.len());
     let mut deleted = Vec::new();
     if requested
@@ -80,15 +81,19 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     {
         context.tier.snapshot_before(Purpose::Deletion).await;
     }
+
     for (name, id) in requested {
         let result = match &name {
             None => DeletableTopicResult::failed(ErrorCode::UNKNOWN_TOPIC_ID),
             Some(name) => DeletableTopicResult::from_result(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
-        deleted.extend(name.clone().filter(|_| result.error_code == 0));
+        if result.error_code == 0 {
+            deleted.extend(name.clone());
+        }
         results.push(result.with_name(name.as_ref().map(names::wire_topic)).with_topic_id(known.raw()));
     }
+
     if !deleted.is_empty() {
         let all_deleted =
             |view: &crate::metadata::View| !deleted.iter().any(|name| view.topics.contains_key(name));
@@ -102,17 +107,19 @@ async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>)
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }
-    // One that an earlier release created has another id, and can be deleted.
+    // An offsets topic that an earlier release created has another id, and can be deleted.
     if offsets_topic::listed(&context.metadata.view(), name)
         .is_some_and(|topic| topic.id == offsets_topic::ID)
     {
         let message = format!("Cannot delete internal topic {name}");
         return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
+
     let view = context.metadata.view();
     let topic = view.topics.get(name).ok_or_else(|| no_topic(name))?;
     schemas::check_unprotected(&topic.configs)?;
     context.check_mutation_quota()?;
+
     context.admin.delete_topic(name, id).await?;
     context.charge_mutations(topic.partitions.len());
     tracing::info!(topic = %name, "topic deleted");

@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 #[derive(Default)]
 pub struct DepartedBrokers {
     known: Mutex<BTreeMap<BrokerId, Known>>,
-    /// How often one has gone silent.
+    /// How often a broker has gone silent.
     silences: AtomicU64,
 }
 
@@ -85,14 +85,17 @@ impl DepartedBrokers {
 
     /// Returns the brokers that have just left.
     fn update(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView)> {
-        let (mut known, mut left) = (self.known.lock(), Vec::new());
+        let mut known = self.known.lock();
         known.retain(|_, one| !one.is_expired(now));
+
+        let mut left = Vec::new();
         for (id, one) in
             known.iter_mut().filter(|(id, one)| one.left.is_none() && !view.brokers.contains_key(id))
         {
             one.left = Some(now);
             left.push((*id, one.broker.clone()));
         }
+
         for (id, broker) in &view.brokers {
             if known.get(id).is_none_or(|one| one.left.is_some() || one.broker != *broker) {
                 known.insert(*id, Known { broker: broker.clone(), left: None, is_silent: false });

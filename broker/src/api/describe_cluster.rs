@@ -35,6 +35,7 @@ pub(super) fn guard(
     {
         return Verdict::Deny(DescribeClusterResponse::failed(denial));
     }
+
     Verdict::amend(|response: &mut DescribeClusterResponse, access| {
         restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
     })
@@ -53,8 +54,12 @@ pub(super) async fn handle(
     let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
         && context.trust.is_open_despite_flag();
     let tier_query = tier_query(&request);
+
     let mut response = describe(context, &request);
-    response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
+    if is_unsecured {
+        response.unknown_tagged_fields.insert(facts::UNSECURED_TAG, bytes::Bytes::new());
+    }
+
     let access = context.access.clone();
     let may_describe: MayDescribe =
         Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
@@ -63,6 +68,7 @@ pub(super) async fn handle(
             .unknown_tagged_fields
             .extend(schemas.respond(&request.unknown_tagged_fields, &*may_describe).await);
     }
+
     if let Some(query) = tier_query {
         if let Some(timeout_ms) = query.snapshot_timeout_ms
             && let Err(error) = context.tier_reporter.take_snapshot(admin_timeout(timeout_ms)).await
@@ -77,10 +83,12 @@ pub(super) async fn handle(
         let facts = context.tier_reporter.query(&query, &may_describe).await;
         response.unknown_tagged_fields.insert(tiering::TAG, facts.to_bytes());
     }
+
     if let Some(query) = extra_query {
         let extra = context.facts.query_extra_facts(&query, &may_describe).await;
         response.unknown_tagged_fields.insert(facts::EXTRA_TAG, extra.to_bytes());
     }
+
     let Some(query) = query else { return response };
     let facts = Arc::clone(&context.facts).query_facts(query, may_describe).await;
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
@@ -100,9 +108,10 @@ fn describe(context: &RequestContext, request: &DescribeClusterRequest) -> Descr
         return response
             .with_error((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, "Only broker endpoints are supported."));
     }
+
     let departed = context.departed.missing_from(&view, Instant::now());
-    let fenced =
-        departed.iter().filter(|_| request.include_fenced_brokers).map(|(id, broker, _)| (id, broker));
+    let listed = if request.include_fenced_brokers { departed.as_slice() } else { &[] };
+    let fenced = listed.iter().map(|(id, broker, _)| (id, broker));
     let brokers = view.brokers.iter().chain(fenced).filter_map(|(id, broker)| {
         let endpoint = context.advertised(context.connection.local, *id, broker)?;
         let described = DescribeClusterBroker::default()

@@ -69,6 +69,7 @@ pub(super) async fn handle(
             }
             _ => describe(context, resource).map(described),
         };
+
         results.push(match configs {
             Ok(mut configs) => {
                 if let Some(requested) =
@@ -144,6 +145,7 @@ fn of_this_broker(context: &RequestContext, brokers: &BrokerConfig) -> Vec<Confi
             .startup
             .insert(keys::broker::authorizer_class_name.name.to_owned(), STANDARD_AUTHORIZER.to_owned());
     }
+
     let entry = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
     let known = OPTION_KEYS.iter().chain(IGNORED_KEYS).map(entry).filter(|entry| !entry.synonyms.is_empty());
     let listeners = of_listeners(&sources.startup).chain(of_prefixed(&sources.broker, Source::Broker));
@@ -188,11 +190,13 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
         // Setting `flush.ms` alone changes the count: report the effective value.
         let is_count = key.name == keys::topic::flush_messages.name;
         let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
+
         // As in Kafka, a value set only under a secondary name (`log.retention.hours`) isn't listed.
         let first = key.synonyms.first().map(|synonym| synonym.name);
         let is_secondary = |synonym: &Synonym| synonym.name != Some(key.name) && synonym.name != first;
         let synonyms =
             all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
+
         // MirrorMaker hands every writable override to its target. Kafka rejects a topic with a config that
         // it doesn't know, and MirrorMaker then writes to a copy without any of its configs.
         let read_only = key.is_extension() && own.contains_key(key.name);
@@ -223,7 +227,10 @@ fn of_prefixed(dynamic: &Configs, source: Source) -> impl Iterator<Item = Config
         let alone =
             ConfigSources { broker: [(key.name.to_owned(), value.clone())].into(), ..Default::default() };
         let mut synonyms = alone.broker_synonyms(key);
-        synonyms.iter_mut().for_each(|synonym| (synonym.source, synonym.name) = (source, None));
+        for synonym in &mut synonyms {
+            synonym.source = source;
+            synonym.name = None;
+        }
         Some(ConfigEntry { name: name.clone(), ..ConfigEntry::of_broker(key, synonyms) })
     })
 }
@@ -236,16 +243,18 @@ fn identity(context: &RequestContext) -> Configs {
     set("broker.id", context.me.to_string());
     set("node.id", context.me.to_string());
     set("log.dirs", context.log_dir().display().to_string());
+
     let list = |entry: fn(&ListenerSpec) -> Option<String>| {
         context.listeners.iter().filter_map(entry).collect::<Vec<_>>().join(",")
     };
     set("listeners", list(|one| Some(format!("{}://{}", one.name, one.listen))));
     set("inter.broker.listener.name", list(|one| one.is_inter_broker.then(|| one.name.clone())));
     set("listener.security.protocol.map", list(|one| Some(format!("{}:{}", one.name, one.protocol_name()))));
+
     if let Some(me) = view.brokers.get(&context.me) {
         let advertised = context.listeners.iter().enumerate().filter_map(|(listener, spec)| {
             let local = context.connection.local;
-            let address = local.address.filter(|_| listener == local.listener);
+            let address = if listener == local.listener { local.address } else { None };
             let endpoint = context.advertised(LocalEndpoint { address, listener }, context.me, me)?;
             Some(format!("{}://{}", spec.name, shown(&endpoint.host, endpoint.port.try_into().ok()?)))
         });
@@ -284,11 +293,12 @@ impl ConfigEntry {
         let is_secret = is_sensitive(self.key.name);
         let mut result = DescribeConfigsResourceResult::default()
             .with_name(names::text(&self.name))
-            .with_value(names::optional(self.value.filter(|_| !is_secret)))
+            .with_value(if is_secret { None } else { names::optional(self.value) })
             .with_is_sensitive(is_secret)
             .with_read_only(self.read_only)
             .with_config_source(source.wire())
             .with_config_type(if is_secret { PASSWORD } else { self.key.kind.wire() });
+
         if request.include_synonyms {
             let synonyms = self.synonyms.into_iter().map(|synonym| {
                 DescribeConfigsSynonym::default()

@@ -66,7 +66,7 @@ fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedG
 
 fn describe(group: DescribedGroup, state: &ClassicState, version: i16) -> DescribedGroup {
     let is_stable = state.phase() == Phase::Stable;
-    let protocol = state.protocol().filter(|_| is_stable).unwrap_or_default().to_owned();
+    let protocol = if is_stable { state.protocol().unwrap_or_default().to_owned() } else { String::new() };
     let members = state.members().map(|member| {
         let mut described = DescribedGroupMember::default()
             .with_member_id(names::text(member.id.as_str()))
@@ -79,6 +79,7 @@ fn describe(group: DescribedGroup, state: &ClassicState, version: i16) -> Descri
         }
         described
     });
+
     group
         .with_group_state(names::text(state.phase().name()))
         .with_protocol_type(names::text(state.protocol_type().unwrap_or_default()))

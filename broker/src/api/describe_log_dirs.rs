@@ -24,14 +24,16 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
             .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
     };
     let with_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
+
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let selects_none = request.topics.as_ref().is_some_and(Vec::is_empty);
     for partition in if selects_none { Vec::new() } else { context.table.all() } {
         if !is_requested(partition.topic(), partition.id()) {
             continue;
         }
+
         let size = i64::try_from(partition.log().size()).unwrap_or(i64::MAX);
-        let status = with_compaction.then(|| partition.cleaner.status()).flatten();
+        let status = if with_compaction { partition.cleaner.status() } else { None };
         let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()
@@ -41,6 +43,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
                 .with_unknown_tagged_fields(tagged.into_iter().collect()),
         );
     }
+
     let dir = context.table.dir();
     let (total, usable) = space(dir.path());
     let failed = dir.failure().is_some();
@@ -54,6 +57,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         let condition = DiskCondition { health, refuses_writes: dir.disk_status().is_full };
         (HEALTH_TAG, condition.to_bytes().into())
     });
+
     let mut result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
         .with_log_dir(names::text(&context.log_dir().display().to_string()))

@@ -57,7 +57,7 @@ pub(super) fn handle(
 
 fn describe(id: ProducerId, state: &ProducerState) -> describe_producers_response::ProducerState {
     // Tools judge an open transaction's age by this time, so a producer's clock must not set it.
-    let last_batch = state.batches.back().filter(|_| state.transaction.is_none());
+    let last_batch = if state.transaction.is_none() { state.batches.back() } else { None };
     describe_producers_response::ProducerState::default()
         .with_producer_id(id.raw().into())
         .with_producer_epoch(state.epoch.raw().into())

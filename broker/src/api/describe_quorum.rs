@@ -25,6 +25,7 @@ pub(super) async fn handle(
     let Ok(ensemble) = context.registry.ensemble().await else {
         return DescribeQuorumResponse::default().with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
     };
+
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|requested| {
             match (topic.topic_name.as_str(), requested.partition_index) {
@@ -34,7 +35,9 @@ pub(super) async fn handle(
         });
         TopicData::default().with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect())
     });
-    let nodes = ensemble.servers.iter().filter(|_| context.version() >= NODES).map(|server| {
+
+    let servers = if context.version() >= NODES { &ensemble.servers[..] } else { &[] };
+    let nodes = servers.iter().map(|server| {
         let listeners = server.address.iter().map(|(host, port)| {
             Listener::default()
                 .with_name(names::text("COORDINATOR"))
@@ -54,6 +57,7 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
     let Some(leader) = ensemble.servers.iter().find(|server| server.leads) else {
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     };
+
     let now = clock::now().raw();
     // ZooKeeper's leader reports no times, which leaves what each server says about itself.
     let timestamp = |reported: Option<Duration>, is_so_now: bool| match reported {
@@ -69,6 +73,7 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
             .with_last_fetch_timestamp(timestamp(server.silent_for, server.zxid.is_some()))
             .with_last_caught_up_timestamp(timestamp(server.behind_for, server.zxid >= leader.zxid))
     };
+
     let states = |votes| ensemble.servers.iter().filter(|server| server.votes == votes).map(state).collect();
     PartitionData::default()
         .with_leader_id(BrokerId(leader.id))

@@ -40,6 +40,7 @@ pub(super) fn guard(
         let denial = check.deny(Describe, Resource::group(&group.group_id))?;
         Some(GroupResult::default().with_group_id(group.group_id.clone()).with_error(denial))
     });
+
     let mut denied_topics = Vec::new();
     for group in &mut request.groups {
         denied_topics.push(take_denied(group.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
@@ -48,6 +49,7 @@ pub(super) fn guard(
             Some(TopicResult::new(&topic.topic_name, topic.partitions.iter().map(failed)))
         }));
     }
+
     Verdict::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
@@ -86,11 +88,13 @@ async fn describe(
         .iter()
         .flat_map(|(_, id, indexes)| indexes.iter().map(|index| (*id, PartitionId::new(*index))));
     let wanted: Vec<_> = wanted.filter_map(|partition| paths.remove_entry(&partition)).collect();
+
     let states = states::read(context.registry.session(), &wanted).await;
     let states = states.map_err(|error| (code_of(&error), error.to_string()))?;
     let started = states.iter().filter(|(_, state)| context.version() >= LAG && matches!(state, Ok(Some(_))));
     let started: Vec<TopicIdPartition> = started.map(|(partition, _)| *partition).collect();
     let logs = states::log_offsets(&context.table, peers, &started).await;
+
     let result = |key: TopicIdPartition| {
         let result = unknown(key.1.raw());
         let stored = match states.get(&key) {
@@ -112,6 +116,7 @@ async fn describe(
             }
         }
     };
+
     let results = topics.into_iter().map(|(name, id, indexes)| {
         let partitions = indexes.into_iter().map(|index| result((id, PartitionId::new(index))));
         TopicResult::new(&name, partitions).with_topic_id(id.raw())

@@ -51,10 +51,12 @@ pub(super) fn handle(
         return response
             .with_topics(topic_names.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
     }
+
     let is_visible = |name: &&TopicName| context.access.allows(Describe, Resource::topic(name.as_str()));
     if topic_names.is_empty() {
         topic_names.extend(view.topics.keys().chain([&*offsets_topic::NAME]).filter(is_visible).cloned());
     }
+
     let (first_topic, first_index) = cursor.unwrap_or((TopicName::new(""), 0));
     let mut remaining = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
     for name in topic_names.iter().skip_while(|name| **name < first_topic) {
@@ -66,6 +68,7 @@ pub(super) fn handle(
             response.topics.push(entry(name, metadata::unknown_code(name)));
             continue;
         };
+
         let mut rest =
             topic.partitions.range(PartitionId::new(if *name == first_topic { first_index } else { 0 })..);
         if remaining > 0 {

@@ -26,6 +26,7 @@ pub(super) async fn handle(
     for user in request.users.iter().flatten() {
         *requested.entry(&user.name).or_default() += 1;
     }
+
     let one = |(user, times): (&str, usize)| {
         let (code, message) = match store.user_config(user).and_then(|configs| describe(user, &configs)) {
             _ if times > 1 => {
@@ -38,9 +39,11 @@ pub(super) async fn handle(
         };
         UserResult::failed((code, format!("{message}: {user}"))).with_user(names::text(user))
     };
-    let results = match requested.is_empty() {
-        true => store.user_configs().iter().filter_map(|(user, configs)| describe(user, configs)).collect(),
-        false => requested.into_iter().map(one).collect(),
+
+    let results = if requested.is_empty() {
+        store.user_configs().iter().filter_map(|(user, configs)| describe(user, configs)).collect()
+    } else {
+        requested.into_iter().map(one).collect()
     };
     DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(results)
 }

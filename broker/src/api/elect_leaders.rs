@@ -55,6 +55,7 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
     if !matches!(kind, PREFERRED | UNCLEAN) {
         return ElectLeadersResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
     }
+
     let requested: Option<Vec<TopicPartition>> = request.topic_partitions.as_ref().map(|topics| {
         let topic_partition = topics.iter().flat_map(|topic| {
             let name = names::topic(&topic.topic);
@@ -63,6 +64,7 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
         topic_partition.collect()
     });
     let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN).await;
+
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();
     for ((name, partition), result) in outcomes {
         let result = PartitionResult::from_result(result).with_partition_id(partition.raw());

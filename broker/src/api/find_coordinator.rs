@@ -30,12 +30,14 @@ pub(super) fn guard(
         TRANSACTION => check.deny(Describe, Resource::transactional_id(key)),
         _ => check.deny(ClusterAction, Resource::CLUSTER),
     };
+
     if version < BATCHED {
         let Some(denial) = deny(&request.key) else { return Verdict::Pass };
         let not_found =
             FindCoordinatorResponse::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
         return Verdict::Deny(not_found.with_error(denial));
     }
+
     let denied = take_denied(&mut request.coordinator_keys, |key| {
         deny(key).map(|denial| not_found(key).with_error(denial))
     });
@@ -50,6 +52,7 @@ pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
         let found = request.coordinator_keys.iter().map(|key| find(context, key.as_str(), request.key_type));
         return FindCoordinatorResponse::default().with_coordinators(found.collect());
     }
+
     let found = find(context, request.key.as_str(), request.key_type);
     FindCoordinatorResponse::default()
         .with_error_code(found.error_code)
@@ -83,6 +86,7 @@ fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
     if let Some((code, reason)) = unsupported(context, key_type) {
         return not_found.with_error((code, reason));
     }
+
     let view = context.metadata.view();
     let coordinator = match key_type {
         TRANSACTION => context.transactions.coordinator(&view, &TransactionalId::new(key)),

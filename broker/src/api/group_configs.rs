@@ -40,6 +40,7 @@ pub(super) fn deny_topics<'a>(
 pub(super) fn check(context: &Context, before: &Configs, after: &Configs) -> Result<(), AdminError> {
     let broker = context.table.configs();
     GroupConfig::check(before, after, &broker)?;
+
     let is_new = |name: &&String| !name.is_empty() && before.get(DEAD_LETTER_TOPIC) != Some(*name);
     let Some(name) = after.get(DEAD_LETTER_TOPIC).filter(is_new) else { return Ok(()) };
     let view = context.metadata.view();
@@ -56,6 +57,7 @@ pub(super) fn check(context: &Context, before: &Configs, after: &Configs) -> Res
     } else {
         return Ok(());
     };
+
     let message = format!("Invalid value {name:.300} for configuration {DEAD_LETTER_TOPIC}: {reason}");
     Err(AdminError::new(ErrorCode::INVALID_CONFIG, message))
 }

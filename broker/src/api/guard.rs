@@ -23,9 +23,9 @@ pub(super) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
 
 pub(super) enum Verdict<R> {
     Pass,
-    /// Handle what is left of it, and change the response.
+    /// Handle what is left of the request, and change the response.
     Amend(Amendment<R>),
-    /// Send this instead of handling it.
+    /// Send this response instead of handling the request.
     Deny(R),
 }
 
@@ -66,7 +66,13 @@ pub(super) fn take_denied<T, D>(
     mut denied_result: impl FnMut(&T) -> Option<D>,
 ) -> Vec<D> {
     let mut denied = Vec::new();
-    items.retain(|item| denied_result(item).map(|result| denied.push(result)).is_none());
+    items.retain(|item| match denied_result(item) {
+        Some(result) => {
+            denied.push(result);
+            false
+        }
+        None => true,
+    });
     denied
 }
 
@@ -100,15 +106,17 @@ impl Check<'_> {
         if let Some(kept) = kept.filter(|kept| kept.len() < RULINGS_MAX) {
             kept.push(self.access.ruling(operation, resource));
         }
-        (!is_granted && self.access.enforcement() == Enforcement::On).then(|| {
-            let message = format!(
-                "{:.200} may not {} {:.300}",
-                self.access.principal().to_string(),
-                operation.word(),
-                resource.to_string()
-            );
-            Denial { code: Ruling::code_for(resource).raw(), message: Some(StrBytes::from_string(message)) }
-        })
+        if is_granted || self.access.enforcement() != Enforcement::On {
+            return None;
+        }
+
+        let message = format!(
+            "{:.200} may not {} {:.300}",
+            self.access.principal().to_string(),
+            operation.word(),
+            resource.to_string()
+        );
+        Some(Denial { code: Ruling::code_for(resource).raw(), message: Some(StrBytes::from_string(message)) })
     }
 
     pub(super) fn deny_topic(&mut self, operation: Operation, topic: &str) -> Option<Denial> {

@@ -39,12 +39,18 @@ pub(super) fn guard(
 pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Option<Denial> {
     let kind = resource.resource_type;
     let name = &resource.resource_name;
-    let of_group = resource.configs.iter().filter(|_| kind == GROUP).map(|config| {
-        (config.name.as_str(), config.value.as_deref().filter(|_| config.config_operation != DELETE))
+    if let Some(denial) = check.deny(AlterConfigs, protected_by(kind, name)) {
+        return Some(denial);
+    }
+    if kind != GROUP {
+        return None;
+    }
+
+    let changes = resource.configs.iter().map(|config| {
+        let value = if config.config_operation == DELETE { None } else { config.value.as_deref() };
+        (config.name.as_str(), value)
     });
-    check
-        .deny(AlterConfigs, protected_by(kind, name))
-        .or_else(|| group_configs::deny_topics(check, name, of_group))
+    group_configs::deny_topics(check, name, changes)
 }
 
 /// A change in the audit log.
@@ -56,7 +62,10 @@ pub(super) fn action(verb: &str, resource: &AlterConfigsResource) -> String {
 
 impl Audited for IncrementalAlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
-        self.resources.iter().filter(|_| !self.validate_only).map(|one| action("alter", one)).collect()
+        if self.validate_only {
+            return Vec::new();
+        }
+        self.resources.iter().map(|one| action("alter", one)).collect()
     }
 
     fn errors(response: &IncrementalAlterConfigsResponse) -> Vec<String> {
@@ -98,6 +107,7 @@ async fn alter(
     if resource.resource_type == BROKER_LOGGER {
         return super::broker_loggers::alter(context, &resource.resource_name, &changes, validate_only);
     }
+
     let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
     let of = entity.of();
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);
@@ -128,10 +138,12 @@ pub(super) fn changes<'a>(
     if of_its_type.filter(|other| other.resource_name == resource.resource_name).count() > 1 {
         return Err(invalid_request("Each resource must appear at most once."));
     }
+
     let mut known = BTreeSet::new();
     if !resource.configs.iter().all(|config| known.insert(config.name.as_str())) {
         return Err(invalid_request("Error due to duplicate config keys"));
     }
+
     let missing = resource.configs.iter().filter(|one| one.value.is_none() && one.config_operation != DELETE);
     let missing: Vec<&str> = missing.map(|config| config.name.as_str()).collect();
     if !missing.is_empty() {
@@ -145,6 +157,7 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
     if resource_type == TOPIC {
         context.offsets_topic.create_if_named(name).await;
     }
+
     let view = context.metadata.view();
     match resource_type {
         TOPIC if name.is_empty() => Err(invalid_request("Default topic resources are not allowed.")),
@@ -158,19 +171,19 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
         }
         GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
-        GROUP => context
-            .admin
-            .require(Feature::GroupTypes)
-            .await
-            .map_err(FeatureError::unavailable)
-            .map(|()| Entity::Group(GroupId::new(name))),
+        GROUP => {
+            context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable)?;
+            Ok(Entity::Group(GroupId::new(name)))
+        }
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));
             let id = BrokerId::new(name.parse().map_err(|_| integer())?);
             // Any broker can change the configs of any live broker.
-            let unknown = || invalid_request(format!("There is no broker {name}."));
-            view.brokers.contains_key(&id).then_some(Entity::Broker(Some(id))).ok_or_else(unknown)
+            if !view.brokers.contains_key(&id) {
+                return Err(invalid_request(format!("There is no broker {name}.")));
+            }
+            Ok(Entity::Broker(Some(id)))
         }
         other => Err(invalid_request(without_configs(other))),
     }

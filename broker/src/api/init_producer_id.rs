@@ -46,11 +46,13 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
         (id, epoch) => Some(Producer::new(id, epoch)),
     };
     let Some(id) = &request.transactional_id else { return idempotent(context).await };
+
     let timeout_ms = request.transaction_timeout_ms;
     let allowed = 1..=context.table.configs().transaction_max_timeout.as_millis() as i64;
     if !id.is_empty() && !allowed.contains(&i64::from(timeout_ms)) {
         return Err(context.log_transaction_error(id, ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
+
     let init = Init { timeout_ms, expected, may_create: context.transactions.has_capacity() };
     context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
 }

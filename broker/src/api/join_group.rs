@@ -33,6 +33,7 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         .iter()
         .map(|offered| Protocol { name: offered.name.to_string(), metadata: offered.metadata.clone() });
     let new_member_id = MemberId::new(format!("{client_id}-{}", uuid::Uuid::new_v4()));
+
     let join = Join {
         member: member.clone(),
         new_member_id,
@@ -49,12 +50,14 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         require_known_member_id: version >= MEMBER_ID_REQUIRED,
         supports_skipping_assignment: version >= SKIP_ASSIGNMENT,
     };
+
     let response = match context.groups.request(&group, |waiting| Event::Join(join, waiting)).await {
         Ok(Reply::Joined(joined)) => success(joined, version),
         Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
         Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
         Err(code) => failure(code, member, version),
     };
+
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
     let group = group.as_str();
     let kind = request.protocol_type.as_str();
@@ -92,6 +95,7 @@ fn success(joined: Joined, version: i16) -> JoinGroupResponse {
             member
         }
     });
+
     let mut response = JoinGroupResponse::default()
         .with_generation_id(joined.generation.raw())
         .with_protocol_name(Some(names::text(&joined.protocol)))

@@ -25,6 +25,7 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
     } else {
         vec![MemberIdentity { member: request.member_id.to_string(), instance: None }]
     };
+
     let response = LeaveGroupResponse::default();
     match context.groups.request(&group, |waiting| Event::Leave(leavers, waiting)).await {
         Ok(Reply::Left(left)) if version >= BATCHED => {

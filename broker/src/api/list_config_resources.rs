@@ -23,6 +23,7 @@ pub(super) async fn handle(
     if !types.iter().all(|kind| TYPES.contains(kind)) {
         return response.with_error_code(ErrorCode::UNSUPPORTED_VERSION.raw());
     }
+
     let view = context.metadata.view();
     let resource = |kind, name: &str| {
         ConfigResource::default().with_resource_type(kind).with_resource_name(names::text(name))

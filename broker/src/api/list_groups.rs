@@ -34,6 +34,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
         Ok(ids) => ids,
         Err(code) => return ListGroupsResponse::default().with_error_code(code.raw()),
     };
+
     let mut groups = Vec::new();
     for id in ids {
         // A group that has moved meanwhile is listed by its new coordinator.
@@ -48,6 +49,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
         if !matches(&request.states_filter, state) || !matches(&request.types_filter, kind) {
             continue;
         }
+
         let mut group = ListedGroup::default()
             .with_group_id(messages::GroupId(names::text(id.as_str())))
             .with_protocol_type(names::text(&found.protocol_type));

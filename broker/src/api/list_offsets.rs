@@ -51,6 +51,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
         context.offsets_topic.catch_up().await;
     }
+
     let mut lookups = Vec::new();
     for topic in &request.topics {
         let name = names::topic(&topic.name);
@@ -61,11 +62,14 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
         list(cold, partition, requested, version, read_committed, accepts_follower)
     };
     let mut results = cold_lookups::run(context, lookups, look_up).await.into_iter();
+
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut results).map(|(requested, result)| {
             let found = result.ok().flatten();
-            let epoch =
-                found.filter(|_| version >= LEADER_EPOCHS).map_or(-1, |found| found.leader_epoch.raw());
+            let epoch = match found {
+                Some(found) if version >= LEADER_EPOCHS => found.leader_epoch.raw(),
+                _ => -1,
+            };
             ListOffsetsTopicResponse::partition(requested.partition_index, result.err().unwrap_or_default())
                 .with_timestamp(found.map_or(-1, |found| found.timestamp.raw()))
                 .with_offset(found.map_or(-1, |found| found.offset.raw()))
@@ -90,12 +94,14 @@ fn list(
     ) {
         return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
+
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let epoch = if accepts_follower && !partition.leads() {
         partition.replica.leader().1
     } else {
         check_leader(partition, requested, version)?
     };
+
     let end =
         if read_committed { partition.replica.last_stable_offset() } else { partition.high_watermark() };
     let at = |offset, leader_epoch| TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch };
@@ -106,6 +112,7 @@ fn list(
     };
     let tiered =
         || partition.remote.head().filter(|head| head.root.is_some() && head.end > partition.log_start());
+
     match requested.timestamp {
         LATEST => Ok(Some(at(end, epoch))),
         EARLIEST => with_epoch(partition.log_start()),

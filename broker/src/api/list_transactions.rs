@@ -63,6 +63,7 @@ async fn list(
     let states: BTreeSet<&str> = request.state_filters.iter().map(|state| state.as_str()).collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
     let started_before = (request.duration_filter >= 0).then(|| clock::now().raw() - request.duration_filter);
+
     let mut listed = Vec::new();
     let mut visit = |id: &TransactionalId, record: &TransactionRecord| {
         if (states.is_empty() || states.contains(record.state.name()))

@@ -35,6 +35,7 @@ pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Ver
     if check.access.lacks_login() {
         return before_login(request, names::broker(check.context.me), denied);
     }
+
     // In version 0, the handler takes an emptied list for "all topics".
     let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     Verdict::amend(move |response: &mut MetadataResponse, access| {
@@ -73,14 +74,16 @@ fn deny_topic(
     check: &mut Check<'_>,
 ) -> Option<MetadataResponseTopic> {
     let failed = |denial: Denial| MetadataResponseTopic::default().with_error_code(denial.code);
-    let Some(name) = topic.name.as_ref().filter(|_| topic.topic_id.is_nil()) else {
-        let denial = match check.topic_name(topic.topic_id).filter(|_| !check.access.lacks_login()) {
-            Some(name) => check.deny_topic(Describe, name.as_str())?,
-            None => Denial::UNKNOWN_ID,
+    let name = if topic.topic_id.is_nil() { topic.name.as_ref() } else { None };
+    let Some(name) = name else {
+        let denial = match check.topic_name(topic.topic_id) {
+            Some(name) if !check.access.lacks_login() => check.deny_topic(Describe, name.as_str())?,
+            _ => Denial::UNKNOWN_ID,
         };
         let no_name = (check.version < NULL_NAMES).then(messages::TopicName::default);
         return Some(failed(denial).with_topic_id(topic.topic_id).with_name(no_name));
     };
+
     let denial = check.deny_topic(Describe, name).or_else(|| {
         let creates = auto_creates
             && is_auto_created(check.context, &check.context.metadata.view(), &names::topic(name));
@@ -90,8 +93,9 @@ fn deny_topic(
 }
 
 pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
-    // This response tells the client.
+    // This response tells the client of the silent brokers, so no later request has to fail for them.
     context.departed.take_news(&context.connection.knows_silent);
+
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
     // Version 0 has no null list, so an empty one means all topics.
@@ -106,6 +110,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
             }
         }
     }
+
     for topic in &mut topics {
         topic.topic_authorized_operations =
             operations::if_requested(request.include_topic_authorized_operations, operations::TOPIC);
@@ -113,6 +118,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
     if context.version() == 0 {
         topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(hide_offline_replicas);
     }
+
     let listed = |id: BrokerId, broker: &BrokerView| {
         context.advertised(context.connection.local, id, broker).map(|endpoint| {
             MetadataResponseBroker::default()
@@ -132,6 +138,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
             listed(*id, broker).map(|listed| if *is_silent { listed.with_port(0) } else { listed })
         }));
     }
+
     MetadataResponse::default()
         .with_brokers(brokers)
         .with_cluster_id(Some(names::text(&view.cluster_id)))
@@ -152,7 +159,8 @@ async fn look_up(
 ) -> MetadataResponseTopic {
     let id = TopicId::new(topic.topic_id);
     // A request by topic id may carry an empty name, as Java's client does.
-    let Some(name) = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic) else {
+    let name = if id == TopicId::NONE { topic.name.as_ref().map(names::topic) } else { None };
+    let Some(name) = name else {
         return match offsets_topic::listed_by_id(view, id) {
             Some(topic) => described(&topic, view),
             None => MetadataResponseTopic::default()
@@ -161,6 +169,7 @@ async fn look_up(
                 .with_topic_id(id.raw()),
         };
     };
+
     if may_create && is_auto_created(context, view, &name) && TopicName::is_valid(name.as_str()) {
         auto_create(context, &name).await;
         *view = context.metadata.view();
@@ -209,6 +218,7 @@ async fn auto_create(context: &RequestContext, name: &TopicName) {
     if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
         return;
     }
+
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
     let checked = context.admin.check_topic(&spec).await;
@@ -217,6 +227,7 @@ async fn auto_create(context: &RequestContext, name: &TopicName) {
         Ok(topic) => context.admin.create_topic(&topic).await,
         Err(error) => Err(error),
     };
+
     match created {
         Ok(()) => {
             tracing::info!(topic = %name, "auto-created topic");

@@ -43,7 +43,7 @@ pub(super) fn by_topic<'a>(
     entries_by_topic(partitions.into_iter().map(|(topic, partition)| (*topic, partition.raw())))
 }
 
-/// The same for any entry of a partition. The order stays.
+/// Groups consecutive entries of one topic. The order stays.
 pub(super) fn entries_by_topic<T>(entries: impl IntoIterator<Item = (TopicId, T)>) -> Vec<(TopicId, Vec<T>)> {
     let mut topics: Vec<(TopicId, Vec<T>)> = Vec::new();
     for (topic, entry) in entries {

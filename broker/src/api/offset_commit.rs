@@ -61,6 +61,7 @@ async fn store(context: RequestContext, commit: Commit) -> Outcome {
         Ok(accepted) => accepted.durable().await,
         Err(code) => Err(code),
     };
+
     for CommitTopic { name, partitions, .. } in &mut topics {
         for (requested, code) in partitions {
             *code = match &done {
@@ -117,6 +118,7 @@ pub(super) fn checked(
     if metadata.len() > metadata_max {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
+
     let record = OffsetRecord::new(topic.id, (*offset, *leader_epoch), metadata.clone(), clock::now());
     Ok(((topic.name.clone(), *partition), record))
 }

@@ -19,6 +19,7 @@ pub(super) fn guard(
     if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
         return Verdict::Deny(OffsetDeleteResponse::default().with_error_code(denial.code));
     }
+
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Read, &topic.name)?;
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
@@ -56,6 +57,7 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetDeleteReques
         Ok(outcomes) => outcomes,
         Err(code) => return OffsetDeleteResponse::default().with_error_code(code.raw()),
     };
+
     let mut outcomes = outcomes.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let known = view.topics.get(&names::topic(&topic.name));

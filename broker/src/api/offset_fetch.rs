@@ -32,6 +32,7 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
     if check.version >= BATCHED {
         return guard_batched(request, check);
     }
+
     let whole = check.deny(Describe, Resource::group(&request.group_id));
     let denied = take_denied(request.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
         let denial = whole.clone().or_else(|| check.deny_topic(Describe, &topic.name))?;
@@ -54,6 +55,7 @@ fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Ver
         let code = check.deny(Describe, Resource::group(&group.group_id))?.code;
         Some(OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone()).with_error_code(code))
     });
+
     let mut denied_topics = Vec::new();
     for group in &mut request.groups {
         denied_topics.push(take_denied(group.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
@@ -61,6 +63,7 @@ fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Ver
             Some(OffsetFetchResponseTopics::denied(&topic.name, &topic.partition_indexes, &denial))
         }));
     }
+
     Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
@@ -81,9 +84,10 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest
                 each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)).collect()
             });
             let group = GroupId::new(requested.group_id.0.as_str());
-            let caller = requested.member_id.filter(|_| requested.member_epoch >= 0);
+            let caller = if requested.member_epoch >= 0 { requested.member_id } else { None };
             let caller =
                 caller.map(|id| (MemberId::new(id.as_str()), Generation::new(requested.member_epoch)));
+
             let entry = OffsetFetchResponseGroup::default().with_group_id(requested.group_id);
             let stable = must_be_stable(request.require_stable, topics.as_ref());
             groups.push(match context.transactions.fetch_offsets(&group, caller, stable).await {
@@ -93,6 +97,7 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest
         }
         return OffsetFetchResponse::default().with_groups(groups);
     }
+
     let group = GroupId::new(request.group_id.0.as_str());
     let topics = request.topics.map(|topics| {
         let each = topics.into_iter();
@@ -103,7 +108,8 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest
 }
 
 fn must_be_stable(require_stable: bool, requested: Option<&Requested>) -> impl Fn(&Place) -> bool + use<> {
-    let named: Option<BTreeSet<Place>> = requested.filter(|_| require_stable).map(|topics| {
+    let requested = if require_stable { requested } else { None };
+    let named: Option<BTreeSet<Place>> = requested.map(|topics| {
         topics
             .iter()
             .flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id))))

@@ -23,6 +23,7 @@ pub(super) fn guard(
     if check.access.is_granted(ClusterAction, Resource::CLUSTER) {
         return Verdict::Pass;
     }
+
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Describe, &topic.topic)?;
         let indexes = topic.partitions.iter().map(|requested| &requested.partition);
@@ -42,6 +43,7 @@ pub(super) async fn handle(
         lookups.extend(topic.partitions.iter().map(|one| (replica(one.partition), one.clone())));
     }
     let mut ends = cold_lookups::run(context, lookups, end_of).await.into_iter();
+
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut ends).map(|(requested, end)| {
             let code = end.err().unwrap_or_default();
@@ -63,6 +65,7 @@ fn end_of(
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let current = partition.leader.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
+
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     if epoch == current {
         return Ok(Some((epoch, partition.log().log_end())));

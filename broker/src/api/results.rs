@@ -110,7 +110,7 @@ pub(super) trait WithPartitions: Sized {
 
     fn partition(index: i32, code: ErrorCode) -> Self::Partition;
 
-    /// Its name with the first error of a partition.
+    /// The topic's name with the first error of a partition.
     fn first_error(&self) -> Option<(&str, i16)>;
 
     fn denied<'a>(name: &TopicName, indexes: impl IntoIterator<Item = &'a i32>, denial: &ApiError) -> Self {
@@ -127,13 +127,15 @@ macro_rules! with_partitions {
 
             fn new(name: &TopicName, partitions: impl IntoIterator<Item = Self::Partition>) -> Self {
                 let mut topic = Self::default();
-                (topic.$name, topic.$partitions) = (name.clone(), Vec::from_iter(partitions));
+                topic.$name = name.clone();
+                topic.$partitions = Vec::from_iter(partitions);
                 topic
             }
 
             fn partition(index: i32, code: ErrorCode) -> Self::Partition {
                 let mut partition = Self::Partition::default();
-                (partition.$index, partition.$code) = (index, code.raw());
+                partition.$index = index;
+                partition.$code = code.raw();
                 $(partition.$offset = -1;)?
                 partition
             }

@@ -23,7 +23,7 @@ loggos_metrics::declare! {
         "Batches that were rejected because a record lacks a schema of its subject, or does not match it";
 }
 
-/// For all batches of a request, since a few bytes can decompress and decode to a great many.
+/// The timeout for all batches of a request, since a few bytes can decompress and decode to a great many.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a record is invalid.
@@ -71,9 +71,15 @@ pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Reje
     if matches!(partition.log().producers().check(&batch.header), Ok(Verdict::Duplicate(_))) {
         return Ok(batch);
     }
-    let unread =
-        || Rejection::new(RETRY_BATCH, "the schemas can't be read now, so the batch can't be validated");
-    Err(violation.inspect(|_| REJECTED_TOTAL.increment(1)).unwrap_or_else(unread))
+
+    let Some(violation) = violation else {
+        return Err(Rejection::new(
+            RETRY_BATCH,
+            "the schemas can't be read now, so the batch can't be validated",
+        ));
+    };
+    REJECTED_TOTAL.increment(1);
+    Err(violation)
 }
 
 /// What the checks of one request share.
@@ -106,6 +112,7 @@ impl Pass {
         let began = Instant::now();
         let invalid = self.invalid_records(validator, partition, batch, nameable);
         self.spent += began.elapsed();
+
         let records = match invalid {
             Ok(records) => records,
             Err(Stopped::Unknown) => return None,
@@ -129,6 +136,7 @@ impl Pass {
         let is_slow = parses(config);
         let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(Stopped::Timeout) };
         in_time()?;
+
         let mut check = validator.record_check(partition.topic(), config);
         let mut invalid = Vec::new();
         let mut records = RecordStream::new(batch, DEFAULT_RECORDS_LIMIT)?;

@@ -27,9 +27,13 @@ pub(super) fn guard(
 /// Only a redrive is audited.
 impl Audited for ShareAcknowledgeRequest {
     fn actions(&self) -> Vec<String> {
+        if !self.unknown_tagged_fields.contains_key(&redrive::TAG) {
+            return Vec::new();
+        }
+
         let group = self.group_id.as_ref().map_or("", |group| group.as_str());
         let mut actions = Vec::new();
-        for topic in self.topics.iter().filter(|_| self.unknown_tagged_fields.contains_key(&redrive::TAG)) {
+        for topic in &self.topics {
             let batches = topic.partitions.iter().flat_map(|partition| &partition.acknowledgement_batches);
             let records = batches.map(|one| one.last_offset.abs_diff(one.first_offset).saturating_add(1));
             let records = records.fold(0, u64::saturating_add);
@@ -58,6 +62,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let context = call.context.clone();
     let arrived = Instant::now();
     let work = apply(&context, &request);
+
     Ok(Progress::pending(async move {
         let response = match work {
             Ok((group, Work::Acknowledge(applied))) => {
@@ -84,11 +89,13 @@ fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<
             requested.push((key, Acknowledgements::parse(batches, request.is_renew_ack)));
         }
     }
+
     let group = share_requests::group_id(request.group_id.as_ref())?;
     let epoch = request.share_session_epoch;
     if request.unknown_tagged_fields.contains_key(&redrive::TAG) {
         return Ok((group, Work::Redrive(requested)));
     }
+
     let member = share_requests::member_id(request.member_id.as_ref())?;
     if epoch == 0 {
         return Err(Failure::new(
@@ -131,6 +138,7 @@ fn respond(context: &RequestContext, group: &GroupId, results: Results) -> Share
         let leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
         partitions.push((topic, data.with_current_leader(leader)));
     }
+
     let topics = names::entries_by_topic(partitions).into_iter().map(|(topic, partitions)| {
         ShareAcknowledgeTopicResponse::default().with_topic_id(topic.raw()).with_partitions(partitions)
     });

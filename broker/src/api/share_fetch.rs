@@ -45,6 +45,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let deadline =
         arrived + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut applied = apply(&context, &request);
+
     Ok(Progress::pending(async move {
         if applied.as_ref().is_err_and(|failure| failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
             // Clients would repeat the request at once, and another session may end meanwhile.
@@ -57,6 +58,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
             Ok(applied) => applied,
             Err(failure) => return responder.reply(&context, ShareFetchResponse::failed(failure)),
         };
+
         let acknowledged = applied.results(arrived).await;
         let mut fetched = fetch(&context, &session, &request, deadline).await;
         if request.share_session_epoch == 0 {
@@ -77,6 +79,7 @@ fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<S
     if request.is_renew_ack && limits != [0; 4] {
         return Err(invalid("with IsRenewAck, MaxBytes, MinBytes, MaxRecords and MaxWaitMs must be 0"));
     }
+
     let mut added = Vec::new();
     let mut requested = Vec::new();
     for topic in &request.topics {
@@ -91,6 +94,7 @@ fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<S
             added.push(key);
         }
     }
+
     let session = match epoch {
         0 if !requested.is_empty() => {
             return Err(invalid("the request that opens a session can't acknowledge"));
@@ -104,6 +108,7 @@ fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<S
         });
         context.shares.update_session(&session, added.into_iter(), forgotten)?;
     }
+
     let applied = context.acknowledge(&session, epoch, requested);
     Ok((session, applied))
 }
@@ -123,6 +128,7 @@ async fn fetch(
     let is_strict = request.share_acquire_mode == RECORD_LIMIT
         || context.shares.group_config(&session.group).loggos_share_acquire_mode == AcquireMode::RecordLimit;
     let mut budget = Budget::new(request.max_records, request.batch_size, is_strict, max_bytes);
+
     let partitions = session.partitions();
     let pending_deadline = deadline.max(Instant::now() + PENDING_WAIT_MIN);
     let mut fetched = Fetched::new();
@@ -149,16 +155,19 @@ async fn fetch(
                 Err(Unready::Pending) => is_pending = true,
             }
         }
+
         let now = Instant::now();
         let deadline = if is_pending { pending_deadline } else { deadline };
         let is_enough = budget.bytes > 0 || budget.is_spent() || request.min_bytes <= 0 && !is_pending;
         if is_enough || has_new_error || partitions.is_empty() || now >= deadline {
             break;
         }
+
         let must_retry = is_pending || !fetched.is_empty();
         let until = if must_retry { deadline.min(now + RETRY_PAUSE) } else { deadline };
         let _ = timeout_at(until, session.watch.moved()).await;
     }
+
     context.throttle.charge(QuotaType::Fetch, budget.bytes as f64);
     fetched
 }
@@ -172,6 +181,7 @@ fn respond(
     for key in acknowledged.keys() {
         fetched.entry(*key).or_insert_with(|| Ok(Delivery::default()));
     }
+
     let mut partitions = Vec::new();
     let mut records = Vec::new();
     let mut leaders = Vec::new();
@@ -181,6 +191,7 @@ fn respond(
         let leader = context.share_leader(key, &[code, error.code]);
         let (id, epoch) = leader.map_or((-1, -1), |(id, epoch)| (id.raw(), epoch.raw()));
         leaders.extend(leader.map(|(id, _)| id));
+
         let delivery = result.unwrap_or_default();
         let acquired = delivery.acquired.iter().map(|acquired| {
             AcquiredRecords::default()
@@ -198,6 +209,7 @@ fn respond(
         records.push(delivery.records);
         partitions.push((topic, data));
     }
+
     let topics = names::entries_by_topic(partitions).into_iter().map(|(topic, partitions)| {
         ShareFetchableTopicResponse::default().with_topic_id(topic.raw()).with_partitions(partitions)
     });

@@ -38,6 +38,7 @@ pub(super) async fn handle(
             return ShareGroupHeartbeatResponse::failed((code, message));
         }
     };
+
     let assignment = reply.assignment.map(|held| {
         let topics = names::by_topic(&held).into_iter().map(|(topic, partitions)| {
             TopicPartitions::default().with_topic_id(topic.raw()).with_partitions(partitions)
@@ -65,6 +66,7 @@ async fn heartbeat(
         context.log_error_with(error.code, "a new member of a share group", &error);
         return Err((error.code, error.message));
     }
+
     let (client_id, client_host) = context.client_id_and_host();
     let beat = ShareHeartbeat {
         member: MemberId::new(request.member_id.as_str()),

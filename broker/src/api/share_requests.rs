@@ -35,12 +35,16 @@ pub(super) fn guard<R: WithError + 'static>(
     topics: impl Iterator<Item = uuid::Uuid>,
 ) -> Verdict<R> {
     let denial = check.deny(Read, Resource::group(group.map_or("", |group| group.as_str())));
-    for id in topics.filter(|_| denial.is_none()) {
+    if denial.is_some() {
+        return Verdict::of(denial);
+    }
+
+    for id in topics {
         if let Some(name) = check.topic_name(id) {
             check.deny_topic(Read, name.as_str());
         }
     }
-    Verdict::of(denial)
+    Verdict::Pass
 }
 
 pub(super) fn key(topic: uuid::Uuid, partition: i32) -> PartitionKey {
@@ -68,7 +72,7 @@ type AwaitedWrite = (Arc<Claim>, u64);
 pub(super) struct Applied(Vec<(PartitionKey, Result<AwaitedWrite, Failure>)>);
 
 impl Applied {
-    /// Waits until they are durable. A partition that is named twice gets its first error.
+    /// Waits until the acknowledgements are durable. A partition that is named twice gets its first error.
     pub async fn results(self, arrived: Instant) -> Results {
         let mut results = Results::new();
         for (key, applied) in self.0 {

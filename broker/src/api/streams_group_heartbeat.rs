@@ -43,6 +43,7 @@ pub(super) async fn handle(
     if let Err(code) = check_enabled(context, "streams") {
         return StreamsGroupHeartbeatResponse::failed(code);
     }
+
     let group = GroupId::new(request.group_id.as_str());
     match heartbeat(context, &group, request).await {
         Ok(StreamsReply { mut response, missing_topics }) => {
@@ -69,10 +70,12 @@ async fn heartbeat(
         let message = format!("A topology may not use the internal topic {topic}.");
         return Err((ErrorCode::STREAMS_INVALID_TOPOLOGY, message));
     }
+
     let member = request.member_id.clone();
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), clock::now())?);
     let required = context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable);
     required.map_err(|error| (error.code, error.message))?;
+
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
         Ok(Reply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
             Err((code, format!("Member {member} is not a member of group {group}.")))
@@ -98,10 +101,12 @@ async fn create_topics(
         let error = result.err().filter(|error| error.code != ErrorCode::TOPIC_ALREADY_EXISTS);
         failure = failure.or(error.map(|error| (name, error)));
     }
+
     let Some((name, AdminError { code, message, .. })) = failure else {
         response.heartbeat_interval_ms = response.heartbeat_interval_ms.min(INTERVAL_AFTER_CREATION_MS);
         return;
     };
+
     context.log_error_with(code, format_args!("creating the internal topic {name}"), &message);
     let mut statuses = response.status.iter_mut().flatten();
     if let Some(status) = statuses.find(|status| status.status_code == MISSING_INTERNAL_TOPICS) {
@@ -125,6 +130,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             let message = format!("Unauthorized to CREATE on topics {name}.");
             return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
         }
+
         let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };
         let spec = TopicSpec {
             name: name.clone(),
@@ -136,10 +142,12 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
                 .collect(),
             is_internal: false,
         };
+
         let checked = context.admin.check_topic(&spec).await?;
         context.check_mutation_quota()?;
         context.admin.create_topic(&checked).await?;
         context.charge_mutations(checked.topic.replicas.len());
+
         tracing::info!(topic = %name, partitions = topic.partitions, "internal topic of a streams group created");
         let actions = vec![format!("create topic {name}")];
         access.audit(audit::Event { actions, ..access.event(EventKind::Change, API) });

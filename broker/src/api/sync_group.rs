@@ -25,6 +25,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         ),
         assignments: assignments.collect(),
     };
+
     match context.groups.request(&group, |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
             let response = SyncGroupResponse::default().with_assignment(assignment);

@@ -80,6 +80,7 @@ fn accept(
     let telemetry = &context.facts.pushed;
     let push = Push { subscription_id: request.subscription_id, terminating: request.terminating };
     telemetry.instances().admit(telemetry.now(), client.instance_id, terms, push)?;
+
     let codec = Compression::from_code(request.compression_type.cast_unsigned());
     let codec = codec.ok_or(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
     let limit = usize::try_from(max_bytes(context)).unwrap_or_default();
@@ -92,6 +93,7 @@ fn accept(
             _ => ErrorCode::INVALID_RECORD,
         })?,
     };
+
     let metrics = client_metrics::decode(&payload, |name| terms.includes(name))
         .map_err(|_| ErrorCode::INVALID_RECORD)?;
     telemetry.instances().store(client, metrics);

@@ -47,7 +47,11 @@ pub fn throttle_time<'a>(
     is_produce: bool,
 ) -> Option<Duration> {
     let security = &context.security;
-    let identity = security.store.has_quotas().then(|| connection.identity())?;
+    if !security.store.has_quotas() {
+        return None;
+    }
+
+    let identity = connection.identity();
     let throttle = security.quotas.throttle(&connection.throttle, &identity.principal, client_id());
     let of_bytes = if is_produce { throttle.remaining(QuotaType::Produce) } else { Duration::ZERO };
     Some(throttle.remaining(QuotaType::Request).max(of_bytes)).filter(|wait| !wait.is_zero())
@@ -70,6 +74,7 @@ pub(super) async fn admit(
         *permit = None;
         tokio::time::sleep(wait).await;
     }
+
     if quota == QuotaType::Produce {
         throttle.charge(quota, bytes as f64);
     }

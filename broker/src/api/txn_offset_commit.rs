@@ -52,6 +52,7 @@ pub(super) async fn handle(
         offsets: offsets.iter().flatten().cloned().collect(),
         connection: context.connection.presence.clone(),
     };
+
     let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();
     let code = match context.log_transaction_error(&request.transactional_id, code) {
         ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
@@ -59,6 +60,7 @@ pub(super) async fn handle(
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < LOADING => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         code => code,
     };
+
     let mut codes = offsets.into_iter().map(|offset| offset.err().unwrap_or(code));
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut codes).map(|(partition, code)| {

@@ -15,8 +15,11 @@ use crate::features::Feature;
 
 impl Audited for UpdateFeaturesRequest {
     fn actions(&self) -> Vec<String> {
-        let updates = self.feature_updates.iter().filter(|_| !self.validate_only);
-        updates
+        if self.validate_only {
+            return Vec::new();
+        }
+        self.feature_updates
+            .iter()
             .map(|update| format!("set feature {} to {}", update.feature, update.max_version_level))
             .collect()
     }
@@ -31,8 +34,11 @@ pub(super) async fn handle(
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
     let response = UpdateFeaturesResponse::from_result(update(context, &request).await);
-    let has_succeeded = response.error_code == 0;
-    let results = request.feature_updates.into_iter().filter(|_| has_succeeded).map(|update| {
+    if response.error_code != 0 {
+        return response;
+    }
+
+    let results = request.feature_updates.into_iter().map(|update| {
         UpdatableFeatureResult::default().with_feature(update.feature).with_error_message(None)
     });
     response.with_results(results.collect())
@@ -40,7 +46,12 @@ pub(super) async fn handle(
 
 async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Result<(), AdminError> {
     let gates = request.feature_updates.iter().map(gate_of).collect::<Result<Vec<_>, _>>()?;
-    for gate in FEATURE_LEVELS.iter().filter_map(|(.., gate)| gate.filter(|_| gates.contains(gate))) {
+    for (.., gate) in FEATURE_LEVELS {
+        if !gates.contains(&gate) {
+            continue;
+        }
+        let Some(gate) = gate else { continue };
+
         let outcome = if request.validate_only {
             context.admin.check_support(&context.metadata.view(), gate).await
         } else {

@@ -76,9 +76,11 @@ pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -
     if crate::transaction::is_for_groups(&request) {
         return context.transactions.write_group_markers(request).await;
     }
+
     let mut written = Vec::new();
     let mut results: Vec<_> =
         request.markers.iter().map(|entry| begin(context, entry, &mut written)).collect();
+
     let mut written = written.into_iter();
     for result in &mut results {
         for topic in &mut result.topics {
@@ -107,6 +109,7 @@ fn begin(
         1 => MarkerSource::CoordinatorV1,
         2.. => MarkerSource::CoordinatorV2,
     };
+
     let topics = entry.topics.iter().map(|topic| {
         let name = names::topic(&topic.name);
         let partitions = topic.partition_indexes.iter().map(|index| {
@@ -129,6 +132,7 @@ fn write(
     if marker.producer_id.raw() < 0 || marker.producer_epoch.raw() < 0 {
         return Err(ErrorCode::INVALID_REQUEST);
     }
+
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
     let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
@@ -139,6 +143,7 @@ fn write(
             absent.code
         }
     })?;
+
     let mut ticket = partition.appender.append_marker(marker, source, clock::now())?;
     Ok(async move { ticket.acknowledged(deadline).await }.boxed())
 }
