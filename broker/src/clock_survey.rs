@@ -60,6 +60,7 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
         agreement.begin(servers(me, &view), clock::reading());
         drop(view);
         clock::set_reference(agreement.reference());
+
         let mut responses: FuturesUnordered<_> =
             brokers.iter().map(|id| wall_clock_of(&peers, *id)).collect();
         while let Some(response) = responses.next().await {
@@ -71,12 +72,14 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
                 clock::set_reference(agreement.reference());
             }
         }
+
         // Peers that are starting refuse connections for a moment.
         if agreement.reference() == Reference::Unknown && backoff < PAUSE {
             tokio::time::sleep(backoff).await;
             backoff = backoff * 3 / 2;
             continue;
         }
+
         loop {
             was_confirmed = report(agreement.reference(), was_confirmed);
             tokio::time::sleep(PAUSE).await;
@@ -94,6 +97,7 @@ async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<(Timestamp, bo
         .with_unknown_tagged_field(facts::TAG, Query::default().to_bytes())
         .with_unknown_tagged_field(facts::EXTRA_TAG, Query::default().to_bytes());
     let response = peers.call(broker, &request, 0).await?;
+
     let fields = &response.unknown_tagged_fields;
     let extra = fields.get(&facts::EXTRA_TAG).and_then(|bytes| ExtraFacts::from_bytes(bytes));
     let is_confirmed = extra.is_some_and(|extra| !extra.has_unconfirmed_clock);

@@ -52,6 +52,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     {
         return Err(BrokerError::SecretMissing);
     }
+
     let security =
         RegistrySecurity::of_server(trust, !is_standalone).map_err(BrokerError::RegistrySecurity)?;
     let mut session = SessionOptions::new(options.session_timeout, security);
@@ -60,6 +61,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
     let retry_for = if is_standalone { Duration::ZERO } else { CATCH_UP_TIMEOUT };
     let registry = open_session(&options.coordinator, session, retry_for).await?;
+
     if is_standalone && has_secret {
         secure_new_cluster(&registry, trust).await?;
         apply(&registry, trust).await?;
@@ -77,10 +79,11 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
 
 /// On an external ZooKeeper, `--secure` takes effect if no broker runs and no policy is stored.
 async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
-    let Some(own) = trust.policy().filter(|_| trust.options().secure && registry.session().is_external())
-    else {
+    let Some(own) = trust.policy() else { return Ok(()) };
+    if !trust.options().secure || !registry.session().is_external() {
         return Ok(());
-    };
+    }
+
     crate::lifecycle::join::reject_kafkas_tree(registry).await?;
     if registry.session().latest_children(BROKER_IDS).await?.is_empty() && registry.policy().await?.is_none()
     {
@@ -97,13 +100,17 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
 }
 
 async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
-    let (Some(own), Some(record)) = (trust.policy(), registry.policy().await?) else { return Ok(()) };
+    let own = trust.policy();
+    let Some(record) = registry.policy().await? else { return Ok(()) };
+    let Some(own) = own else { return Ok(()) };
+
     let policy =
         Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?;
     let trust = trust.clone();
     if policy == own {
         return Ok(());
     }
+
     let stored =
         tasks::spawn_blocking(move || trust.apply(&policy)).await.map_err(|_| BrokerError::Interrupted)?;
     stored.map_err(BrokerError::StorePolicy)
@@ -118,13 +125,16 @@ pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_st
                 apply(&registry, &trust).await?;
             }
             let now = trust.policy().map(|policy| (registry.session().id(), policy.epoch));
-            if let Some((_, epoch)) = now.filter(|_| now != reported) {
+            if now != reported
+                && let Some((_, epoch)) = now
+            {
                 registry.publish_exchange_key(id, trust.exchange_key().public()).await?;
                 report(id, &registry, epoch).await?;
                 reported = now;
             }
             Ok(())
         };
+
         let pause = match step.await {
             Ok(()) => INTERVAL,
             Err(BrokerError::Registry(error)) if error.retriable() => INTERVAL,

@@ -28,9 +28,11 @@ pub(crate) fn sender(
     peer: SocketAddr,
     client_id: Option<&str>,
 ) -> (Arc<Identity>, SocketAddr) {
-    let named =
-        client_id.filter(|_| identity.principal == Principal::Server).and_then(|id| id.split_once(SEPARATOR));
-    let Some((_, user)) = named else { return (identity, peer) };
+    if identity.principal != Principal::Server {
+        return (identity, peer);
+    }
+    let Some((_, user)) = client_id.and_then(|id| id.split_once(SEPARATOR)) else { return (identity, peer) };
+
     let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
     (Arc::new(Identity { principal, mechanism: "console", ..Identity::clone(&identity) }), (host, 0).into())
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
     }
 }
 
-/// Returns how long they may stand on an idle broker.
+/// Sets the gauges, and returns how long they may stand on an idle broker.
 fn set_gauges(table: &Table) -> Duration {
     let partitions = table.all();
     let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
@@ -52,11 +52,13 @@ fn set_gauges(table: &Table) -> Duration {
     PARTITIONS_LED.set(leading as f64);
     LOG_BYTES.set(bytes as f64);
     cleaner::set_gauges(&partitions);
+
     let lag: i64 = partitions.iter().map(|partition| partition.leader.replica_lag()).sum();
     REPLICA_LAG_RECORDS.set(lag as f64);
     JOURNAL_USED_RATIO.set(table.dir().journal_used());
     BACKGROUND_PAUSES_TOTAL.set(loggos_scheduler::pauses());
     DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
+
     let (each, limit) = IDLE_INTERVAL;
     if lag > 0 { Duration::ZERO } else { each.mul_f64(partitions.len() as f64).min(limit) }
 }

@@ -29,7 +29,7 @@ loggos_metrics::declare! {
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a change, in which elections usually follow.
 const DEBOUNCE: Duration = Duration::from_millis(500);
-/// It lasts so many times as long as the count, which would otherwise slow a large cluster's elections.
+/// That pause lasts so many times as long as counting took, which would otherwise slow elections.
 const REST_FACTOR: u32 = 30;
 /// The most partitions that a message names.
 const NAMED_MAX: usize = 5;
@@ -69,6 +69,7 @@ impl States {
             *self = Self::default();
             &empty
         };
+
         for change in view.unmarked_topic_changes(before) {
             for (topic, is_added) in [(change.before, false), (change.after, true)] {
                 let Some(topic) = topic else { continue };
@@ -87,7 +88,9 @@ impl States {
             let key = || TopicPartition { topic: topic.name.clone(), partition: *id };
             if !view.brokers.contains_key(&partition.leader) {
                 self.no_leader.remove(&key());
-                self.no_leader.extend(is_added.then(|| (key(), awaited(view, partition))));
+                if is_added {
+                    self.no_leader.insert(key(), awaited(view, partition));
+                }
             } else if partition.leader == me {
                 step(&mut self.led, true);
                 // As in Kafka, a replica that a reassignment is adding is not missed.
@@ -103,7 +106,9 @@ impl States {
                 && !partition.adding.contains(&me)
             {
                 self.out_of_sync.remove(&key());
-                self.out_of_sync.extend(is_added.then(key));
+                if is_added {
+                    self.out_of_sync.insert(key());
+                }
             }
         }
     }
@@ -191,10 +196,12 @@ pub async fn run(
             counted = Arc::default();
             configs = table.configs();
         }
+
         let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let began = Instant::now();
         states.update(&counted, &view, me, min_isr);
         let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
+
         set_gauges(&states, &view, facts.has_quorum());
         let deferred = table.dir().deferred_count();
         PARTITIONS.with([("state", "recovering")]).set(deferred as f64);
@@ -216,6 +223,7 @@ pub async fn run(
             tracing::warn!("{message}");
         }
         *PROBLEMS.lock() = leaderless.iter().cloned().chain(slow).chain(shared).chain(recovering).collect();
+
         // Elections take time, so only a problem that lasts for two checks is logged.
         if leaderless == before && leaderless != logged {
             match &leaderless {
@@ -226,6 +234,7 @@ pub async fn run(
         }
         before = leaderless;
         counted = view;
+
         tokio::select! {
             changed = views.changed() => {
                 if changed.is_err() {

@@ -19,7 +19,7 @@ const LOCAL_RETENTION: [(&str, &str); 2] =
 
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
-    /// Where its logs are kept.
+    /// Where the broker's logs are kept.
     pub data_dir: PathBuf,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
@@ -34,14 +34,14 @@ pub struct BrokerOptions {
     pub coordinator: String,
     /// The coordinator in this process, if there is one.
     pub local_coordinator: Option<LocalCoordinator>,
-    /// Its id; `None` for the stored one, or else one that the registry assigns.
+    /// The broker's id; `None` for the stored one, or else one that the registry assigns.
     pub broker_id: Option<BrokerId>,
     /// The id of a cluster that this broker founds on its local coordinator; `None` for a random one.
     pub cluster_id: Option<String>,
     pub rack: Option<String>,
     /// The store of tiered topics; `None` for the directory `tier` beside `data_dir`.
     pub tier: Option<Arc<dyn Store>>,
-    /// Its URL, which tools show.
+    /// The store's URL, which tools show.
     pub tier_url: String,
     pub configs: BTreeMap<String, String>,
     /// The files that some of their values were read from. Those of TLS stores are read again when they
@@ -96,8 +96,9 @@ impl BrokerOptions {
 
     /// The configs, with the defaults that the options and the memory limit imply.
     pub(crate) fn startup_configs(&self) -> BTreeMap<String, String> {
-        let implied = LOCAL_RETENTION.into_iter().filter(|_| self.tier.is_some());
-        let implied = implied.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let implied = if self.tier.is_some() { LOCAL_RETENTION.as_slice() } else { &[] };
+        let implied = implied.iter().map(|&(key, value)| (key.to_owned(), value.to_owned()));
+
         let defaults = BrokerConfig::default();
         // A producer state takes about 256 bytes. With four times as many active ones, they get an eighth.
         let fitted = [
@@ -146,10 +147,10 @@ impl BrokerOptions {
 #[derive(Clone, Debug)]
 pub struct LocalCoordinator {
     pub server: u16,
-    /// Its name in the ensemble, and the one under which it joined.
+    /// The coordinator's name in the ensemble, and the one under which it joined.
     pub name: String,
     pub joined_as: String,
-    /// Its client address, as `host:port`.
+    /// The coordinator's client address, as `host:port`.
     pub address: String,
     /// The file descriptors that those clients may take.
     pub descriptors: usize,

@@ -31,6 +31,7 @@ pub(crate) async fn run(table: Arc<Table>) {
         let census = tasks::spawn_blocking(move || evict(&table, limit)).await.unwrap_or_default();
         STATES.set(census.remaining as f64);
         EVICTED_TOTAL.increment(census.evicted as u64);
+
         if census.has_evicted_recent && warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             warned_at = Some(Instant::now());
             tracing::warn!(
@@ -39,6 +40,7 @@ pub(crate) async fn run(table: Arc<Table>) {
                  reuse producers, or raise loggos.producer.states.max"
             );
         }
+
         let _ = tokio::time::timeout(INTERVAL, growth.wait(limit.div_ceil(STEPS))).await;
     }
 }

@@ -44,7 +44,7 @@ impl Client {
         self.0.lock().facts.user = principal;
     }
 
-    /// That library's name and version.
+    /// The name and version of the client's library.
     pub(crate) fn software(&self) -> (String, String) {
         let facts = &self.0.lock().facts;
         (facts.software.clone(), facts.version.clone())
@@ -91,10 +91,12 @@ impl Clients {
         if facts.requests > 1 {
             return;
         }
+
         let client_id = bounded(header.client_id.as_deref().unwrap_or_default());
         facts.name = ClientName { client_id, host: address.to_string() };
         facts.since = clock::now();
         facts.connections = 1;
+
         let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|client| client.strong_count() > 0);

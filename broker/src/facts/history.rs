@@ -49,6 +49,7 @@ impl Writer {
                 COARSE.append(dir, ended.step, &ended.sums.into_iter().map(average).collect())?;
             }
         }
+
         FINE.append(dir, at.raw(), &sample)?;
         self.count += 1;
         for (series, value) in sample {
@@ -70,6 +71,7 @@ pub(super) fn read(dir: &Path, series: &[Series], hours: u32, now: Timestamp) ->
     let period = now.raw() - i64::from(hours) * HOUR_MS..=now.raw();
     let labels: Vec<String> = series.iter().map(label).collect();
     let mut found = vec![Points::new(); series.len()];
+
     let files = resolution.files(dir, now.raw()).into_iter().filter_map(|path| File::open(path).ok());
     for line in files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok)) {
         let Some(line) = str::from_utf8(&line).ok().filter(|line| line.ends_with(END)) else { continue };
@@ -120,6 +122,7 @@ impl Resolution {
                 }
             }
         }
+
         // The line end comes first, so that a torn line doesn't spoil the next.
         let mut line = format!("\n{at}");
         for (series, value) in sample.iter().filter(|(series, value)| **value > 0.0 || !is_traffic(series)) {

@@ -17,7 +17,7 @@ pub struct TopicTotals {
     pub log_bytes: u64,
 }
 
-/// The same for the whole broker.
+/// What a broker has done for all topics since it started.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     /// The topics that have a replica here.
@@ -55,6 +55,7 @@ impl Meter {
     pub(super) fn drain(&mut self, table: &Table) {
         self.drain_traffic(table);
         self.version = *table.applied().borrow();
+
         let before = std::mem::take(&mut self.totals.topics);
         for partition in table.all() {
             let name = partition.topic();
@@ -84,6 +85,7 @@ impl Meter {
         } else {
             self.drain(table)
         }
+
         let seconds = std::mem::replace(&mut self.began, Instant::now()).elapsed().as_secs_f64().max(0.001);
         self.rates.clear();
         self.has_rates = true;

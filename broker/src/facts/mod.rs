@@ -150,11 +150,13 @@ impl Collector {
     pub fn sample(&self, at: Timestamp, lags: Vec<Lag>) {
         self.note_leaderless(at);
         self.next_records.age();
+
         let mut sample = self.sample_traffic();
         sample.extend(self.sample_lags(at, lags));
         if let Ok(disk) = disk_space(self.table.dir().path()) {
             sample.insert(Series::DiskUsed, disk.total.saturating_sub(disk.available) as f64);
         }
+
         if let Some(dir) = self.history_dir.get()
             && let Err(error) = self.history.lock().append(dir, at, sample)
         {
@@ -168,6 +170,7 @@ impl Collector {
         let mut topics: Vec<(Option<TopicName>, Rates)> =
             meter.rates.iter().map(|(name, rates)| (Some(name.clone()), rates.values().sum())).collect();
         let all = topics.iter().map(|(_, rates)| rates).sum();
+
         topics.sort_by(|(_, a), (_, b)| (b.bytes_in + b.bytes_out).total_cmp(&(a.bytes_in + a.bytes_out)));
         topics.truncate(HISTORY_ITEMS_MAX);
         topics.push((None, all));
@@ -188,6 +191,7 @@ impl Collector {
             trend.push((at, lag.records));
             trends.insert(lag.group.clone(), trend);
         }
+
         lags.sort_by(|a, b| b.records.total_cmp(&a.records));
         let values = |lag: Lag| {
             let seconds = lag.seconds.map(|seconds| (Series::LagSeconds(lag.group.clone()), seconds));

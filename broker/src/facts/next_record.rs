@@ -34,11 +34,12 @@ impl NextRecords {
         let from = from.max(log.log_start());
         let is_lasting =
             from < end && !log.config().cleanup_policy.compact && !log.integrity().needs_repair();
-        let epoch = log.epoch_of(from).filter(|_| is_lasting);
+        let epoch = if is_lasting { log.epoch_of(from) } else { None };
         let position = epoch.map(|epoch| (partition.topic_id(), partition.id(), epoch, from));
         if let Some(timestamp) = position.and_then(|position| self.recall(position)) {
             return NextRecord::Found { offset: from, timestamp };
         }
+
         let Some((next, is_final)) = search(log, from, end) else { return NextRecord::Unknown };
         if let (Some(position), NextRecord::Found { offset, timestamp }) = (position, next)
             && is_final
@@ -106,6 +107,7 @@ fn within(slice: &LogSlice, header: &BatchHeader, from: Offset) -> Option<NextRe
             timestamp: header.max_timestamp,
         });
     }
+
     for record in Batch::from_bytes(&slice.read().ok()?).ok()?.timestamps().ok()? {
         let (offset, timestamp) = record.ok()?;
         if offset >= from {

@@ -35,7 +35,8 @@ impl Collector {
 
     pub(crate) async fn query_extra_facts(&self, query: &Query, may: &MayDescribe) -> ExtraFacts {
         let mut extra = ExtraFacts::default();
-        (extra.lacks_quorum, extra.lacks_rates) = (!self.has_quorum(), !self.meter.lock().has_rates);
+        extra.lacks_quorum = !self.has_quorum();
+        extra.lacks_rates = !self.meter.lock().has_rates;
         extra.has_unconfirmed_clock = clock::confirmed().is_none();
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
 
@@ -51,9 +52,12 @@ impl Collector {
             extra
                 .queues
                 .insert(id.clone(), self.shares.queue_facts(id, &|topic| may(Resource::topic(topic))));
+
             let mut partitions = Vec::from_iter(self.shares.statuses(id).into_iter().map(shares::facts));
             partitions.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
-            extra.shares.extend((!partitions.is_empty()).then(|| (id.clone(), partitions)));
+            if !partitions.is_empty() {
+                extra.shares.insert(id.clone(), partitions);
+            }
         }
         extra
     }
@@ -70,6 +74,7 @@ impl Collector {
             facts.broker = Some(BrokerFacts { version, started: self.started, connections });
             facts.clients = (query.clients && self.shows_clients()).then(|| self.clients());
         }
+
         facts.leaderless = self.leaderless.lock().clone().into_iter().collect();
         facts.leaderless.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
         if query.traffic {
@@ -101,6 +106,7 @@ impl Collector {
                 .flatten()
                 .filter_map(|one| one.fetcher(partition.topic_id(), partition.id()));
             let fetchers = fetchers.take(FETCHERS_MAX).collect();
+
             let evicted = self.cold.estimate_next_record(&partition, probe.offset);
             let next = evicted.unwrap_or_else(|| self.next_records.find(&partition, probe.offset));
             Some(ProbeResult { next, fetchers })
@@ -110,7 +116,11 @@ impl Collector {
 
     fn read_history(&self, query: &Query, may: &MayDescribe) -> Vec<Points> {
         let series = &query.series[..query.series.len().min(SERIES_MAX)];
-        let Some(dir) = self.history_dir.get().filter(|_| !series.is_empty()) else { return Vec::new() };
+        let Some(dir) = self.history_dir.get() else { return Vec::new() };
+        if series.is_empty() {
+            return Vec::new();
+        }
+
         let found = history::read(dir, series, query.hours, clock::now()).into_iter().zip(series);
         found.map(|(points, series)| if may(resource(series)) { points } else { Points::new() }).collect()
     }

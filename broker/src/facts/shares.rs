@@ -10,8 +10,9 @@ pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     let mut facts = ShareFacts::default();
     facts.start_offset = status.start;
     facts.delivery_end = status.end;
-    [facts.acquired, facts.waiting, facts.archiving] =
-        [status.acquired, status.waiting, status.archiving].map(i64::unsigned_abs);
+    facts.acquired = status.acquired.unsigned_abs();
+    facts.waiting = status.waiting.unsigned_abs();
+    facts.archiving = status.archiving.unsigned_abs();
     let undelivered = partition.high_watermark().raw() - facts.delivery_end.max(partition.log_start()).raw();
     facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
     facts.is_window_full = status.is_window_full;

@@ -54,7 +54,7 @@ impl Backup {
             tokio::time::sleep(POLL_INTERVAL).await;
             let owner = {
                 let catalog = &self.seen.borrow().catalog;
-                catalog.newest.owner.filter(|_| !catalog.is_restoring)
+                if catalog.is_restoring { None } else { catalog.newest.owner }
             };
             let is_due = owner.is_some_and(|owner| polled.elapsed().as_millis() >= owner.poll_ms.into());
             if is_due && self.is_controller() && self.tier.generation().is_some() {
