@@ -112,6 +112,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let (dir, registry) = join::connect_during(opening, connecting).await;
     let dir = Arc::new(dir?);
     let registry = registry?;
+
     let token_digest = credentials.token_digest();
     let startup =
         Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dir: &dir };
@@ -135,6 +136,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         peers,
         balance_default,
     ));
+
     let table = Arc::new(Table::new(me, Arc::clone(&dir), configs, epoch));
     dir.run_blocking_with(block_in_place_if_possible);
     let (watchdog, connections) = start_watchdog(&table)?;
@@ -154,6 +156,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let (has_served, served) = oneshot::channel();
     tasks.spawn("listeners", serving.map(|()| has_served.send(()).unwrap_or_default()));
     let replica_sync = start_monitoring(&mut tasks, &context);
+
     tracing::info!(broker = %me, %address, "broker started");
     Ok(BrokerHandle {
         tasks,
@@ -174,9 +177,11 @@ fn read_configs(options: &BrokerOptions) -> Result<BrokerConfig, BrokerError> {
     if let Ok(bytes @ 1..) = usize::try_from(configs.queued_max_request_bytes) {
         loggos_budget::Budget::of_process().set_limit(bytes);
     }
+
     for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
         tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
     }
+
     Ok(configs)
 }
 
@@ -189,7 +194,9 @@ fn read_authentication(
     let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
     let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
     let settings = Settings::read_all(&reloadable, listeners, expects_secret)?;
-    Ok((settings, BrokerCredentials::new(&reloadable, listeners).map_err(BrokerError::InterBrokerListener)?))
+    let credentials =
+        BrokerCredentials::new(&reloadable, listeners).map_err(BrokerError::InterBrokerListener)?;
+    Ok((settings, credentials))
 }
 
 /// Starts the disk's watchdog, and returns it with the connections that it may close.
@@ -225,10 +232,12 @@ impl Wiring {
         let configs = table.configs().sources().startup.clone();
         let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
         let controlling = tasks.spawn("controller", controller.run());
+
         tasks.spawn("session-renewal", registry.session().renewal_failed());
         let renewing = LeaseRenewer::new(registration, registry, metadata.clone(), table).run(session);
         tasks
             .spawn("lease", async { loggos_scheduler::on_coordination_thread(tasks::child(renewing)).await });
+
         tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
         tasks.spawn("balancer", balancer.run());
         controlling
@@ -244,6 +253,7 @@ impl Wiring {
         let authentication =
             Arc::new(Authentication::new(settings, trust.clone(), security, registry.clone()));
         tasks.spawn_finite("authentication", authentication.clone().run(registry.clone()));
+
         let is_standalone = options.local_coordinator.is_none();
         tasks.spawn_finite("security-policy", cluster_policy::follow(me, registry, trust, is_standalone));
         authentication
@@ -290,6 +300,7 @@ impl Wiring {
         let lease = table.lease().clone();
         let holds = Box::new(move || lease.holds(clock::moment()));
         let configs = Box::new(move || table.configs());
+
         let groups = Groups::new(me, registry.groups(), metadata, configs, holds)
             .with_admin(admin)
             .with_quarantine(Quarantine::catching(tasks::fail_points()));
@@ -321,6 +332,7 @@ impl Wiring {
         let Self { me, trust, registry, metadata, admin, balancer, dialer, security, table } = self;
         let (transactions, queue) =
             Transactions::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
+
         let facts = Collector::new(
             registry.clone(),
             metadata.clone(),
@@ -329,9 +341,11 @@ impl Wiring {
             groups.clone(),
             shares.clone(),
         );
+
         if let Err(reason) = admin.require(Feature::Transactions).await {
             tracing::info!(%reason, "transactions are not enabled yet");
         }
+
         let offsets_topic =
             OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), table.clone());
         let context = Arc::new(Context {
@@ -361,6 +375,7 @@ impl Wiring {
             dialer: dialer.clone(),
             log_levels: options.log_levels,
         });
+
         tasks.spawn("offsets-topic", context.offsets_topic.clone().run());
         tasks.spawn("departed-brokers", context.departed.clone().follow(metadata, dialer));
         tasks.spawn("orphaned-transactions", crate::orphans::run(table, transactions.clone()));
@@ -374,6 +389,7 @@ fn start_monitoring(tasks: &mut Tasks, context: &Context) -> watch::Receiver<Rep
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.spawn("audit-log", auditing.run(security.clone()));
     tasks.spawn("gauges", crate::gauges::run(table.clone(), context.groups.quarantine.clone()));
+
     let (sync, replica_sync) = watch::channel(ReplicaSync::Unknown);
     tasks.spawn("health", health::run(*me, metadata.clone(), table.clone(), facts.clone(), sync));
     replica_sync
@@ -384,7 +400,7 @@ impl BrokerHandle {
         self.context.listeners[0].listen
     }
 
-    /// Its listeners, with the ports that they have bound.
+    /// The broker's listeners, with the ports that they have bound.
     pub fn listeners(&self) -> &[ListenerSpec] {
         &self.context.listeners
     }
@@ -410,7 +426,7 @@ impl BrokerHandle {
         Arc::clone(&self.context.security)
     }
 
-    /// Its facts. Drop them before the shutdown: they hold the session.
+    /// The collector of the broker's facts. Drop it before the shutdown: it holds the session.
     pub fn facts(&self) -> Arc<Collector> {
         Arc::clone(&self.context.facts)
     }
@@ -427,7 +443,7 @@ impl BrokerHandle {
         StopCheck { me: self.context.me, metadata: self.context.metadata.clone(), dialer: self.dialer() }
     }
 
-    /// Why its log directory is offline. Only a new start recovers it.
+    /// Why the log directory is offline. Only a new start recovers it.
     pub fn disk_failure(&self) -> Option<LogError> {
         self.dir.failure()
     }
@@ -449,14 +465,17 @@ impl BrokerHandle {
     async fn end(self) {
         let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
         security.audit.flush().await;
+
         // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
         let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
         if !is_alone {
             tier.snapshot_before(Purpose::Shutdown).await;
         }
+
         // The next controller can take over at once.
         self.controlling.abort();
         controlled_shutdown::run(*me, admin, metadata, table).await;
+
         self.tasks.begin_shutdown();
         shares.begin_shutdown();
         self.stop.send_replace(true);
@@ -464,18 +483,22 @@ impl BrokerHandle {
         if is_alone {
             tier.snapshot_before(Purpose::Shutdown).await;
         }
+
         // Ending the tasks drops their handles on the session.
         self.tasks.shutdown().await;
         shares.report();
+
         if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
         if let Err(error) = registry.deregister_broker(*me).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
+
         let registry = registry.clone();
         drop((self.authentication, self.context));
         registry.end(CLOSE_SESSION_DEADLINE).await;
+
         let dir = self.dir;
         let identity = self.identity;
         let watchdog = self.watchdog;
@@ -495,6 +518,7 @@ fn close(dir: &LogDir, identity: &Identity) {
     if dir.failure().is_some() {
         return;
     }
+
     // The identity file is in the log directory.
     if let Err(error) = IdentityFiles::new(dir.path()).complete(identity) {
         tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
@@ -534,6 +558,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
         LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
     };
     let dir = tasks::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
+
     tracing::info!(
         logs = dir.logs().len(),
         deferred = dir.deferred_count(),
@@ -543,6 +568,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     Ok(dir)
 }
 
+/// Applies the latest metadata to the partition table, whenever it changes.
 async fn follow(metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
     loop {
@@ -563,6 +589,7 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
             }
             Err(_) => return,
         }
+
         if views.changed().await.is_err() {
             return;
         }
@@ -584,11 +611,13 @@ async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: Br
         tracing::warn!("timed out waiting for leader elections; serving the partitions that have a leader");
         return;
     };
+
     let mut applied = table.applied();
     let applied = applied.wait_for(|version| *version >= view.version);
     if tokio::time::timeout(READY_DEADLINE, applied).await.is_err() {
         tracing::warn!("timed out opening partitions; serving those that are open");
     }
+
     let leased = tokio::time::timeout(READY_DEADLINE, async {
         while !table.lease().holds(clock::moment()) {
             tokio::time::sleep(LEASE_PAUSE).await;

@@ -94,7 +94,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     tokio::task::spawn_blocking(blocking_child(work))
 }
 
-/// The same for work that no request waits for.
+/// Runs blocking work of the current task on a background thread. For work that no request waits for.
 pub(crate) fn spawn_in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -137,6 +137,7 @@ impl Tasks {
     ) -> AbortHandle {
         #[cfg(debug_assertions)]
         let work = plant_panic(name, work);
+
         let supervisor = Arc::clone(&self.supervisor);
         self.running.spawn(async move {
             run_for(Some(Owner { name, supervisor: Arc::clone(&supervisor) }), work).await;
@@ -182,6 +183,7 @@ fn plant_panic(name: &str, work: BoxFuture<'static, ()>) -> BoxFuture<'static, (
     if std::env::var_os("LOGGOS_PLANTED_PANIC").is_none_or(|planted| planted != name) {
         return work;
     }
+
     let mut trigger = signal(SignalKind::user_defined1()).expect("a handler for SIGUSR1");
     Box::pin(async move {
         tokio::select! {

@@ -28,7 +28,7 @@ use crate::security::Principal;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The timeout of each step before a required login: the first byte, the wait for a handshake, the login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
-/// The same for a connection over a limit, which stays only if it is a server's.
+/// The time to open, and then to log in, for a connection over a limit. It stays only if it is a server's.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the connections of one listener share.
@@ -46,11 +46,13 @@ impl Port {
         // Neither option is worth rejecting a connection for.
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
+
         let local = LocalEndpoint { address: tcp.local_addr().ok(), listener: self.index };
         let round_trip = loggos_platform::socket::round_trip(tcp.as_fd());
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();
+
         let context = &self.context;
         let connection = &Arc::new(Connection::new(address, local, round_trip));
         let client = Client {
@@ -61,7 +63,8 @@ impl Port {
             is_encrypted: stream.is_tls(),
         };
         let mut gate = Gate::new(client, slot, certificate);
-        // In this set it is polled only when it is woken itself, and not with every request.
+
+        // In this set the supervisor is polled only when it is woken itself, and not with every request.
         let mut supervisor = FuturesUnordered::from_iter([self.supervise(
             gate.grants(),
             gate.excess().cloned(),
@@ -73,6 +76,7 @@ impl Port {
             end = supervisor.next() => end,
             served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
         };
+
         // A handler that runs on another thread may keep the state alive.
         connection.hang_up();
         match end {
@@ -92,14 +96,18 @@ impl Port {
         let idle = self.context.table.configs().connections_max_idle;
         let is_open =
             self.context.trust.mode() != Mode::Required && self.authenticator.settings.admits_anonymous();
-        let silence = if is_open { idle } else { idle.min(LOGIN_DEADLINE) };
+        let first_byte_timeout = if is_open { idle } else { idle.min(LOGIN_DEADLINE) };
+
         let opening = async {
             if !slot.delay.is_zero() {
                 sleep(slot.delay).await;
             }
-            if !timeout(silence, starts_with_tls(&tcp)).await.ok()?.ok()? {
+
+            let is_tls = timeout(first_byte_timeout, starts_with_tls(&tcp)).await.ok()?.ok()?;
+            if !is_tls {
                 return Some((tcp.into(), None));
             }
+
             let Ok(_turn) = timeout(LOGIN_DEADLINE, slot.turn()).await else {
                 let remedy = "let clients keep their connections, or set max.connection.creation.rate";
                 rejection_log::report(
@@ -111,6 +119,7 @@ impl Port {
             };
             self.authenticator.accept_tls(tcp, address).await
         };
+
         tokio::select! {
             opened = opening => opened,
             () = sleep(PROBATION_DEADLINE), if slot.excess.is_some() => {
@@ -143,6 +152,7 @@ impl Port {
                     }
                 }
             };
+
             tokio::select! {
                 biased;
                 () = self.stopped() => return End::Quiet("the broker stops".to_owned()),

@@ -15,6 +15,7 @@ const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI
 pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
     let first = first.first_chunk::<PREFIX_LEN>()?;
     let other = |what: &str, remedy: &str| Some(Reason::new(Kind::Protocol, what, remedy));
+
     if METHODS.contains(&first.as_slice()) {
         return other("it speaks HTTP", "this port is Kafka's; metrics and health are at --http-listen");
     }
@@ -48,6 +49,7 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
         let remedy = "this port is Kafka's, the coordinator's is at --coordinator-listen";
         return Reason::new(Kind::Protocol, "it speaks ZooKeeper's protocol", remedy);
     }
+
     match error {
         WireError::UnknownKey { key } => {
             let name =
@@ -93,6 +95,7 @@ pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
     };
     let code = ErrorCode::SASL_AUTHENTICATION_FAILED.raw().to_be_bytes();
     put_frame(&mut response, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 8][..zeros]].concat());
+
     matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| response.freeze())
 }
 

@@ -81,6 +81,7 @@ impl<'a> Gate<'a> {
             slot: Some(slot),
             turn: None,
         };
+
         let mechanism = if certificate.is_some() { "certificate" } else { "none" };
         let anonymous = match client.listener.settings.protocol {
             _ if gate.lacks_tls() => None,
@@ -97,7 +98,9 @@ impl<'a> Gate<'a> {
         if grant.as_ref().is_some_and(|grant| grant.principal == Principal::Server) {
             self.slot = None;
         }
-        let grant = grant.filter(|_| self.excess().is_none());
+
+        // Only a server, which has just given up its slot, is accepted over a connection limit.
+        let grant = if self.excess().is_none() { grant } else { None };
         let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
         let Client { connection, listener, is_encrypted, .. } = self.client;
         let listener = listener.settings.name.clone();
@@ -105,6 +108,7 @@ impl<'a> Gate<'a> {
             tracing::debug!(client = %self.client.address, %principal, mechanism, "client authenticated");
             LOGINS_TOTAL.with([("listener", listener.clone()), ("mechanism", mechanism.into())]).increment(1);
         }
+
         connection.set_identity(Identity { principal, listener, mechanism, is_encrypted });
         self.is_accepted = grant.is_some();
         self.turn = None;
@@ -130,15 +134,18 @@ impl<'a> Gate<'a> {
 
     /// The largest frame, while the client is not accepted.
     pub fn frame_limit(&self) -> Option<usize> {
+        if self.is_accepted {
+            return None;
+        }
+
         let limit = self.client.listener.settings.frame_limit;
-        (!self.is_accepted)
-            .then(|| if self.login.mechanism().is_some() { limit } else { limit.min(SMALL_FRAME) })
+        if self.login.mechanism().is_some() { Some(limit) } else { Some(limit.min(SMALL_FRAME)) }
     }
 
     /// Waits until this many bytes of the client may be buffered.
     pub async fn reserve(&mut self, bytes: usize) {
-        if let (false, None, Some(slot)) = (self.is_accepted || bytes <= SMALL_FRAME, &self.turn, &self.slot)
-        {
+        let needs_turn = !self.is_accepted && bytes > SMALL_FRAME && self.turn.is_none();
+        if needs_turn && let Some(slot) = &self.slot {
             self.turn = Some(Box::pin(slot.turn()).await);
         }
     }
@@ -156,7 +163,9 @@ impl<'a> Gate<'a> {
     pub async fn inspect(&mut self, request: &Request) -> Result<Verdict, WireError> {
         let key = request.header.key();
         let is_for_login = is_sasl(key) || key == ApiKey::ApiVersions;
-        if let Some(excess) = self.excess().filter(|_| !(is_for_login && self.may_try_token())) {
+        if let Some(excess) = self.excess()
+            && !(is_for_login && self.may_try_token())
+        {
             self.log(excess);
             return Ok(Verdict::Close(None));
         }
@@ -164,6 +173,7 @@ impl<'a> Gate<'a> {
             self.log_mismatch(Kind::Plaintext, "it speaks without TLS");
             return Ok(Verdict::Close(diagnosis::tls_required(&request.header)));
         }
+
         match (key, self.login.permits(Instant::now)) {
             (ApiKey::SaslHandshake, _) => self.handshake(request).await,
             (ApiKey::SaslAuthenticate, _) => self.authenticate(request).await,
@@ -190,13 +200,16 @@ impl<'a> Gate<'a> {
         let names = offered.iter().map(|mechanism| StrBytes::from_static_str(mechanism.name())).collect();
         let response = SaslHandshakeResponse::default().with_mechanisms(names);
         let reply = |code: ErrorCode| encode_response(&request.header, &response.with_error_code(code.raw()));
+
         if offered.is_empty() {
             self.log_mismatch(Kind::Sasl, "it wants to log in by SASL");
             return Ok(Verdict::Close(Some(reply(ErrorCode::ILLEGAL_SASL_STATE)?)));
         }
+
         if let Some(last) = self.logged_in_at {
             tokio::time::sleep_until((last + RELOGIN_PAUSE).into()).await;
         }
+
         Ok(match self.login.handshake(&mechanism_name, request.header.version, &offered) {
             Ok(()) => Verdict::Reply(reply(ErrorCode::NONE)?),
             Err(failure) => self.fail(&failure, Some(reply(failure.code)?)).await,
@@ -208,7 +221,8 @@ impl<'a> Gate<'a> {
         let response = SaslAuthenticateResponse::default().with_error_message(None);
         match self.exchange(&message).await {
             Ok((reply, expires)) => {
-                let left = expires.filter(|_| request.header.version >= 1).map(|end| end - Instant::now());
+                let left =
+                    if request.header.version >= 1 { expires.map(|end| end - Instant::now()) } else { None };
                 let left_ms = left.map_or(0, |left| left.as_millis().clamp(1, i32::MAX as u128) as i64);
                 let response = response.with_auth_bytes(reply.into()).with_session_lifetime_ms(left_ms);
                 Ok(Verdict::Reply(encode_response(&request.header, &response)?))
@@ -241,6 +255,7 @@ impl<'a> Gate<'a> {
         if message.len() > listener.settings.frame_limit {
             return Err(Failure::new("its SASL message is too large", "raise sasl.server.max.receive.size"));
         }
+
         let mut event = Event::Message(message);
         loop {
             event = match self.login.step(event) {
@@ -273,20 +288,25 @@ impl<'a> Gate<'a> {
         if let Some(why) = listener.withdrawal(&grant) {
             return Err(Failure::new(why, "let it log in again"));
         }
-        let mechanism = self.login.mechanism().filter(|_| grant.principal != Principal::Server);
+
+        let mechanism = if grant.principal == Principal::Server { None } else { self.login.mechanism() };
         let lifetime = mechanism.and_then(|mechanism| *listener.settings.mechanisms.get(&mechanism)?);
         self.logged_in_at = Some(now);
         self.accept(Some(grant), mechanism.map_or("broker token", Mechanism::name));
-        Ok(self.login.limit(lifetime.and_then(|lifetime| now.checked_add(lifetime))))
+
+        let latest_expiry = lifetime.and_then(|lifetime| now.checked_add(lifetime));
+        Ok(self.login.limit(latest_expiry))
     }
 
     async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
         if user != TOKEN_USER && self.offered().contains(&Mechanism::Plain) {
             return self.client.listener.check_password(user, password).await;
         }
+
         if self.may_try_token() && self.client.context.dialer.is_registered(&password).await {
             return Ok(Grant::new(Principal::Server, Basis::OpenMode));
         }
+
         Err(Failure::new(
             "it calls itself a broker but is not registered",
             "a real one retries when it has a session again",

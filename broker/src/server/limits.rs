@@ -104,6 +104,7 @@ impl Limits {
     ) -> Result<Slot, Reason> {
         let counts = &mut *self.counts.lock();
         counts.sweep(now);
+
         let total = counts.by_listener.values().sum();
         let of_listener = counts.by_listener.entry(listener).or_default();
         let known = counts.by_address.entry(address).or_insert_with(Address::new);
@@ -112,16 +113,23 @@ impl Limits {
             .and_then(|()| below(*of_listener, allowed.of_listener, "the listener's max.connections"))
             .and_then(|()| below(known.open, allowed.of_address, "max.connections.per.ip"))
             .and_then(|()| allowed.address_rate.map_or(Ok(Duration::ZERO), |rate| known.pace(rate, now)));
+
         let has_capacity =
             counts.on_probation < PROBATION.total && known.on_probation < PROBATION.per_address;
-        let (counters, delay, excess) = match verdict {
-            Ok(delay) => ([of_listener, &mut known.open], delay, None),
+        let (delay, excess) = match verdict {
+            Ok(delay) => {
+                *of_listener += 1;
+                known.open += 1;
+                (delay, None)
+            }
             Err(reason) if has_capacity => {
-                ([&mut counts.on_probation, &mut known.on_probation], Duration::ZERO, Some(reason))
+                counts.on_probation += 1;
+                known.on_probation += 1;
+                (Duration::ZERO, Some(reason))
             }
             Err(reason) => return Err(reason),
         };
-        counters.into_iter().for_each(|counter| *counter += 1);
+
         Ok(Slot {
             limits: Arc::clone(self),
             listener,
@@ -164,6 +172,7 @@ impl Address {
         if delay <= RATE_WINDOW {
             return Ok(delay);
         }
+
         // A rejected connection costs nothing, or a client that retries would never get in.
         self.rate.take(-1.0, per_second, now);
         let what = format_args!("it opens more than {per_second} connections a second");
@@ -177,8 +186,9 @@ pub(super) type Turn = [Option<OwnedSemaphorePermit>; 2];
 impl Slot {
     /// Waits for a turn. The address's bound comes first, so that one stalling host can't hold up the others.
     pub async fn turn(&self) -> Turn {
-        let own = Arc::clone(&self.handshakes).acquire_owned().await.ok();
-        [own, Arc::clone(&self.limits.handshakes).acquire_owned().await.ok()]
+        let of_address = Arc::clone(&self.handshakes).acquire_owned().await.ok();
+        let of_broker = Arc::clone(&self.limits.handshakes).acquire_owned().await.ok();
+        [of_address, of_broker]
     }
 }
 
@@ -186,11 +196,14 @@ impl Drop for Slot {
     fn drop(&mut self) {
         let counts = &mut *self.limits.counts.lock();
         let Some(known) = counts.by_address.get_mut(&self.address) else { return };
-        let counters = match self.excess {
-            None => [counts.by_listener.entry(self.listener).or_default(), &mut known.open],
-            Some(_) => [&mut counts.on_probation, &mut known.on_probation],
-        };
-        counters.into_iter().for_each(|counter| *counter -= 1);
+
+        if self.excess.is_some() {
+            counts.on_probation -= 1;
+            known.on_probation -= 1;
+        } else {
+            *counts.by_listener.entry(self.listener).or_default() -= 1;
+            known.open -= 1;
+        }
     }
 }
 

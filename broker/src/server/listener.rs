@@ -58,6 +58,7 @@ impl Listeners {
         stop: &watch::Receiver<bool>,
     ) -> Result<BoxFuture<'static, ()>, BrokerError> {
         warn_of_gaps(&context, authentication);
+
         let limits = Limits::new();
         let broker_rate = Arc::default();
         let mut accepting = Vec::new();
@@ -85,6 +86,7 @@ impl Listeners {
             };
             accepting.push(acceptor.run(socket.map_err(|source| failed(spec, source))?));
         }
+
         Ok(Box::pin(async {
             tokio::select! {
                 _ = join_all(accepting) => {}
@@ -99,6 +101,7 @@ fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
     // Allows a restart while the last process's connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
+
     socket.bind(&(*address).into())?;
     *address = socket.local_addr()?.as_socket().ok_or(std::io::ErrorKind::AddrNotAvailable)?;
     Ok(socket)
@@ -144,7 +147,10 @@ impl Acceptor {
         loop {
             tokio::select! {
                 accepted = socket.accept() => match accepted {
-                    Ok((tcp, peer)) => open.increment(u8::from(self.admit(tcp, peer).await)),
+                    Ok((tcp, peer)) => {
+                        let is_admitted = self.admit(tcp, peer).await;
+                        open.increment(u8::from(is_admitted));
+                    }
                     Err(error) => {
                         if last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                             last_logged = Some(Instant::now());
@@ -160,6 +166,7 @@ impl Acceptor {
             }
             self.port.context.table.dir().limit_open_files(self.descriptors.segments(self.limits.open()));
         }
+
         drop(socket);
         open.decrement(self.connections.len() as f64);
         // Dropping the set aborts the remaining connections.
@@ -174,6 +181,7 @@ impl Acceptor {
         let configs = self.port.context.table.configs();
         let host = peer.ip().to_canonical();
         self.wait_for_rate(&configs).await;
+
         let allowed = Allowance {
             of_address: self.override_for(host, &configs).await.unwrap_or(configs.max_connections_per_ip),
             total: configs.max_connections,
@@ -181,15 +189,20 @@ impl Acceptor {
             of_listener: self.port.authenticator.settings.max_connections.unwrap_or(usize::MAX),
             address_rate: self.port.context.security.store.connection_creation_rate(host),
         };
-        let slot = self.limits.admit(self.port.index, host, &allowed, Instant::now());
-        let Ok(slot) = slot.inspect_err(|reason| rejection_log::report(peer, None, reason)) else {
-            return false;
-        };
-        self.connections.spawn(Arc::clone(&self.port).serve(tcp, peer, slot));
-        true
+
+        match self.limits.admit(self.port.index, host, &allowed, Instant::now()) {
+            Ok(slot) => {
+                self.connections.spawn(Arc::clone(&self.port).serve(tcp, peer, slot));
+                true
+            }
+            Err(reason) => {
+                rejection_log::report(peer, None, &reason);
+                false
+            }
+        }
     }
 
-    /// Meanwhile, later clients wait in the backlog.
+    /// Waits for the broker's and the listener's connection rate. Later clients wait in the backlog.
     async fn wait_for_rate(&mut self, configs: &BrokerConfig) {
         let now = Instant::now();
         let shared = self
@@ -202,6 +215,7 @@ impl Acceptor {
             .settings
             .max_connection_creation_rate
             .map(|limit| self.own_rate.take(1.0, limit.into(), now));
+
         if let Some(delay) = shared.max(own).filter(|delay| !delay.is_zero()) {
             tokio::time::sleep(delay).await;
         }
@@ -214,6 +228,7 @@ impl Acceptor {
             let resolved = tokio::task::spawn_blocking(move || resolve_overrides(hosts)).await.ok()?;
             self.overrides = (configured.clone(), resolved);
         }
+
         self.overrides.1.get(&host).copied()
     }
 }

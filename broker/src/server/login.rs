@@ -67,6 +67,7 @@ impl Login {
         if !matches!(self.stage, Stage::Idle) {
             return Err(out_of_order());
         }
+
         let Some(mechanism) = Mechanism::from_name(name).filter(|mechanism| offered.contains(mechanism))
         else {
             let names: Vec<_> = offered.iter().map(|mechanism| mechanism.name()).collect();
@@ -75,12 +76,15 @@ impl Login {
             let remedy = "set sasl.mechanism there; PLAIN and OAUTHBEARER need TLS unless the listener is SASL_PLAINTEXT";
             return Err(Failure::new(what, remedy).with_code(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
         };
-        if *self.mechanism.get_or_insert(mechanism) != mechanism {
+
+        let first_mechanism = *self.mechanism.get_or_insert(mechanism);
+        if first_mechanism != mechanism {
             return Err(Failure::new(
                 "it re-authenticates with another mechanism",
                 "let it reconnect instead",
             ));
         }
+
         self.stage = Stage::First(mechanism);
         self.is_raw = version == 0;
         Ok(())
@@ -129,6 +133,7 @@ impl Login {
         if self.grant.as_ref().is_some_and(|before| before.user() != grant.user()) {
             return Err(Failure::new("it re-authenticates as another user", "let it reconnect instead"));
         }
+
         self.grant = Some(grant.clone());
         Ok((Stage::Idle, Action::Succeed(message, grant)))
     }

@@ -18,10 +18,10 @@ const KEPT_BYTES: usize = 512;
 
 pub(super) struct Output<'a> {
     sender: Sender<'a>,
-    /// They precede the parts.
+    /// Small responses, which are sent before `parts`.
     frames: Vec<u8>,
     parts: Vec<Part<LogSlice>>,
-    /// Added since all was sent.
+    /// The bytes added since the last flush.
     bytes: usize,
 }
 
@@ -35,12 +35,13 @@ impl<'a> Output<'a> {
         if !self.parts.is_empty() || frame.len() > KEPT_BYTES {
             return self.push_parts(vec![Part::Bytes(frame)]);
         }
+
         self.frames.extend_from_slice(&frame);
         self.bytes += frame.len();
         frame.len()
     }
 
-    /// The same for one in parts.
+    /// Adds a response that is in parts, and returns its size.
     pub(super) fn push_parts(&mut self, parts: Vec<Part<LogSlice>>) -> usize {
         let bytes = parts.iter().map(length).sum();
         if self.parts.is_empty() {
@@ -69,6 +70,7 @@ impl<'a> Output<'a> {
                     .map(|((), ready)| ready);
             }
         }
+
         Ok(next.await)
     }
 
@@ -77,11 +79,13 @@ impl<'a> Output<'a> {
         if !self.parts.is_empty() {
             return Ok(false);
         }
+
         let sent = self.sender.try_send(&self.frames)?;
         if sent < self.frames.len() {
             self.frames.drain(..sent);
             return Ok(false);
         }
+
         self.clear();
         Ok(true)
     }

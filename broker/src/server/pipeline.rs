@@ -31,13 +31,13 @@ use crate::rejection_log::{Kind, Reason};
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request of this size keeps its permit until its response, but no longer than this.
+/// A request of at least this size keeps its permit until its response, for at most `HOLD_TIMEOUT`.
 const HELD_BYTES: usize = 16 << 10;
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct InFlight {
     progress: Progress,
-    /// Its API key, size and arrival time; `None` if it couldn't be decoded.
+    /// The request's API key, size and arrival time; `None` if it didn't reach the API.
     stats: Option<(ApiKey, usize, Instant)>,
 }
 
@@ -66,6 +66,7 @@ pub(super) async fn run(
     let reader = Reader { gate, context, connection, window };
     let idle = context.table.configs().connections_max_idle;
     let mut writing = std::pin::pin!(write(Sender { stream, timeout: idle }, window));
+
     // The end of the requests lets the remaining responses go out, but a failed send ends both halves.
     tokio::select! {
         // The window relies on this order.
@@ -74,6 +75,7 @@ pub(super) async fn run(
             connection.hang_up();
             window.close();
             let written = writing.await;
+
             if matches!(reason, Err(End::Quiet(_))) {
                 let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(stream.tcp())).await;
             }
@@ -109,6 +111,7 @@ impl Reader<'_, '_> {
         let mut is_new = true;
         // One timer serves all requests, because setting one takes a lock that all threads share.
         let mut timer = std::pin::pin!(sleep(idle));
+
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
                 if let Some(reason) = diagnosis::foreign(received.bytes()) {
@@ -116,6 +119,7 @@ impl Reader<'_, '_> {
                 }
                 is_new = false;
             }
+
             let before_login = self.gate.frame_limit();
             let decoder = FrameDecoder::new(before_login.unwrap_or(limit));
             let explain =
@@ -133,6 +137,7 @@ impl Reader<'_, '_> {
                 }
                 return Ok(());
             }
+
             let waiting_since = Instant::now();
             loop {
                 tokio::select! {
@@ -140,6 +145,7 @@ impl Reader<'_, '_> {
                     is_open = received.fill(stream) => if is_open? { break } else { return Ok(()) },
                     () = &mut timer => {}
                 }
+
                 let left = idle.checked_sub(waiting_since.elapsed());
                 if left.is_none() && self.window.is_idle() {
                     return Err(End::Quiet("idle for too long".to_owned()));
@@ -161,6 +167,7 @@ impl Reader<'_, '_> {
         let bytes_max = backpressure.connection_bytes_max() + far_followers.connection_bytes();
         let slot = self.window.reserve(len, bytes_max).await;
         self.gate.reserve(PREFIX_LEN + len).await;
+
         let mut lane = None;
         if len > SMALL_BYTES && self.gate.is_accepted_client() {
             let head = &received.bytes()[PREFIX_LEN..];
@@ -171,6 +178,7 @@ impl Reader<'_, '_> {
                 Box::pin(sleep(wait)).await;
             }
         }
+
         let (frame, permit) = received.frame(stream, len, lane).await.map_err(unfinished)?;
         self.take(frame, slot, permit).await
     }
@@ -181,6 +189,7 @@ impl Reader<'_, '_> {
             let verdict = Box::pin(self.gate.raw_message(&frame)).await;
             return Ok(self.follow(verdict, slot));
         }
+
         if self.gate.client_id.is_none() {
             self.gate.client_id = diagnosis::client_id(&frame).map(|id| StrBytes::from_string(id.to_owned()));
         }
@@ -188,6 +197,7 @@ impl Reader<'_, '_> {
             Ok(request) => request,
             Err(error) => return self.reject(&frame, &error, slot),
         };
+
         if !self.gate.is_open_for(request.header.key()) {
             match Box::pin(self.gate.inspect(&request)).await {
                 Ok(Verdict::Pass) => {}
@@ -198,21 +208,27 @@ impl Reader<'_, '_> {
         if api::must_reconnect(self.context, self.connection, &request) {
             return Err(End::Quiet("another broker is silent, so the client needs new metadata".to_owned()));
         }
+
         let key = request.header.key();
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
         if bytes > SMALL_BYTES {
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);
         }
+
         if key == ApiKey::Produce && !self.context.backpressure.has_capacity() {
             Box::pin(wait_for_disk(self.context)).await;
         }
+
         let stats = Some((key, bytes, Instant::now()));
         let mut progress = api::begin(self.context, self.connection, request, &mut permit).await;
-        if let Some(permit) = permit.filter(|_| bytes >= HELD_BYTES) {
+        if bytes < HELD_BYTES {
+            drop(permit);
+        } else if let Some(permit) = permit {
             progress = holding(key, progress, permit);
         }
         self.window.push(InFlight { progress, stats }, slot);
+
         if key == ApiKey::Produce && self.connection.producer_order.is_full(|| self.context.table.all().len())
         {
             return Err(End::Quiet("too many refused batches await their retry".to_owned()));
@@ -224,6 +240,7 @@ impl Reader<'_, '_> {
     fn reject(&self, frame: &Bytes, error: &WireError, slot: Slot) -> Result<bool, End> {
         let reason = diagnosis::request(frame, error);
         let Some(response) = refuse(frame, error) else { return Err(End::Rejected(reason)) };
+
         // Newer clients learn from this error which ApiVersions version to use, so it is routine.
         if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
             self.gate.log(&reason);
@@ -237,6 +254,7 @@ impl Reader<'_, '_> {
             self.window.release(slot);
             return stays_open;
         };
+
         let progress = Progress::Complete(Outcome::Frame(bytes));
         self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
@@ -291,6 +309,7 @@ async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End>
             Progress::Complete(outcome) => outcome,
             Progress::Pending(pending) => output.wait_for(pending).await?,
         };
+
         let sent = match outcome {
             Outcome::Frame(frame) => output.push_frame(frame),
             Outcome::Reply(parts) => output.push_parts(parts),
@@ -309,10 +328,12 @@ async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End>
         if output.is_full() {
             output.flush().await?;
         }
+
         if let Some((key, bytes, at)) = stats {
             request_metrics::record(key, bytes, sent, at.elapsed());
         }
         window.release(slot);
     }
+
     Ok(output.flush().await?)
 }

@@ -41,6 +41,7 @@ impl Sender<'_> {
             // A response in one part needs no copy.
             return self.send_bytes(bytes, false).await;
         }
+
         let mut gathered = BytesMut::new();
         let mut parts = parts.into_iter().peekable();
         while let Some(part) = parts.next() {
@@ -61,17 +62,23 @@ impl Sender<'_> {
                     self.send_slice(slice).await?;
                 }
             }
+
             if gathered.len() >= GATHER_BYTES {
                 self.send_bytes(&gathered, parts.peek().is_some()).await?;
                 gathered.clear();
             }
         }
+
         self.send_bytes(&gathered, false).await
     }
 
     /// Sends what a plain socket takes at once, and returns how much that is.
     pub(super) fn try_send(self, bytes: &[u8]) -> io::Result<usize> {
-        match if self.stream.is_tls() { Ok(0) } else { self.stream.tcp().try_write(bytes) } {
+        if self.stream.is_tls() {
+            return Ok(0);
+        }
+
+        match self.stream.tcp().try_write(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
             sent => sent,
         }
@@ -85,6 +92,7 @@ impl Sender<'_> {
             }
             return Ok(());
         }
+
         let stream = self.stream.tcp();
         let mut sent = 0;
         while sent < bytes.len() {
@@ -106,6 +114,7 @@ impl Sender<'_> {
         if slice.file().descriptor().is_none() {
             return self.send_bytes(&slice.read()?, false).await;
         }
+
         let mut offset = slice.position();
         let end = slice.position() + slice.len() as u64;
         while offset < end {
@@ -115,12 +124,15 @@ impl Sender<'_> {
             } else {
                 // The bytes may be unwritten or uncached, and a network thread must not block.
                 let file = Arc::clone(slice.file());
-                let theirs = slice.clone();
+                let slice_for_thread = slice.clone();
                 let read = move || {
                     let mut bytes = vec![0; count];
-                    let read = file.read_exact_at(&mut bytes, offset);
-                    // The next fetch then locates the corruption.
-                    read.inspect_err(|_| theirs.invalidate()).map(|()| bytes)
+                    if let Err(error) = file.read_exact_at(&mut bytes, offset) {
+                        // The next fetch then locates the corruption.
+                        slice_for_thread.invalidate();
+                        return Err(error);
+                    }
+                    Ok(bytes)
                 };
                 let bytes = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
                 self.send_bytes(&bytes, offset + (count as u64) < end).await?;
@@ -135,6 +147,7 @@ impl Sender<'_> {
         if self.stream.is_tls() {
             return self.encrypt_file(slice, offset, count).await;
         }
+
         let stream = self.stream.tcp();
         let sending = stream.async_io(Interest::WRITABLE, || {
             let descriptor = slice.file().descriptor().ok_or(io::ErrorKind::Unsupported)?;
@@ -152,6 +165,7 @@ impl Sender<'_> {
             slice.file().read_exact_at(step, offset + done as u64)?;
             self.in_time(self.stream.send(step)).await?;
         }
+
         // Other connections of this thread get their turn between pieces.
         if count == PIECE_BYTES {
             tokio::task::yield_now().await;
@@ -165,6 +179,7 @@ impl Sender<'_> {
         if let Poll::Ready(written) = futures::poll!(&mut write) {
             return written;
         }
+
         let written = Box::pin(tokio::time::timeout(self.timeout, write)).await;
         written.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "it doesn't read its responses"))?
     }

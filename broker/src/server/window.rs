@@ -51,6 +51,7 @@ impl<T> Window<T> {
                 state.reader = Some(task.waker().clone());
                 return Poll::Pending;
             }
+
             state.requests += 1;
             state.kib += kib;
             Poll::Ready(Slot { kib })
@@ -76,6 +77,7 @@ impl<T> Window<T> {
         let mut state = self.0.lock();
         state.requests -= 1;
         state.kib -= slot.kib;
+
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }

@@ -49,9 +49,10 @@ impl Connection {
             let halves = tokio::io::split(stream.map_err(|error| failed(error.to_string()))?);
             return Self::start(halves, address, client_id, IDLE_LIMIT).with_versions(deadline).await;
         }
+
         let dialed = timeout_at(deadline, dial(address)).await.map_err(|_| failed(TOO_LATE.to_owned()))?;
-        Self::over(dialed.map_err(|error| failed(error.to_string()))?, address, client_id, security, deadline)
-            .await
+        let socket = dialed.map_err(|error| failed(error.to_string()))?;
+        Self::over(socket, address, client_id, security, deadline).await
     }
 
     #[cfg(not(feature = "security"))]
@@ -78,6 +79,7 @@ impl Connection {
             .await
             .unwrap_or_else(|_| Err(TOO_LATE.to_owned()))
             .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
+
         let mut connection =
             Self::start(stream.into_split(), address, client_id, IDLE_LIMIT).with_versions(deadline).await?;
         if let Some(sasl) = &settings.sasl {
@@ -100,14 +102,17 @@ impl Connection {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("loggos"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
+
         let mut response = self.call_at(&request, API_VERSIONS_FIRST, timeout).await?;
         if ErrorCode::new(response.error_code) == ErrorCode::UNSUPPORTED_VERSION {
             response = self.call_at(&ApiVersionsRequest::default(), 0, timeout).await?;
         }
+
         ErrorCode::new(response.error_code).ok().map_err(|code| match code {
             ErrorCode::SASL_AUTHENTICATION_FAILED => ClientError::login_required(self.address()),
             _ => ClientError::refused("negotiating API versions", code),
         })?;
+
         let keys = response.api_keys.iter();
         Ok(keys
             .map(|key| (key.api_key, VersionRange { min: key.min_version, max: key.max_version }))
