@@ -42,7 +42,8 @@ fn totals() -> Totals {
 }
 
 fn with_policy<T>(work: impl FnOnce(&mut Policy, Instant) -> T) -> T {
-    let (mut policy, now) = (POLICY.lock(), Instant::now());
+    let mut policy = POLICY.lock();
+    let now = Instant::now();
     policy.observe(now, totals());
     work(&mut policy, now)
 }
@@ -64,7 +65,7 @@ pub fn pause_after(took: Duration, bytes: usize, limit: Option<f64>) -> Duration
     with_policy(|policy, now| policy.pause_after(now, took, bytes, limit))
 }
 
-/// The same on a background thread, which sleeps. It must hold no lock that a request needs.
+/// Sleeps for [`pause_after`] on a background thread, which must hold no lock that a request needs.
 pub fn sleep_after(took: Duration, bytes: usize, limit: Option<f64>) {
     std::thread::sleep(pause_after(took, bytes, limit));
     contention::split_reads(is_busy());

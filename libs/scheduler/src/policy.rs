@@ -66,11 +66,13 @@ impl Policy {
         if !self.is_busy() {
             return for_limit;
         }
+
         // Queues grow long before the disk is full, so requests get twice the time that they take.
         let share = (1.0 - 2.0 * self.utilisation).max(SHARE_MIN);
         let owed = (self.paused_until.saturating_duration_since(now) + took.mul_f64(1.0 / share - 1.0))
             .min(PAUSE_MAX);
         let pause = owed.min(to_keep(GAIN * self.append_rate));
+
         self.paused_until = self.paused_until.max(now + pause);
         self.pauses += u64::from(pause > for_limit);
         pause.max(for_limit)

@@ -48,10 +48,18 @@ fn step_bytes() -> u64 {
 /// As [`fs::remove_file`], but a busy disk gets the space back shortly afterwards.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     let is_large = |found: fs::Metadata| found.nlink() == 1 && found.len() > 2 * step_bytes();
-    let dir = path.parent().filter(|_| is_busy() && path.symlink_metadata().is_ok_and(is_large));
+    let kept = if let Some(dir) = path.parent()
+    && is_busy()
+    && path.symlink_metadata().is_ok_and(is_large)
     // Only a local file system knows all readers of a file.
-    let dir = dir.filter(|dir| FsDisk.file_system(dir).is_some());
-    let kept = dir.and_then(|dir| Some((File::options().write(true).open(path).ok()?, dir.to_owned())));
+    && FsDisk.file_system(dir).is_some()
+    && let Ok(file) = File::options().write(true).open(path)
+    {
+        Some((file, dir.to_owned()))
+    } else {
+        None
+    };
+
     fs::remove_file(path)?;
     if let Some((file, dir)) = kept {
         let _ = QUEUE.try_send(Deleted { file, dir, at: Instant::now() });
@@ -64,18 +72,27 @@ fn has_space(dir: &Path) -> bool {
     space::disk_space(dir).is_ok_and(|disk| disk.available > disk.used / 3)
 }
 
-/// Truncates a file that nobody can read any more, while its space `can_wait`.
+/// Truncates a deleted file in steps, while its space `can_wait`.
+///
+/// No reader loses bytes: the file has no name left, and each step first checks that it is open only here.
+/// Closing the file frees whatever remains.
 fn shrink(file: &File, dir: &Path, can_wait: impl Fn() -> bool) -> io::Result<()> {
     let found = file.metadata()?;
     let step = step_bytes();
     if found.nlink() > 0 {
         return Ok(());
     }
+
     // A power cut must not bring back the name of a truncated file.
     FsDisk.sync_dir(dir)?;
-    let mut steps =
-        (0..found.len().div_ceil(step)).rev().take_while(|_| can_wait() && is_open_only_here(file));
-    steps.try_for_each(|left| paced(step as usize, || file.set_len(left * step)))
+
+    for steps_left in (0..found.len().div_ceil(step)).rev() {
+        if !can_wait() || !is_open_only_here(file) {
+            break;
+        }
+        paced(step as usize, || file.set_len(steps_left * step))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
         .build()
         .expect("a runtime for coordination");
     let handle = runtime.handle().clone();
+
     let thread = std::thread::Builder::new().name("coordination".to_owned());
     thread.spawn(move || runtime.block_on(std::future::pending::<()>())).expect("a thread for coordination");
     handle
@@ -27,7 +28,8 @@ static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
 
 static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
 
-/// Without them, as in a limited address space, background work shares the caller's threads and only pauses.
+/// Starts the background threads. Without them, as in a limited address space, background work shares the
+/// caller's threads and only pauses.
 pub fn start_background_threads() -> io::Result<()> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = Builder::new_multi_thread()
@@ -36,6 +38,7 @@ pub fn start_background_threads() -> io::Result<()> {
         .on_thread_start(lower_priority)
         .enable_time()
         .build()?;
+
     BACKGROUND.get_or_init(|| runtime);
     contention::remove_files_with(crate::reclaim::remove_file);
     Ok(())
