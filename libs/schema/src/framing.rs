@@ -37,7 +37,12 @@ impl Guid {
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.replace('-', "");
         let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        u128::from_str_radix(&digits, 16).ok().filter(|_| is_hex).map(|number| Self(number.to_be_bytes()))
+        if !is_hex {
+            return None;
+        }
+
+        let number = u128::from_str_radix(&digits, 16).ok()?;
+        Some(Self(number.to_be_bytes()))
     }
 }
 

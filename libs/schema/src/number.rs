@@ -29,7 +29,7 @@ impl Decimal {
         self.digits.len().max(1)
     }
 
-    /// The same number in a type with this precision and scale.
+    /// Converts the number to a type with this precision and scale.
     pub fn rescaled(mut self, precision: u32, scale: u32) -> Option<Self> {
         if !self.digits.is_empty() {
             let length = self.digits.len() as i64 + i64::from(scale) - i64::from(self.scale);

@@ -149,7 +149,9 @@ impl<'a> Check<'a> {
 
     /// Namespaces count only in aliases, where Java cannot match the empty one from within another.
     fn has_name_of(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooComplex> {
-        let (Some(reader), Some(writer)) = (&reader.name, &writer.name) else { return Ok(true) };
+        let Some(reader) = &reader.name else { return Ok(true) };
+        let Some(writer) = &writer.name else { return Ok(true) };
+
         self.steps.spend(reader.notes.aliases.len() + reader.full.len() / 256)?;
         let (space, name) = split_name(&reader.full);
         let (written_space, written_name) = split_name(&writer.full);

@@ -260,7 +260,7 @@ impl<'a> Encoder<'a> {
     }
 
     fn scalar(&mut self, of: &Type, json: &Value<'_>, spelling: Spelling) -> Option<()> {
-        let logical = of.logical.filter(|_| spelling == Spelling::Plain);
+        let logical = if spelling == Spelling::Plain { of.logical } else { None };
         match (&of.kind, json) {
             (Kind::Null, Value::Null) => {}
             (Kind::Boolean, Value::Bool(value)) => self.out.push((*value).into()),
@@ -388,7 +388,11 @@ fn number_text<'a>(json: &'a Value<'_>) -> Option<Cow<'a, str>> {
 fn float<T: std::str::FromStr + Into<f64> + Copy>(json: &Value<'_>) -> Option<T> {
     let text = number_text(json)?;
     let is_word = ["NaN", "Infinity", "-Infinity"].contains(&&*text);
-    let number: T = text.parse().ok().filter(|_| is_word == json.as_str().is_some())?;
+    if is_word != json.as_str().is_some() {
+        return None;
+    }
+
+    let number: T = text.parse().ok()?;
     (is_word || number.into().is_finite()).then_some(number)
 }
 
@@ -410,5 +414,8 @@ fn time(logical: Logical, text: &str) -> Option<i64> {
         _ => return None,
     };
     let units = (i128::from(seconds) * 1_000_000_000 + i128::from(nanos)) * i128::from(per_second);
-    i64::try_from(units / 1_000_000_000).ok().filter(|_| units % 1_000_000_000 == 0)
+    if units % 1_000_000_000 != 0 {
+        return None;
+    }
+    i64::try_from(units / 1_000_000_000).ok()
 }

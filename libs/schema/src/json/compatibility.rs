@@ -210,7 +210,10 @@ impl<'a> Check<'a> {
                 found.report(error, &format!("/{name}"), format!("the writer does not keep {name} {bound}"));
             }
         }
-        if let Some(divisor) = reader.plain("multipleOf").filter(|_| writer.types & types::NUMBER != 0) {
+
+        if let Some(divisor) = reader.plain("multipleOf")
+            && writer.types & types::NUMBER != 0
+        {
             let one = (writer.types & types::NUMBER == types::INTEGER).then_some(Json::from(1));
             let mut factors = writer.each().filter_map(|part| part.plain("multipleOf")).chain(one.as_ref());
             if !factors.any(|own| {
@@ -230,7 +233,10 @@ impl<'a> Check<'a> {
                 found.report(error, &format!("/{name}"), unjudged(name));
             }
         }
-        if let Some(wanted) = reader.one("contains").filter(|_| writer.types & types::ARRAY != 0) {
+
+        if let Some(wanted) = reader.one("contains")
+            && writer.types & types::ARRAY != 0
+        {
             let count = |at: At<'_>, name, default| at.plain(name).and_then(Json::as_u64).unwrap_or(default);
             let within = writer.each().filter(|&part| {
                 count(part, "minContains", 1) >= count(reader, "minContains", 1)
@@ -364,7 +370,10 @@ impl<'a> Check<'a> {
         writer: &Allowed<'a>,
         found: &mut Found,
     ) -> Result<()> {
-        let Some(rest) = reader.one("additionalProperties").filter(|_| !self.is_lenient) else {
+        if self.is_lenient {
+            return Ok(());
+        }
+        let Some(rest) = reader.one("additionalProperties") else {
             return Ok(());
         };
         let is_additional = |name: &&str| {

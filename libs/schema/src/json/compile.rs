@@ -306,7 +306,9 @@ impl<'a> Compiler<'a> {
         for (name, since) in
             [("$ref", Draft::V4), ("$recursiveRef", Draft::V2019), ("$dynamicRef", Draft::V2020)]
         {
-            if let Some(target) = value.get(name).filter(|_| resource.draft >= since) {
+            if let Some(target) = value.get(name)
+                && resource.draft >= since
+            {
                 let target = target.as_str().ok_or_else(|| invalid(name, "be a string"))?;
                 self.pending.push((position, name, target, resource.clone()));
             }
@@ -345,7 +347,11 @@ impl<'a> Compiler<'a> {
     ) -> Result<()> {
         let is_tuple = resource.draft < Draft::V2020 && matches!(value.get("items"), Some(Value::List(_)));
         for (name, translated, applies) in applicator_keywords(value, resource.draft, is_tuple) {
-            let Some(content) = value.get(name).filter(|_| applies) else { continue };
+            if !applies {
+                continue;
+            }
+            let Some(content) = value.get(name) else { continue };
+
             let keyword = match (translated, content) {
                 ("properties" | "patternProperties" | "dependentSchemas", _) => {
                     self.named(name, content, resource, depth)?
@@ -386,7 +392,7 @@ impl<'a> Compiler<'a> {
             Value::List(values) => Ok(&values[..]),
             _ => Err(invalid("enum", "be an array")),
         });
-        let constant = value.get("const").filter(|_| draft >= Draft::V6).map(std::slice::from_ref);
+        let constant = if draft >= Draft::V6 { value.get("const").map(std::slice::from_ref) } else { None };
         for values in listed.transpose()?.into_iter().chain(constant) {
             let values: BTreeMap<_, _> =
                 values.iter().map(canonical).map(|one| (one.to_string(), one)).collect();

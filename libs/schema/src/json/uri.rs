@@ -9,7 +9,7 @@ pub fn join(base: &str, relative: &str) -> String {
     let host = base.find("://").map(|at| at + 3);
     let (origin, path) =
         base.split_at(host.map_or(0, |at| base[at..].find('/').map_or(base.len(), |end| at + end)));
-    let mut segments: Vec<_> = path.split('/').filter(|_| !relative.starts_with('/')).collect();
+    let mut segments: Vec<_> = if relative.starts_with('/') { Vec::new() } else { path.split('/').collect() };
     segments.pop();
     for segment in relative.split('/') {
         match segment {

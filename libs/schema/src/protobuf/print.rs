@@ -120,7 +120,7 @@ impl Printer {
         // An entry before another message counts in that message's index, so it must remain a message.
         let mut nested: Vec<_> = message.child_messages().collect();
         let counted = nested.iter().rposition(|inner| !inner.is_map_entry());
-        let kept = counted.filter(|_| self.style == Style::Faithful).map_or(0, |last| last + 1);
+        let kept = if self.style == Style::Faithful { counted.map_or(0, |last| last + 1) } else { 0 };
         let is_implied = |field: &FieldDescriptor| {
             let name = camel_case(&format!("_{}", field.name())) + "Entry";
             field.is_map()

@@ -36,7 +36,7 @@ pub struct Message {
     pub implicit: Vec<usize>,
     /// The messages within that an index can name.
     pub nested: Vec<usize>,
-    /// The same with the map entries between them.
+    /// The messages of `nested`, with the map entries between them.
     compiled: Vec<usize>,
 }
 
@@ -212,7 +212,7 @@ impl Types {
     pub fn entry(&self, field: &Field) -> Option<&[Field; 2]> {
         let entry =
             (field.kind == Type::Message && field.is_repeated()).then(|| &self.messages[field.target])?;
-        entry.fields[..].try_into().ok().filter(|_| entry.role == Role::MapEntry)
+        if entry.role == Role::MapEntry { entry.fields[..].try_into().ok() } else { None }
     }
 
     pub fn shape(&self, at: usize) -> Shape {
