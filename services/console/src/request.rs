@@ -255,7 +255,7 @@ impl Request {
 
 /// Parses a number that isn't negative.
 pub fn number<T: FromStr>(name: &str, text: &str) -> Result<T> {
-    let parsed = text.trim().parse().ok().filter(|_| !text.contains('-'));
+    let parsed: Option<T> = if text.contains('-') { None } else { text.trim().parse().ok() };
     parsed.ok_or_else(|| {
         Error::invalid(name, format_args!("'{text}' is not a whole number from 0 up, or is too large"))
     })

@@ -49,7 +49,7 @@ pub fn time(at: Timestamp) -> Markup {
     time_as(at, "%Y-%m-%d %H:%M:%S%.3f UTC")
 }
 
-/// The same in a `strftime` format whose fields `console.js` knows.
+/// Shows a time in a `strftime` format whose fields `console.js` knows.
 pub fn time_as(at: Timestamp, format: &str) -> Markup {
     html! { time data-at=(at) data-format=(format) { (humanize::time(at, format)) } }
 }

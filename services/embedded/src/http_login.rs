@@ -206,8 +206,10 @@ impl Guard {
     /// response to a client that doesn't read is not polled, and must not keep a stopping broker alive.
     fn watch_login(&self, caller: &Caller) -> oneshot::Receiver<Rejection> {
         let (mut sender, receiver) = oneshot::channel();
-        let (mut backends, Caller { grant, identity, .. }) = (self.backend.subscribe(), caller.clone());
+        let mut backends = self.backend.subscribe();
+        let Caller { grant, identity, .. } = caller.clone();
         let backend = backends.borrow_and_update().clone();
+
         let ended = async move {
             match backend {
                 Backend::Broker(broker) => {
@@ -218,6 +220,7 @@ impl Guard {
             }
             Rejection::NoLogin
         };
+
         tokio::spawn(async move {
             let rejection = tokio::select! {
                 rejection = ended => rejection,
@@ -235,11 +238,13 @@ impl Guard {
         if !starts_with_tls(&tcp).await.ok()? {
             return Some((tcp.into(), Peer::plain(address)));
         }
+
         let peer = Peer { is_encrypted: true, ..Peer::plain(address) };
         if let Backend::Broker(broker) = self.backend() {
             let (stream, grant) = broker.authentication.http().accept_tls(tcp, address).await?;
             return Some((stream, Peer { grant, ..peer }));
         }
+
         let accepted = Stream::accept(tcp, self.trust.credentials()?.server_config()).await;
         let stream = accepted.inspect_err(|error| log_failed_handshake(address, error)).ok()?;
         let chain = stream.peer_certificates();
@@ -256,6 +261,7 @@ impl Guard {
         if is_required && !peer.is_encrypted {
             return Err(Rejection::Plaintext);
         }
+
         let subject =
             self.trust.credentials().and_then(|credentials| credentials.authority().identify(&peer.chain));
         match (self.backend(), subject) {
@@ -319,8 +325,10 @@ impl Broker {
         // These routes show records, so they are no more open than Kafka's listeners.
         let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
         let needs_login = is_required || (route == Route::AsCaller && is_closed);
+
         // On an open port, a plain request's header may be meant for a proxy in front.
-        let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
+        let usable_login = if needs_login || peer.is_encrypted { login } else { None };
+        let caller = match (usable_login, &peer.grant) {
             (Some(login), _) => log_in(http, peer, login).await.ok_or(Rejection::NoLogin)?,
             (None, Some(grant)) if http.withdrawal(grant).is_none() => {
                 peer.caller_with(grant.clone(), "certificate")
@@ -328,11 +336,13 @@ impl Broker {
             _ if needs_login => return Err(Rejection::NoLogin),
             _ => peer.caller_as(Principal::Guest, "none"),
         };
+
         let operation = match route {
             Route::Probe | Route::Index | Route::AsCaller => return Ok(caller),
             Route::Metrics => Operation::Describe,
             Route::Cluster(operation) => operation,
         };
+
         // An open cluster authorizes too, to report who would be denied.
         let is_allowed =
             self.security.authorize(&caller.identity, peer.address, operation, Resource::CLUSTER).await;
@@ -357,6 +367,7 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
         }
         _ => return None,
     };
+
     if let Err(failure) = &checked {
         http.reject(peer.address, None, mechanism, failure).await;
     }
@@ -373,6 +384,7 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
         Err(rejection) => return reject(rejection),
     };
     request.extensions_mut().insert(caller.clone());
+
     let audited = match route {
         Route::Cluster(Operation::Alter) => Some(request.uri().path().to_owned()),
         Route::AsCaller if matches!(request.method().as_str(), "PUT" | "DELETE") => {
@@ -380,6 +392,7 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
         }
         _ => None,
     };
+
     let response = if route == Route::AsCaller {
         if let Backend::Broker(broker) = guard.backend() {
             let rights: Arc<dyn Rights> = Arc::new(Acls(caller.clone(), Arc::downgrade(&broker.security)));
@@ -393,6 +406,7 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
     } else {
         next.run(request).await
     };
+
     if let (Some(command), Backend::Broker(broker)) = (audited, guard.backend()) {
         let error = (!response.status().is_success()).then(|| response.status().to_string());
         broker.security.audit.http_command(&caller.identity, peer.address, &command, error);
@@ -411,6 +425,7 @@ fn until(mut ended: oneshot::Receiver<Rejection>, body: Body) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }
+
     let mut chunks = body.into_data_stream();
     Body::from_stream(futures::stream::poll_fn(move |context| {
         if ended.is_terminated() || ended.poll_unpin(context).is_ready() {

@@ -21,12 +21,15 @@ impl SchemaValidator for Validator {
         let rule = |is_on: bool, part, header, strategy| {
             is_on.then_some(Rule { store: &self.0, topic, part, header, strategy, decodes, last: None })
         };
+
         let is_on = config.confluent_key_schema_validation;
         let strategy = config.confluent_key_subject_name_strategy;
         let mut keys = rule(is_on, "key", KEY_HEADER, strategy);
+
         let is_on = config.confluent_value_schema_validation;
         let strategy = config.confluent_value_subject_name_strategy;
         let mut values = rule(is_on, "value", VALUE_HEADER, strategy);
+
         Box::new(move |record: &RawRecord<'_>| {
             if let (Some(rule), Some(key)) = (&mut keys, record.key) {
                 rule.check(key, record)?;
@@ -81,6 +84,7 @@ impl Rule<'_> {
         let part = self.part;
         let invalid = |error: DecodeError| Violation::Invalid(format!("the {part} is invalid: {error}"));
         let frame = Frame::read(data, record.last_header(self.header)).map_err(invalid)?;
+
         let last = self.last.as_ref().filter(|last| last.id == frame.id);
         match last {
             Some(Accepted { schema: None, .. }) => return Ok(()),
@@ -93,12 +97,14 @@ impl Rule<'_> {
             }
             None => {}
         }
+
         let id = frame.id;
         let stored = self.find(&frame)?;
         if !self.decodes && self.strategy == SubjectNameStrategy::TopicName {
             self.last = Some(Accepted { id, schema: None, indexes: Vec::new() });
             return Ok(());
         }
+
         let unparsed = |_| Violation::Unknown(format!("the {part} has schema {id}, which can't be parsed"));
         let schema = self.store.parse(&stored).map_err(unparsed)?;
         let payload = frame.payload(schema.format()).map_err(invalid)?;
@@ -109,7 +115,8 @@ impl Rule<'_> {
 
     /// The error doesn't name the record's type, since the producer may have no right to see the schema.
     fn find(&self, frame: &Frame<'_>) -> Result<Arc<Stored>, Violation> {
-        let (Self { store, topic, part, strategy, .. }, id) = (self, frame.id);
+        let Self { store, topic, part, strategy, .. } = self;
+        let id = frame.id;
         let subject = |record_name: &str| match strategy {
             SubjectNameStrategy::TopicName => format!("{topic}-{part}"),
             SubjectNameStrategy::RecordName => record_name.to_owned(),
@@ -119,6 +126,7 @@ impl Rule<'_> {
             SubjectNameStrategy::TopicName => Some(String::new()),
             _ => store.parse(stored).ok()?.record_name(&frame.payload(stored.format).ok()?.indexes),
         };
+
         store.in_subject(id, &|stored| Some(subject(&record_name(stored)?))).ok_or_else(|| {
             let subject = subject("<record name>");
             Violation::Unknown(format!(

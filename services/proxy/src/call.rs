@@ -36,8 +36,12 @@ impl FromRequestParts<Arc<Proxy>> for Call {
         let access = proxy.server.access(&parts.extensions, &user);
         let (is_allowed, verb) =
             if parts.method.is_safe() { (access.reads, "read") } else { (access.writes, "write") };
-        let rights = parts.extensions.get::<Arc<dyn Rights>>().filter(|_| is_allowed).cloned();
+        if !is_allowed {
+            return Err(Error::Closed(verb));
+        }
+        let rights = parts.extensions.get::<Arc<dyn Rights>>().cloned();
         let rights = rights.ok_or(Error::Closed(verb))?;
+
         let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, proxy).await;
         let Path(path) = path.map_err(|error| Error::parameter("the path", error))?;
         let query = Parameters::parse(parts.uri.query().unwrap_or_default());

@@ -59,6 +59,7 @@ pub async fn v2(call: Call, body: Body) -> Result<Response> {
         "application/octet-stream" => Format::Binary,
         other => Format::of(other).ok_or(Error::MediaType(V2_TYPES))?,
     };
+
     let body = body::read(&call, body).await?;
     let mut schemas = [None, None];
     if let Format::Schema(format) = format {
@@ -71,6 +72,7 @@ pub async fn v2(call: Call, body: Body) -> Result<Response> {
         ];
     }
     let ids = schemas.each_ref().map(|schema| schema.as_ref().map(|(id, _)| *id));
+
     // `body` counts as in flight until the records are written, also if they are copies.
     let request = V2 { body: body.clone(), format, schemas, partition };
     let is_light = body.len() <= INLINE_BYTES && ids == [None, None];
@@ -96,6 +98,7 @@ async fn schema(
         }
         (None, None) => return Ok(None),
     };
+
     if stored.format != format {
         return Err(Error::Body(format!("schema {} is {}, not {format}", stored.id, stored.format)));
     }
@@ -109,12 +112,14 @@ pub async fn plain(call: Call, body: Body) -> Result<Response> {
     if Format::of(&media_type).is_some() {
         return Err(Error::MediaType("this route takes plain values; send v2 requests to /topics/TOPIC"));
     }
+
     let key = call.query.one("key", str::parse::<String>)?.map(Bytes::from);
     let mut message = Message { key, ..Message::default() };
     for header in call.query.all("header") {
         let (key, value) = options::pair(header).map_err(|why| Error::parameter("header", why))?;
         message = message.with_header(key, value);
     }
+
     let partition = call.query.one("partition", options::partition)?;
     let body = body::read(&call, body).await?;
     let all = match LINES_TYPES.contains(&media_type.as_str()) {
@@ -126,6 +131,7 @@ pub async fn plain(call: Call, body: Body) -> Result<Response> {
 
 async fn write(call: &Call, topic: &TopicName, records: &Records, ids: [Option<i32>; 2]) -> Result<Response> {
     let written = writer::write(&call.cluster, topic, records).await?;
+
     let reasons: Vec<String> =
         written.iter().map(|one| one.failure.iter().map(Error::to_string).collect()).collect();
     let mut offsets = vec![Outcome::default(); records.all.len()];
@@ -135,6 +141,7 @@ async fn write(call: &Call, topic: &TopicName, records: &Records, ids: [Option<i
     for (index, why) in &records.invalid {
         offsets[*index] = rejected(NO_PARTITION, why.as_str());
     }
+
     for (one, reason) in written.iter().zip(&reasons) {
         PRODUCED_TOTAL.increment(one.offsets.len() as u64);
         FAILED_TOTAL.increment((one.invalid.len() + one.indexes.len() - one.offsets.len()) as u64);
@@ -149,12 +156,14 @@ async fn write(call: &Call, topic: &TopicName, records: &Records, ids: [Option<i
             offsets[*index] = Outcome { partition: one.partition.raw(), offset, error_code, error };
         }
     }
+
     let invalid = records.invalid.values().next().cloned().map(Error::Record);
     // A client that goes by the status alone must retry as long as that can save a record.
     let failure = invalid
         .iter()
         .chain(written.iter().flat_map(|one| one.rejection.iter().chain(&one.failure)))
         .max_by_key(|error| error.is_transient());
+
     let [key_schema_id, value_schema_id] = ids;
     let reply = Json(Reply { offsets, key_schema_id, value_schema_id, error: failure.map(Error::json) });
     Ok(match failure {

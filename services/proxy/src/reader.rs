@@ -78,6 +78,7 @@ impl Reader {
             if outcome.is_err() {
                 self.refresh_at = began;
             }
+
             let deadline = began + if matches!(outcome, Ok(true)) { timeout } else { timeout.max(GRACE) };
             let is_late = Instant::now() >= deadline;
             match outcome {
@@ -95,6 +96,7 @@ impl Reader {
                     continue;
                 }
             }
+
             CONSUMED_TOTAL.increment(page.records);
             return Ok(page);
         }
@@ -106,16 +108,24 @@ impl Reader {
             self.call.cluster.refresh(from_ref(&self.cursor.topic)).await?;
             self.refresh_at = Instant::now() + WATCH;
         }
+
         let (requests, mut failure) = self.requests(page.max_bytes)?;
         let consumer = consumer(&self.call.cluster, page.max_bytes.div_ceil(requests.len().max(1)));
         let fetches =
             requests.iter().map(|(leader, from)| consumer.fetch_raw_from(*leader, from, Duration::ZERO));
         let mut responses = join_all(fetches).await;
         rotate(&mut responses);
+
         let mut fetched = Vec::new();
         let mut is_at_end = true;
         for response in responses {
-            let outcomes = response.map_err(|error| failure = Some(error.into())).unwrap_or_default();
+            let outcomes = match response {
+                Ok(outcomes) => outcomes,
+                Err(error) => {
+                    failure = Some(error.into());
+                    continue;
+                }
+            };
             for (at, outcome) in outcomes {
                 match outcome.map_err(Error::from) {
                     Ok(batches) => fetched.push((at, batches)),
@@ -124,6 +134,7 @@ impl Reader {
                 }
             }
         }
+
         for (at, FetchedRaw { batches, next, readable_end, .. }) in fetched {
             let position = self.cursor.offsets.get_mut(&at.partition).expect("it was requested");
             for batch in &batches {
@@ -151,9 +162,13 @@ impl Reader {
         if topic.id != cursor.id {
             return Err(Error::Recreated(cursor.topic.clone()));
         }
-        for id in topic.partitions.keys().filter(|_| cursor.is_whole_topic) {
-            cursor.offsets.entry(*id).or_insert(Offset::ZERO);
+
+        if cursor.is_whole_topic {
+            for id in topic.partitions.keys() {
+                cursor.offsets.entry(*id).or_insert(Offset::ZERO);
+            }
         }
+
         let mut requests = BTreeMap::<_, Vec<_>>::new();
         let mut failure = None;
         for (&id, &offset) in &cursor.offsets {
@@ -167,6 +182,7 @@ impl Reader {
                 None => failure = Some(ClientError::NoLeader { partition }.into()),
             }
         }
+
         requests.values_mut().for_each(|partitions| rotate(partitions));
         Ok((requests, failure))
     }
@@ -179,11 +195,13 @@ impl Reader {
                 self.own_cluster.insert(self.call.proxy.server.backend().connect(&self.call.user)?).clone()
             }
         };
+
         for (leader, from) in self.requests(1)?.0 {
             if self.watched.insert(leader) {
                 self.watches.spawn(watch(cluster.clone(), self.cursor.topic.clone(), leader, from));
             }
         }
+
         let until = deadline.min(Instant::now() + WATCH + WATCH_MARGIN);
         if let Ok(Some(Ok(leader))) = timeout_at(until, self.watches.join_next()).await {
             self.watched.remove(&leader);
@@ -202,6 +220,7 @@ async fn watch(cluster: Cluster, topic: TopicName, leader: BrokerId, from: Vec<F
     if !cluster.known().brokers.contains_key(&leader) {
         let _ = cluster.refresh(from_ref(&topic)).await;
     }
+
     let response = consumer(&cluster, 1).fetch_raw_from(leader, &from, WATCH).await;
     if !response.is_ok_and(|outcomes| outcomes.iter().all(|(_, outcome)| outcome.is_ok())) {
         sleep(RETRY_PAUSE).await;

@@ -65,30 +65,39 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Re
     if !invalid.is_empty() && invalid.len() == records.len() {
         return Ok(Vec::new());
     }
+
     let highest = records.iter().filter_map(|(partition, _)| *partition).max();
     let topic = look_up(cluster, name, highest).await?;
+
     // Records without a key stay together, and so in order.
     let led = topic.partitions.iter().filter(|(_, partition)| partition.leader.is_some());
     let led: Vec<PartitionId> = led.map(|(id, _)| *id).collect();
-    let any = led.get(now().raw() as usize % led.len().max(1)).copied().unwrap_or(PartitionId::new(0));
+    let keyless_partition =
+        led.get(now().raw() as usize % led.len().max(1)).copied().unwrap_or(PartitionId::new(0));
     let count = topic.partitions.len().max(1) as i32;
+
     let mut indexes: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
     for (index, (partition, message)) in
         records.iter().enumerate().filter(|(index, _)| !invalid.contains_key(index))
     {
-        let partition = partition.or_else(|| Some(of_key(message.key.as_ref()?, count))).unwrap_or(any);
+        let partition =
+            partition.or_else(|| Some(of_key(message.key.as_ref()?, count))).unwrap_or(keyless_partition);
         indexes.entry(partition).or_default().push(index);
     }
+
     let (known, mut unknown): (Vec<_>, Vec<_>) = indexes
         .into_iter()
         .map(|(partition, indexes)| Written::pending(partition, indexes))
         .partition(|one| topic.partitions.contains_key(&one.partition));
-    if let Some(one) = unknown.first().filter(|_| known.is_empty()) {
+    if known.is_empty()
+        && let Some(one) = unknown.first()
+    {
         return Err(topics::unknown_partition(name, one.partition));
     }
     for one in &mut unknown {
         one.failure = Some(topics::unknown_partition(name, one.partition));
     }
+
     let write = |mut written: Written| async move {
         let target = TopicPartition { topic: name.clone(), partition: written.partition };
         written.failure = write_partition(cluster, &target, records, &mut written).await.err();
@@ -109,6 +118,7 @@ async fn look_up(
     if let Some(topic) = known.filter(|topic| partition.is_none_or(|id| topic.partitions.contains_key(&id))) {
         return Ok(topic);
     }
+
     let topic = MetadataRequestTopic::default().with_name(Some(wire_name(name)));
     let request =
         MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(true);
@@ -137,6 +147,7 @@ async fn write_partition(
         let rest = &written.indexes[written.offsets.len()..];
         let batch = first_batch(rest.iter().map(|index| &records[*index].1), limit);
         let count = i64::from(batch.header.record_count);
+
         let error = match cluster.produce_batch(target, &batch, TIMEOUT).await {
             Ok(response) if response.error_code == 0 => {
                 written.offsets.extend(response.base_offset..response.base_offset + count);
@@ -157,26 +168,31 @@ async fn write_partition(
             }
             Err(error) => error,
         };
+
         if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) && count > 1 {
             limit = batch.len() / 2;
             continue;
         } else if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) {
             written.invalid.insert(rest[0], error.to_string());
         }
+
         let sent = written.offsets.len()..written.offsets.len() + count as usize;
-        if written.indexes.extract_if(sent, |index| written.invalid.contains_key(index)).count() > 0 {
+        let removed = written.indexes.extract_if(sent, |index| written.invalid.contains_key(index)).count();
+        if removed > 0 {
             if count > 1 {
                 limit = limit.min(SUSPECT_BATCH_BYTES);
             }
             written.rejection.get_or_insert(error.into());
             continue;
         }
+
         if error.stale_metadata()
             && let Ok(metadata) = cluster.refresh(from_ref(&target.topic)).await
             && let Err(gone @ Error::UnknownTopic(_)) = topics::find(&metadata, &target.topic)
         {
             return Err(gone);
         }
+
         if error.outcome_unknown() {
             return Err(Error::Unavailable(format!("the records may or may not have been written: {error}")));
         }

@@ -45,6 +45,9 @@ pub fn entry_of(version: &Version) -> Entry {
 }
 
 /// Deletes one version or all of a subject; the outcome is their numbers.
+///
+/// A permanent deletion takes only versions that are soft-deleted already, and to which no remaining version
+/// refers. It also records the context's greatest id, so that no new schema is assigned a deleted one's.
 pub fn delete(
     state: &Catalog,
     subject: &str,
@@ -52,12 +55,14 @@ pub fn delete(
     is_permanent: bool,
 ) -> Result<Decision<Vec<i32>>, Error> {
     writable_mode(state, subject)?;
+
     let last = state.select(subject, Selector::Latest, true)?.version;
     let name = subject.to_owned();
     let mut chosen: Vec<&Version> = match selector {
         Some(one) => vec![state.select(subject, one, is_permanent || one != Selector::Latest)?],
         None => state.versions(subject).collect(),
     };
+
     let has_live = chosen.iter().any(|one| !one.is_deleted);
     let number = chosen[0].version;
     match (is_permanent, has_live, selector) {
@@ -67,6 +72,7 @@ pub fn delete(
         (false, false, Some(_)) => return Err(Error::VersionDeleted(name, number)),
         _ => chosen.retain(|one| one.is_deleted == is_permanent),
     }
+
     // The id of a soft-deleted referrer still resolves, so it keeps what it needs.
     let stays =
         |one: &&Version| (is_permanent || !one.is_deleted) && (selector.is_some() || one.subject != name);
@@ -75,6 +81,7 @@ pub fn delete(
             return Err(Error::Referenced(name.clone(), one.version, referrer.schema.id));
         }
     }
+
     let mut entries = Vec::new();
     if is_permanent {
         entries.push(greatest_id(state, subject::context(subject), 0));
@@ -84,6 +91,7 @@ pub fn delete(
             entries.push(Key::new(KeyType::Noop, &format!("{context}#{id}")).with_value(&value));
             entries.extend(state.tombstones(&Key::of_version(subject, one.version)));
         }
+
         if state.versions(subject).count() == chosen.len() {
             let own = [
                 (KeyType::Config, state.configs.contains_key(subject)),
@@ -99,6 +107,7 @@ pub fn delete(
                 .with_value(&json!({ "subject": subject, "version": last })),
         });
     }
+
     let needs = Some(Permission::on(Operation::Delete, subject));
     Ok(Decision { outcome: chosen.iter().map(|one| one.version).collect(), entries, needs })
 }
@@ -122,7 +131,7 @@ pub fn reserve_ids(state: &Catalog, ids: &BTreeMap<String, i32>) -> Result<Decis
         let margin = id.saturating_sub(state.greatest_ids.get(context).copied().unwrap_or(0)).max(0);
         let subject = format!("{context}_");
         let is_context = subject::is_valid(&subject) && subject::context(&subject) == context;
-        is_context.then(|| greatest_id(state, context, margin)).ok_or(Error::InvalidSubject)
+        if is_context { Ok(greatest_id(state, context, margin)) } else { Err(Error::InvalidSubject) }
     });
     Ok(Decision {
         outcome: (),
@@ -135,6 +144,7 @@ fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {
     if existing >= SCOPES_MAX {
         return Err(Error::TooLarge("100,000 subjects have a config or a mode of their own already"));
     }
+
     let is_context = subject::split(scope).1.is_empty() && subject::is_valid(&format!("{scope}_"));
     if is_context || subject::is_valid(scope) { Ok(()) } else { Err(Error::InvalidSubject) }
 }
@@ -142,6 +152,7 @@ fn check_scope(scope: &str, existing: usize) -> Result<(), Error> {
 /// Changes the settings that `update` has, or without it deletes the config. The outcome is the one before.
 pub fn set_config(state: &Catalog, scope: &str, update: Option<&Config>) -> Result<Decision<Config>, Error> {
     writable_mode(state, scope)?;
+
     let key = Key::new(KeyType::Config, scope);
     let own = state.configs.get(scope);
     let entries = match update {
@@ -173,6 +184,7 @@ pub fn set_mode(
             "Cannot import since found existing subjects; add force=true".to_owned(),
         ));
     }
+
     let entries = match mode {
         Some(mode) => {
             check_scope(scope, own.map_or(state.modes.len(), |_| 0))?;
@@ -183,6 +195,7 @@ pub fn set_mode(
         None if own.is_none() && !scope.is_empty() => return Err(Error::SubjectNotFound(scope.to_owned())),
         None => state.tombstones(&key),
     };
+
     let needs = (mode == Some(Mode::Import)).then_some(Permission::ALTER_CLUSTER);
     Ok(Decision { outcome: state.mode(scope), entries, needs })
 }

@@ -82,13 +82,13 @@ struct Loaded {
     topic: Option<LogId>,
 }
 
-/// It keeps what a cancelled catch-up has read.
+/// The progress of reading `_schemas`. It keeps what a cancelled catch-up has read.
 #[derive(Default)]
 struct Reader {
     loaded: Loaded,
     /// When the last complete catch-up began.
     current_at: Option<Instant>,
-    /// The same, or when the load began.
+    /// When the last complete catch-up began, or before the first one, when the load began.
     valid_at: Option<Instant>,
 }
 
@@ -154,6 +154,7 @@ impl Store {
         } else if *error == ClientError::Closed {
             return Err(Error::Unavailable(error.to_string()));
         }
+
         sleep(RETRY_PAUSE).await;
         Ok(())
     }
@@ -176,6 +177,7 @@ impl Store {
             }
             Ok(())
         });
+
         let outcome = timeout(READ_TIMEOUT, reading).await;
         outcome.unwrap_or_else(|_| Err(unavailable(last)))
     }
@@ -188,6 +190,7 @@ impl Store {
         let began = Instant::now();
         let topic = self.topic()?;
         let (id, end) = attempt(topic.end()).await?.unzip();
+
         let is_expired = reader.valid_at.is_some_and(|at| at.elapsed() > RELOAD_AGE);
         if id != reader.loaded.topic || end.is_some_and(|end| end < reader.loaded.state.end) || is_expired {
             *reader = Reader {
@@ -198,17 +201,18 @@ impl Store {
             self.0.parsed.lock().clear();
             CACHED.set(0.0);
         }
+
         while end.is_some_and(|end| reader.loaded.state.end < end) {
             let fetched = attempt(topic.fetch(reader.loaded.state.end, RETRY_PAUSE)).await?;
             let state = Arc::make_mut(&mut reader.loaded.state);
-            fetched
-                .records
-                .iter()
-                .for_each(|record| state.apply(record.key.as_deref(), record.value.as_deref()));
+            for record in &fetched.records {
+                state.apply(record.key.as_deref(), record.value.as_deref());
+            }
             state.end = fetched.next.raw();
             LOADED.set(state.bytes as f64);
             SKIPPED.set(state.skipped as f64);
         }
+
         reader.current_at = Some(began);
         reader.valid_at = Some(began);
         *self.0.refreshed.lock() = Some(began);
@@ -222,6 +226,7 @@ impl Store {
         if refreshed.is_none_or(|at| at.elapsed() < REFRESH_INTERVAL) {
             return None;
         }
+
         *refreshed = Some(Instant::now());
         let store = self.clone();
         let runtime = tokio::runtime::Handle::try_current().ok()?;
@@ -263,8 +268,10 @@ impl Store {
         if let Some(known) = self.0.parsed.lock().get(&key) {
             return known;
         }
+
         MISSES.increment(1);
         let parsed = register::parse(state, schema, Strictness::Lenient).map(Arc::new);
+
         // An import may still bring a missing reference.
         if !matches!(parsed, Err(Error::MissingReference(..))) {
             let mut cache = self.0.parsed.lock();
@@ -285,6 +292,7 @@ impl Store {
         let late = || Error::Unavailable("checking the schema takes too long".to_owned());
         let permit =
             timeout_at(deadline, Arc::clone(&self.0.checks).acquire_owned()).await.map_err(|_| late())?;
+
         let working = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(late()) };
@@ -296,6 +304,9 @@ impl Store {
 
     /// Decides on the current state and appends the decision right after it, until that succeeds. The caller
     /// has caught up.
+    ///
+    /// The append names the offset at which the state ends, and fails if the log ends elsewhere. So a
+    /// decision that another writer has overtaken is not stored, but made again.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
         rights: &dyn Rights,
@@ -314,19 +325,24 @@ impl Store {
                 {
                     return Ok(earlier.outcome);
                 }
+
                 let decide = Arc::clone(&decide);
                 let offset = state.end;
                 let decision = self.compute(state, move |view| (*decide)(view)).await?;
                 if decision.entries.is_empty() {
                     return Ok(decision.outcome);
                 }
-                decision.needs.clone().map_or(Ok(()), |needed| needed.require(rights))?;
+                if let Some(needed) = decision.needs.clone() {
+                    needed.require(rights)?;
+                }
+
                 if turn.is_none() {
                     turn = Some(self.0.writing.lock().await);
                     if self.state().end != offset {
                         continue;
                     }
                 }
+
                 match self.append(topic.map(|_| offset), &decision.entries).await {
                     Ok(Appended::Yes) => {
                         // The next writer, and the next request of this caller, start from here.
@@ -343,6 +359,7 @@ impl Store {
                 self.catch_up().await?;
             }
         });
+
         let outcome = timeout(WRITE_TIMEOUT, writing).await;
         outcome.unwrap_or_else(|_| Err(unavailable(last)))
     }
@@ -350,12 +367,20 @@ impl Store {
     /// One attempt to append at `offset`; without one, it creates the topic.
     async fn append(&self, offset: Option<i64>, entries: &[Entry]) -> Result<Appended, ClientError> {
         let topic = self.topic()?;
-        let Some(offset) = offset else { return topic.create().await.map(|()| Appended::Again) };
+        let Some(offset) = offset else {
+            topic.create().await?;
+            return Ok(Appended::Again);
+        };
+
         if !attempt(topic.is_writable()).await? {
             return Ok(Appended::ReadOnly);
-        } else if attempt(topic.append(offset, entries)).await? {
+        }
+
+        let is_appended = attempt(topic.append(offset, entries)).await?;
+        if is_appended {
             return Ok(Appended::Yes);
         }
+
         CONFLICTS.increment(1);
         // The winner's batch can't be read before it is replicated.
         let _ = timeout(2 * RETRY_PAUSE, topic.fetch(offset, RETRY_PAUSE)).await;
@@ -375,6 +400,7 @@ impl Store {
     /// Only a miss needs the topic.
     pub(crate) async fn resolve(&self, lookup: Lookup<'_>, rights: &dyn Rights) -> Result<Resolution, Error> {
         self.refresh_and_wait().await;
+
         let is_stalled = self.0.stalled.lock().is_some_and(|at| at.elapsed() < READ_TIMEOUT);
         let name = subject::split(lookup.subject).1;
         match self.state().resolve(lookup, rights) {
@@ -386,6 +412,7 @@ impl Store {
             }
             Err(_) => self.catch_up().await?,
         }
+
         self.state().resolve(lookup, rights)
     }
 
@@ -476,6 +503,7 @@ impl Store {
         if self.0.loaded.lock().topic.is_none() {
             return Ok(None);
         }
+
         let all: Vec<&Version> = state.all().collect();
         let mut problems = Vec::new();
         for Version { subject, version, schema, .. } in &all {
@@ -486,13 +514,15 @@ impl Store {
                 let number = first.version;
                 problems.push(format!("id {id} has two schemas: {other} version {number}, which it resolves to, and {subject} version {version}"));
             }
-            problems.extend(
-                self.parse(schema).err().map(|error| format!("{subject} version {version}: {error}")),
-            );
+            if let Err(error) = self.parse(schema) {
+                problems.push(format!("{subject} version {version}: {error}"));
+            }
         }
-        let mut notes = Vec::from_iter(
-            (state.skipped > 0).then(|| format!("{} unknown or broken records are skipped", state.skipped)),
-        );
+
+        let mut notes = Vec::new();
+        if state.skipped > 0 {
+            notes.push(format!("{} unknown or broken records are skipped", state.skipped));
+        }
         for (scope, config) in &state.configs {
             notes.extend(
                 config.unsupported().map(|name| format!("{name} in the config of '{scope}' has no effect")),

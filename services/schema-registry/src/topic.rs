@@ -57,6 +57,7 @@ impl Topic {
             }
             Some((code, _)) => return Err(refused(code)),
         };
+
         let admin = Admin::new(self.0.clone());
         let leader = self.0.leader(&partition).await?;
         let mut ends = admin
@@ -72,14 +73,10 @@ impl Topic {
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
         let response = Admin::new(self.0.clone()).broker(broker).call(&request).await?;
-        match response
-            .topics
-            .iter()
-            .all(|topic| topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw())
-        {
-            true => Ok(()),
-            false => Err(refused(ErrorCode::LEADER_NOT_AVAILABLE)),
-        }
+
+        let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw();
+        let is_absent = response.topics.iter().all(|topic| topic.error_code == unknown);
+        if is_absent { Ok(()) } else { Err(refused(ErrorCode::LEADER_NOT_AVAILABLE)) }
     }
 
     /// The records from `offset` on, or from the log start if that is later.
@@ -125,6 +122,7 @@ impl Topic {
         }
         let mut batch = builder.build();
         batch.header.give_offset(Offset::new(offset));
+
         match ErrorCode::new(self.0.produce_batch(&partition(), &batch, APPEND_TIMEOUT).await?.error_code) {
             ErrorCode::NONE => Ok(true),
             ErrorCode::INVALID_RECORD => Ok(false),

@@ -153,8 +153,10 @@ impl Schemas {
             *self.caught_up.lock() = Some((outcome.clone(), Instant::now()));
             outcome?;
         }
-        let unknown = || DecodeError::NotFound(format!("schema {id} is not registered"));
-        self.store.has_id(id).then_some(()).ok_or_else(unknown)
+        if !self.store.has_id(id) {
+            return Err(DecodeError::NotFound(format!("schema {id} is not registered")));
+        }
+        Ok(())
     }
 }
 

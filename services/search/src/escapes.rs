@@ -64,7 +64,7 @@ pub fn decode(text: &str) -> Cow<'_, str> {
     replace_in_text(text, |_| true)
 }
 
-/// The same JSON with `ö` for `\u00f6`. Quotes, backslashes and invisible characters stay escaped.
+/// Rewrites JSON with `ö` for `\u00f6`. Quotes, backslashes and invisible characters stay escaped.
 pub fn legible(json: &str) -> Cow<'_, str> {
     replace_in_text(json, |character| character == '\'' || character.escape_debug().len() == 1)
 }

@@ -31,6 +31,7 @@ fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> 
         format!("{id}: {} → {after}", before.get(id).map_or("none".to_owned(), Offset::to_string))
     };
     let steps: Vec<String> = offsets.iter().map(step).collect();
+
     let admin = request.admin()?;
     let id = group.summary.group.clone();
     let is_share = group.is_share();
@@ -40,6 +41,7 @@ fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> 
             false => Ok(admin.set_group_offsets(&id, &offsets).await?),
         }
     };
+
     Ok(Plan::new(title, Link::group(&group.summary.group), run)
         .covering(steps.concat())
         .steps(steps)
@@ -53,6 +55,7 @@ pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
         Some(_) => vec![request.topic("topic")?],
         None => group.by_topic().map(|(topic, _)| topic.clone()).collect(),
     };
+
     let mut ids = Vec::new();
     for topic in &topics {
         ids.extend(record_query::partitions(request, &inspector, topic)?);
@@ -62,10 +65,14 @@ pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
     }
     ids.sort();
     ids.dedup();
+
     let (mut offsets, caveat) = targets(request, &inspector, &ids).await?;
     if let Some(pins) = plan::carried(request, offsets.len()) {
-        offsets.values_mut().zip(pins).for_each(|(offset, pin)| *offset = Offset::new(pin));
+        for (offset, pin) in offsets.values_mut().zip(pins) {
+            *offset = Offset::new(pin);
+        }
     }
+
     let mut sentences = Vec::from_iter(caveat);
     sentences.extend(inspector.preview_offsets(&committed(&group), &offsets).await);
     let pins = offsets.values().map(|offset| offset.raw()).collect();
@@ -90,11 +97,13 @@ async fn targets(
         let found = inspector.offsets(&ids, time).await.into_iter();
         found.map(|(id, at)| (id, if at.raw() < 0 { Offset::new(i64::MAX) } else { at })).collect()
     };
+
     let plan = ResetPlan::new(ids.to_vec(), ResetTarget::Position(position), inspector.now, look_up);
     let ResetPlan { offsets, short } = plan.await.map_err(invalid)?;
     if let Some(id) = ids.iter().find(|id| !offsets.contains_key(id)) {
         return Err(Error::unavailable(format_args!("no leader responds for {id}")));
     }
+
     let caveat = match position {
         OffsetSpec::At(time) => {
             let future = if time > inspector.now { ", which is in the future" } else { "" };
@@ -121,12 +130,14 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
             "{id} is a share group, in which a member rejects a record"
         )));
     }
+
     let row = group.partitions.iter().find(|row| row.id == partition && row.lag > Some(0));
     if row.and_then(|row| row.next_offset()) != Some(offset) {
         return Err(Error::conflict(format_args!(
             "record {offset} of {partition} is not the next one of group {id}"
         )));
     }
+
     let title = format!("Skip record {offset} of {partition} for group {id}");
     let skipped = inspector.span(&[(partition.clone(), offset..offset.next())]).await.text(inspector.now);
     let plan = commit(request, &group, title, [(partition, offset.next())].into())?;
@@ -140,6 +151,7 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
     let member = group.members.iter().find(|member| member.member == member_id);
     let member =
         member.ok_or_else(|| Error::not_found(format_args!("group {id} has no member {member_id}")))?;
+
     let coordinator = group.summary.broker;
     let group_id = id.clone();
     let removed = member.clone();
@@ -151,6 +163,7 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
             inspector.try_call(coordinator, |admin| admin.remove_member(&group_id, member, instance, reason));
         Ok(result.await.ok_or_else(|| Error::unavailable(inspector.missing().join("; ")))??)
     };
+
     let title = format!("Remove {} from group {id}", ClientName::new(&member.client_id, &member.host));
     let warning = "The other members take over its partitions. If it is still running, it joins again.";
     Ok(Plan::new(title, Link::group(&id), run).warning(warning))
@@ -160,6 +173,7 @@ pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
     let admin = request.admin()?;
     let inspector = request.inspect().await?;
     let group = inspector.group(&id).await?;
+
     let steps: Vec<String> = committed(&group).iter().map(|(id, offset)| format!("{id}: {offset}")).collect();
     let ranges = group.partitions.iter().filter(|row| row.committed.is_some()).map(|row| {
         let (first, end) = row.first.zip(row.end)?;
@@ -174,6 +188,7 @@ pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
         ),
         None => "how many records it then replays or skips is unknown".to_owned(),
     };
+
     let title = format!("Delete group {id} with its committed offsets");
     let plan = Plan::new(title, Link::to("groups"), async move { Ok(admin.delete_group(&id).await?) });
     let plan =
@@ -189,9 +204,10 @@ pub async fn abort_transaction(request: &Request) -> Result<Plan> {
     let admin = request.admin()?;
     let id = TransactionalId::new(request.required("id")?);
     let transaction = admin.describe_transaction(&id).await?;
-    let started = transaction.started.filter(|_| transaction.listing.state == "Ongoing");
+    let started = if transaction.listing.state == "Ongoing" { transaction.started } else { None };
     let started = started.ok_or_else(|| Error::conflict(format_args!("{id} has no open transaction")))?;
     let started = humanize::time(started, "%Y-%m-%d %H:%M:%S%.3f UTC");
+
     let title = format!("Abort transaction {id}, which began at {started}");
     let plan = Plan::new(title, Link::to(""), async move { Ok(admin.fence_producer(&id).await.map(drop)?) });
     let steps = transaction.partitions.iter().map(ToString::to_string).collect();

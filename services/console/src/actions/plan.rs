@@ -121,6 +121,7 @@ impl Plan {
         if let Some(rejection) = rejection {
             return Err(Error::conflict(rejection));
         }
+
         let model = json!({
             "action": self.title, "steps": self.steps, "warning": self.warning, "confirm": self.confirm,
             "obstacle": self.obstacle, "plan": self.digest(), "done": !is_dry,
@@ -130,10 +131,12 @@ impl Plan {
                 a.button.primary href=(self.back) autofocus { "Continue" }
             }
         };
+
         if !is_dry {
             // As a task, so that a closed tab doesn't leave the change half made.
             tokio::spawn(self.run(request.user.name())).await.map_err(Error::unavailable)??;
         }
+
         Ok(if request.is_api {
             layout::api(request, model, &[])
         } else {
@@ -145,6 +148,7 @@ impl Plan {
         if self.is_outdated(request) {
             return Some("The plan has changed since its preview. Check it again.".to_owned());
         }
+
         let unconfirmed = self.confirm.as_ref().filter(|name| request.text("confirm") != *name);
         self.obstacle
             .clone()
@@ -155,6 +159,7 @@ impl Plan {
         let late =
             || Error::unavailable("the change hasn't ended within a minute; check whether it was made");
         let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));
+
         let error = outcome.as_ref().err().map(|error| error.message.as_str());
         tracing::info!(target: "audit", user, action = self.title, steps = ?self.steps, error, "console action");
         outcome
@@ -178,6 +183,7 @@ impl Plan {
             button.primary.danger[self.confirm.is_some()] { "Confirm" }
             button.scripted #back type="button" { "Cancel" }
         };
+
         let mut action = request.link.without("dry_run").without("confirm").with("plan", self.digest());
         action.params.extend(self.pinned.1.clone());
         html! {

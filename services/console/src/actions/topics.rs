@@ -30,11 +30,13 @@ pub async fn create(request: &Request) -> Result<Plan> {
             pair(line).map_err(|why| Error::invalid("configs", format_args!("'{line}': {why}")))?;
         configs.insert(key.trim().to_owned(), config_value(key.trim(), &value)?);
     }
+
     let partitions = request.number("partitions")?;
     let replication_factor = request.number::<i16>("replication_factor")?;
     if request.inspect().await?.metadata.topics.contains_key(&name) {
         return Err(Error::conflict(format_args!("topic {name} exists already")));
     }
+
     let or_default =
         |value: Option<i32>| value.map_or("the brokers' default".to_owned(), |value| value.to_string());
     let mut steps = vec![
@@ -44,6 +46,7 @@ pub async fn create(request: &Request) -> Result<Plan> {
     for (key, value) in &configs {
         steps.push([vec![format!("{key}={value}")], impact::meaning(key, value)].concat().join(" – "));
     }
+
     let topic = NewTopic { name: name.clone(), partitions, replication_factor, configs };
     let run = async move { Ok(admin.create_topic(&topic).await?) };
     Ok(Plan::new(format!("Create topic {name}"), Link::topic(&name), run).steps(steps))
@@ -59,6 +62,7 @@ pub async fn add_partitions(request: &Request, name: TopicName) -> Result<Plan> 
             format_args!("{name} has {}, and can only grow", count(current, "partition")),
         ));
     }
+
     let title = format!("Grow topic {name} from {current} to {requested} partitions");
     let back = Link::topic(&name);
     let run = async move { Ok(admin.create_partitions(&name, requested).await?) };
@@ -72,10 +76,12 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
     let name = request.required("name")?;
     let inspector = request.inspect().await?;
     let value = if request.flag("reset")? { None } else { Some(config_value(name, request.text("value"))?) };
+
     let current = inspector.all_configs(owner.clone()).await.into_iter().find(|one| one.name == name);
     let current = current
         .ok_or_else(|| Error::not_found(format_args!("there is no config {name} that you may see")))?;
     require(!current.sensitive, "the console doesn't set secrets, because it logs each change")?;
+
     let preview = inspector.preview_config(&owner, name, value.as_deref()).await;
     let (after, change) = match value {
         Some(value) => (format!("\"{value}\""), ConfigChange::Set(name.to_owned(), value)),
@@ -87,6 +93,7 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
     };
     let title =
         format!("Change {name} of {kind} {of} from \"{}\" to {after}", current.value.unwrap_or_default());
+
     let run = async move { Ok(admin.alter_configs(&owner, &[change]).await?) };
     let mut plan = Plan::new(title, Link::to(&request.link.path), run).covering(preview.deletes.to_string());
     if !preview.sentences.is_empty() {
@@ -101,15 +108,19 @@ pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
     let inspector = request.inspect().await?;
     let topic = inspector.topic(&name).await?;
     let ranges = inspector.ranges(&inspector.partitions(&name)?).await;
+
     let readers: Vec<_> = topic.groups.iter().map(|group| &group.group).collect();
     let mut steps = vec![format!("It has {}.", count(topic.partitions.len(), "partition"))];
-    steps.extend((!readers.is_empty()).then(|| format!("It is read by {}.", some_of(&readers))));
+    if !readers.is_empty() {
+        steps.push(format!("It is read by {}.", some_of(&readers)));
+    }
     let mut warning = match topic.partitions.len() - ranges.len() {
         0 => inspector.preview_deletion(&ranges).await,
         unknown => {
             format!("Deletes an unknown number of records: {} can't be read.", count(unknown, "partition"))
         }
     };
+
     // A topic that is being written would outrun every preview, so the second one is open-ended.
     let is_open_ended = request.text("plan") == plan::OUTDATED || plan::carried(request, 1).is_some();
     let (ends, pins) = if is_open_ended {
@@ -118,6 +129,7 @@ pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
     } else {
         (ranges.iter().map(|(id, log)| format!("{id}:{} ", log.end)).collect(), Vec::new())
     };
+
     let title = format!("Delete topic {name} with all its records");
     let run = async move { Ok(admin.delete_topic(&name).await?) };
     let plan = Plan::new(title, Link::to("topics"), run).steps(steps).warning(warning);
@@ -130,20 +142,26 @@ pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> 
     let ids = record_query::partitions(request, &inspector, &name)?;
     let (mut ranges, which) = ranges_before(request, &inspector, &ids).await?;
     if let Some(pins) = plan::carried(request, ranges.len()) {
-        ranges.iter_mut().zip(pins).for_each(|((_, range), pin)| range.end = Offset::new(pin));
+        // The preview's offsets replace the current ones, so that newer records stay.
+        for ((_, range), pin) in ranges.iter_mut().zip(pins) {
+            range.end = Offset::new(pin);
+        }
     }
     let pins = ranges.iter().map(|(_, range)| range.end.raw()).collect();
     ranges.retain(|(_, range)| !range.is_empty());
+
     let steps =
         ranges.iter().map(|(id, range)| format!("{id}: offsets {}–{}", range.start, range.end.plus(-1)));
     let steps = steps.collect();
     let warning = inspector.preview_deletion(&ranges).await;
+
     let run = async move {
         for (id, range) in ranges {
             admin.delete_records(&id, range.end).await?;
         }
         Ok(())
     };
+
     let topic_id = inspector.metadata.topics.get(&name).map(|topic| topic.id);
     let plan = Plan::new(format!("Delete the records of {name} {which}"), Link::topic(&name), run);
     let plan = plan.steps(steps).warning(warning).covering(format!("{topic_id:?}{ids:?}"));
@@ -156,14 +174,17 @@ async fn ranges_before(
     inspector: &Inspector,
     ids: &[TopicPartition],
 ) -> Result<(Vec<OffsetRange>, String)> {
-    let (before, invalid) = (request.required("before")?.trim(), |why| Error::invalid("before", why));
+    let before = request.required("before")?.trim();
+    let invalid = |why| Error::invalid("before", why);
     let position = instant::position(before, inspector.now).map_err(invalid)?;
+
     let mut ranges = inspector.ranges(ids).await;
     let unavailable =
         || Error::unavailable(format_args!("some offsets are unknown: {}", inspector.missing().join("; ")));
     if ranges.len() < ids.len() {
         return Err(unavailable());
     }
+
     let which = match position {
         OffsetSpec::Earliest => return Err(Error::invalid("before", "no record lies before the beginning")),
         OffsetSpec::Latest => "up to its present end".to_owned(),

@@ -152,7 +152,7 @@ pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
     decoded_payload(title, bytes, &Decoding::Plain)
 }
 
-/// The same, after the JSON that a schema has made of them.
+/// Shows a payload's bytes, after the JSON that a schema has made of them.
 pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -> Markup {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() || !matches!(decoding, Decoding::Plain)) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };

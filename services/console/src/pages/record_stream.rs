@@ -166,7 +166,10 @@ impl Output {
 
     /// `None` if the reader is gone, or has lost the right to read.
     async fn flush(&mut self) -> Option<()> {
-        self.console.backend.may_read(&self.user, &self.list.topic).then_some(())?;
+        if !self.console.backend.may_read(&self.user, &self.list.topic) {
+            return None;
+        }
+
         self.chunks.send_timeout(Chunk::Text(std::mem::take(&mut self.buffer)), SEND_TIMEOUT).await.ok()
     }
 

@@ -33,7 +33,9 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
         _ => return Err(Error::invalid("format", "it must be json, ndjson, jsonl, csv or tail")),
     };
     let Resolved { query, missing } = record_query::resolve(request, &topic).await?;
-    if let Some(missing) = missing.as_ref().filter(|_| !matches!(format, Format::Page | Format::Json)) {
+    if let Some(missing) = &missing
+        && !matches!(format, Format::Page | Format::Json)
+    {
         return Err(Error::unavailable(format_args!(
             "{missing}; choose the other partitions to go on without them"
         )));

@@ -71,7 +71,7 @@ async fn versions(request: &Request, id: Option<i32>) -> Result<Vec<Version>> {
 
 /// The text of an Avro or JSON schema.
 fn as_json(schema: &Stored) -> Option<&str> {
-    json_text::valid(schema.text.as_bytes()).filter(|_| schema.format != Format::Protobuf)
+    if schema.format == Format::Protobuf { None } else { json_text::valid(schema.text.as_bytes()) }
 }
 
 /// Stored JSON is one line.
