@@ -83,7 +83,10 @@ async fn workspace_dependencies() -> BTreeMap<String, Value> {
     let metadata: Value = serde_json::from_str(&metadata).expect("JSON");
     let list = |value: &Value| value.as_array().expect("a list").clone();
     let mut all = BTreeMap::new();
-    for one in list(&metadata["packages"]).iter().flat_map(|package| list(&package["dependencies"])) {
+    let mut packages = list(&metadata["packages"]);
+    // It only repeats features, and those of its build dependencies must not reach the other libraries.
+    packages.retain(|package| package["name"] != "loggos-shared-build");
+    for one in packages.iter().flat_map(|package| list(&package["dependencies"])) {
         let is_built = one["optional"] == false || CLOUD.iter().any(|name| one["name"] == *name);
         if one["path"].is_null() && is_built {
             let defaults = &one["uses_default_features"];
