@@ -1,6 +1,7 @@
 //! The definition of one config.
 
 use crate::Configs;
+use crate::features::Feature;
 use crate::value::{InvalidValue, Kind, list_items, trim};
 
 /// A config's name, valid values, default and description.
@@ -20,6 +21,8 @@ pub struct Key {
     pub update_mode: UpdateMode,
     /// Whether the mirror copies this topic config to the topics that it creates.
     pub is_mirrored: bool,
+    /// What all brokers must support before this topic or group config may differ from its default.
+    pub(crate) feature: Option<Feature>,
     /// The config's description.
     pub doc: &'static str,
 }
@@ -39,7 +42,17 @@ impl Key {
     /// A dynamic config without a default.
     pub const fn new(name: &'static str, kind: Kind, doc: &'static str) -> Self {
         let update_mode = UpdateMode::Dynamic;
-        Self { name, kind, default: None, synonyms: &[], unit: 1, update_mode, is_mirrored: false, doc }
+        Self {
+            name,
+            kind,
+            default: None,
+            synonyms: &[],
+            unit: 1,
+            update_mode,
+            is_mirrored: false,
+            feature: None,
+            doc,
+        }
     }
 
     /// Sets the default.
@@ -61,6 +74,21 @@ impl Key {
 
     pub(crate) const fn mirrored(self) -> Self {
         Self { is_mirrored: true, ..self }
+    }
+
+    pub(crate) const fn requires(self, feature: Feature) -> Self {
+        Self { feature: Some(feature), ..self }
+    }
+
+    /// The feature that a change of configs needs for this config. Keeping its value needs none, and neither
+    /// does a return to the default, which older brokers follow anyway.
+    pub fn required_feature(&self, before: &Configs, after: &Configs) -> Option<Feature> {
+        let feature = self.feature?;
+        let value = after.get(self.name)?;
+        if before.get(self.name) == Some(value) || self.read_stored(value).as_deref() == self.default {
+            return None;
+        }
+        Some(feature)
     }
 
     /// The canonical form of a value, in which it is stored and reported.

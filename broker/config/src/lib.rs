@@ -12,8 +12,10 @@
 //! | `group` | a group's overrides, within the broker's bounds |
 //! | [`scope`] | overrides for one listener |
 //! | [`change`] | set, delete, append and subtract |
+//! | [`features`] | what this broker supports and older ones lack |
 
 pub mod change;
+pub mod features;
 mod group;
 mod key;
 pub mod keys;

@@ -11,7 +11,6 @@
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
 //! | [`dialer`] | connections to other brokers |
 //! | [`client_metrics`] | the metrics that clients push |
-//! | [`features`] | what this broker supports and older ones lack |
 //! | [`deadlines`], [`timers`] | the deadline queue of groups, share partitions and transactions; waiting for it |
 //! | [`quarantine`] | confines a panic to one group, transactional id or share partition |
 //! | [`rejection_log`] | rate-limited logging of rejected clients |
@@ -24,7 +23,6 @@ pub mod client_text;
 pub mod controller;
 pub mod deadlines;
 pub mod dialer;
-pub mod features;
 pub mod group;
 pub mod listeners;
 pub mod metadata;
@@ -33,3 +31,5 @@ pub mod rejection_log;
 pub mod security;
 pub mod timers;
 pub mod transaction;
+
+pub use loggos_config::features;

@@ -74,6 +74,47 @@ impl From<BatchError> for Rejection {
     }
 }
 
+/// A rule that one record can break. The greatest fault in a batch decides its error code: as in Kafka, that
+/// is an invalid timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RecordFault {
+    NoKey,
+    Timestamp,
+}
+
+impl RecordFault {
+    /// A record with several faults is reported with the first.
+    const ALL: [Self; 2] = [Self::NoKey, Self::Timestamp];
+
+    /// The message for one record, which was created at `time`.
+    fn message(self, time: i64, times: &RangeInclusive<i64>) -> StrBytes {
+        match self {
+            Self::NoKey => StrBytes::from_static_str(NO_KEY),
+            Self::Timestamp => {
+                let range = format!("The timestamp should be within [{}, {}]", times.start(), times.end());
+                StrBytes::from_string(format!("Timestamp {time} is out of range. {range}"))
+            }
+        }
+    }
+
+    /// The code, message and remedy for a batch with `count` invalid records, the first at `index`.
+    fn rejection(self, index: i32, count: usize) -> Rejection {
+        match self {
+            Self::NoKey => {
+                let message = format!("{NO_KEY} (record {index} of the batch; {count} invalid in total)");
+                Rejection {
+                    remedy: Some("give each record a key"),
+                    ..Rejection::new(ErrorCode::INVALID_RECORD, message)
+                }
+            }
+            Self::Timestamp => Rejection::new(
+                ErrorCode::INVALID_TIMESTAMP,
+                "One or more records have been rejected due to invalid timestamp",
+            ),
+        }
+    }
+}
+
 /// A valid batch, or why it is none.
 pub(crate) type Checked = Result<Batch, Rejection>;
 
@@ -147,9 +188,13 @@ impl AppendPolicy {
         self.tolerance.map_or(i64::MIN..=i64::MAX, around)
     }
 
-    /// A header tells only of its first record whether it is too old.
+    /// Whether a batch with a valid header may still hold an invalid record.
     fn reads_records(&self, times: &RangeInclusive<i64>) -> bool {
-        self.needs_keys || *times.start() > 0
+        RecordFault::ALL.iter().any(|fault| match fault {
+            RecordFault::NoKey => self.needs_keys,
+            // A header tells only of its first record whether it is too old.
+            RecordFault::Timestamp => *times.start() > 0,
+        })
     }
 
     /// Fails if the records can't be read within `limit` bytes.
@@ -176,8 +221,7 @@ impl AppendPolicy {
         })
     }
 
-    /// The rejection that names the batch's invalid records, if it has any. As in Kafka, an invalid timestamp
-    /// decides the error code.
+    /// The rejection that names the batch's invalid records, if it has any.
     fn invalid_records(
         &self,
         batch: &Batch,
@@ -185,49 +229,30 @@ impl AppendPolicy {
         limit: usize,
     ) -> Result<Option<Rejection>, BatchError> {
         let mut records = Vec::new();
-        let mut keyless = 0_usize;
-        let mut mistimed = 0_usize;
-        let (oldest, newest) = times.into_inner();
+        let mut count = 0_usize;
+        let mut greatest: Option<RecordFault> = None;
         let mut stream = RecordStream::keys(batch, limit)?;
 
         for index in 0.. {
             let Some(record) = stream.next_record()? else { break };
             let time = record.created().raw();
-            let lacks_key = self.needs_keys && record.key.is_none();
-            if lacks_key {
-                keyless += 1;
-            } else if time != Timestamp::NONE.raw() && !(oldest..=newest).contains(&time) {
-                mistimed += 1;
-            } else {
-                continue;
-            }
+            let found = RecordFault::ALL.iter().find(|fault| match fault {
+                RecordFault::NoKey => self.needs_keys && record.key.is_none(),
+                RecordFault::Timestamp => time != Timestamp::NONE.raw() && !times.contains(&time),
+            });
+            let Some(&fault) = found else { continue };
 
+            count += 1;
+            greatest = greatest.max(Some(fault));
             if records.len() < NAMED_MAX {
-                let message = if lacks_key {
-                    StrBytes::from_static_str(NO_KEY)
-                } else {
-                    let range = format!("The timestamp should be within [{oldest}, {newest}]");
-                    StrBytes::from_string(format!("Timestamp {time} is out of range. {range}"))
-                };
+                let message = fault.message(time, &times);
                 let named = BatchIndexAndErrorMessage::default().with_batch_index(index);
                 records.push(named.with_batch_index_error_message(Some(message)));
             }
         }
 
-        let Some(first) = records.first() else { return Ok(None) };
-        let rejection = if mistimed > 0 {
-            Rejection::new(
-                ErrorCode::INVALID_TIMESTAMP,
-                "One or more records have been rejected due to invalid timestamp",
-            )
-        } else {
-            let index = first.batch_index;
-            let message = format!("{NO_KEY} (record {index} of the batch; {keyless} invalid in total)");
-            Rejection {
-                remedy: Some("give each record a key"),
-                ..Rejection::new(ErrorCode::INVALID_RECORD, message)
-            }
-        };
+        let (Some(fault), Some(first)) = (greatest, records.first()) else { return Ok(None) };
+        let rejection = fault.rejection(first.batch_index, count);
         Ok(Some(Rejection { records, ..rejection }))
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Key, configs};
+use crate::features::Feature;
 use crate::offset_reset::OffsetReset;
 use crate::typed::choice;
 use crate::value::Kind::{self, Boolean, Int, List, Long, OneOf, Text};
@@ -43,7 +44,8 @@ configs! {
             ("loggos.share.retention.hold.ms", Long(at_least(0)), "604800000");
         /// The topics whose retention waits for this share group. It takes AlterConfigs on them.
         loggos_share_retention_hold_topics: Vec<String> =
-            ("loggos.share.retention.hold.topics", List(&[]), "");
+            ("loggos.share.retention.hold.topics", List(&[]), "")
+            .requires(Feature::ShareRetention);
         /// The longest delay before a share group delivers a record again.
         loggos_share_retry_backoff_max: Duration =
             ("loggos.share.retry.backoff.max.ms", Int(at_least(0)), "900000");

@@ -1,6 +1,7 @@
 //! The topic configs, with the broker configs that give their defaults.
 
 use super::{Key, configs};
+use crate::features::Feature;
 use crate::throttled::ThrottledReplicas;
 use crate::typed::{ConfigValue, choice};
 use crate::value::Kind::{Boolean, Int, List, Long, OneOf, Ratio, Replicas};
@@ -26,7 +27,8 @@ configs! {
         compression_zstd_level: i64 = ("compression.zstd.level", Int(between(-131_072, 22)), "3")
             broker("compression.zstd.level").mirrored();
         /// Whether each key must carry the id of a schema of its subject.
-        confluent_key_schema_validation: bool = ("confluent.key.schema.validation", Boolean, "false");
+        confluent_key_schema_validation: bool = ("confluent.key.schema.validation", Boolean, "false")
+            .requires(Feature::SchemaValidation);
         /// The subject of keys, for validation.
         confluent_key_subject_name_strategy: SubjectNameStrategy = (
             "confluent.key.subject.name.strategy",
@@ -34,7 +36,8 @@ configs! {
             "io.confluent.kafka.serializers.subject.TopicNameStrategy"
         );
         /// Whether each value must carry the id of a schema of its subject.
-        confluent_value_schema_validation: bool = ("confluent.value.schema.validation", Boolean, "false");
+        confluent_value_schema_validation: bool = ("confluent.value.schema.validation", Boolean, "false")
+            .requires(Feature::SchemaValidation);
         /// The subject of values, for validation.
         confluent_value_subject_name_strategy: SubjectNameStrategy = (
             "confluent.value.subject.name.strategy",
@@ -83,7 +86,8 @@ configs! {
         loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
         /// Whether schema validation checks only the id, or also decodes the payload.
         loggos_schema_validation: SchemaValidation =
-            ("loggos.schema.validation", OneOf(SchemaValidation::NAMES), "id");
+            ("loggos.schema.validation", OneOf(SchemaValidation::NAMES), "id")
+            .requires(Feature::PayloadValidation);
         /// On `_schemas`: the schema registry writes the topic, and it can't be deleted, truncated or
         /// expired.
         loggos_schemas_writable: bool = ("loggos.schemas.writable", Boolean, "false");

@@ -3,11 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
-use loggos_config::Configs;
-use loggos_config::keys::group::loggos_share_retention_hold_topics as HELD_TOPICS;
-use loggos_config::keys::topic::{
-    confluent_key_schema_validation, confluent_value_schema_validation, loggos_schema_validation,
-};
+use loggos_config::{Configs, GROUP_KEYS, TOPIC_KEYS};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -50,13 +46,7 @@ const fn marker(feature: Feature) -> Option<&'static str> {
     match feature {
         Feature::GroupTypes => Some(path::GROUP_CONFIGS),
         Feature::Transactions => Some(path::TRANSACTIONS),
-        Feature::Balance
-        | Feature::Compaction
-        | Feature::LargeMembers
-        | Feature::PayloadValidation
-        | Feature::SchemaValidation
-        | Feature::ShareRetention
-        | Feature::Tiering => None,
+        _ => None,
     }
 }
 
@@ -133,19 +123,10 @@ impl Admin {
         before: &Configs,
         after: &Configs,
     ) -> Result<(), AdminError> {
-        for (key, on, feature) in [
-            (confluent_key_schema_validation.name, "true", Feature::SchemaValidation),
-            (confluent_value_schema_validation.name, "true", Feature::SchemaValidation),
-            (loggos_schema_validation.name, "payload", Feature::PayloadValidation),
-        ] {
-            let is_on = |configs: &Configs| configs.get(key).is_some_and(|value| value == on);
-            if is_on(after) && !is_on(before) {
+        for key in TOPIC_KEYS.iter().chain(GROUP_KEYS) {
+            if let Some(feature) = key.required_feature(before, after) {
                 self.require(feature).await.map_err(FeatureError::invalid_config)?;
             }
-        }
-        let held = after.get(HELD_TOPICS.name).filter(|topics| !topics.is_empty());
-        if held.is_some() && held != before.get(HELD_TOPICS.name) {
-            self.require(Feature::ShareRetention).await.map_err(FeatureError::invalid_config)?;
         }
         Ok(())
     }
@@ -161,6 +142,8 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use loggos_config::keys::group::loggos_share_retention_hold_topics as HELD_TOPICS;
+    use loggos_config::keys::topic::{confluent_value_schema_validation, loggos_schema_validation};
     use loggos_coordinator::{Coordinator, CoordinatorOptions};
     use loggos_protocol::ids::{BrokerEpoch, TopicName};
     use loggos_registry::Registry;
@@ -169,18 +152,6 @@ mod tests {
     use super::*;
     use crate::features::{SUPPORTED, TIER_STORE};
     use crate::metadata::{BrokerView, ReplicaCounts};
-
-    const ALL: [Feature; 9] = [
-        Feature::Balance,
-        Feature::Compaction,
-        Feature::GroupTypes,
-        Feature::LargeMembers,
-        Feature::PayloadValidation,
-        Feature::SchemaValidation,
-        Feature::ShareRetention,
-        Feature::Tiering,
-        Feature::Transactions,
-    ];
 
     /// Broker 1, in a cluster whose live brokers have these features and whose `stopped` ones hold replicas.
     fn admin(registry: &Registry, live: &[&[&str]], stopped: &[i32]) -> Admin {
@@ -236,7 +207,7 @@ mod tests {
             registry.session().create_if_absent(&path, data.as_bytes()).await.expect("a node");
         }
         let mixed = [admin(&registry, &[&new, &[]], &[]), admin(&registry, &[&new], &[2, 3])];
-        for feature in ALL {
+        for &feature in Feature::ALL {
             for admin in &mixed {
                 let error = admin.require(feature).await.expect_err("an old broker").to_string();
                 assert!(error.contains("broker 2 lacks it") && !admin.is_finalized(feature), "{error}");
@@ -252,6 +223,8 @@ mod tests {
         let rejected = mixed[1].require_for_configs(&none, &validated).await;
         assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
         assert_eq!(mixed[1].require_for_configs(&validated, &validated).await, Ok(()));
+        let off = Configs::from([(confluent_value_schema_validation.name.to_owned(), false.to_string())]);
+        assert_eq!(mixed[1].require_for_configs(&validated, &off).await, Ok(()));
         let released = admin(&registry, &[&new, &[Feature::SchemaValidation.name()]], &[]);
         let payload = Configs::from([(loggos_schema_validation.name.to_owned(), "payload".to_owned())]);
         assert_eq!(released.require_for_configs(&none, &validated).await, Ok(()));
