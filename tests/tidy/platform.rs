@@ -1,6 +1,6 @@
 //! Keeps the calls and paths of one system inside `libs/platform` (docs/internals/platform.md).
 
-use super::{code_lines, names, names_after, production};
+use crate::sources::{code_lines, names, names_after, production};
 
 const HOME: &str = "libs/platform";
 /// Applications link this file's crate on any Unix, and get no further crate for one choice of a clock.

@@ -1,0 +1,133 @@
+//! Links, paths and references in documents and comments lead somewhere.
+
+use std::fs;
+use std::path::Path;
+
+use crate::sources::{SOURCES, children_dir, read_all, root};
+
+/// Whether a heading in `text` has this anchor.
+fn has_anchor(text: &str, anchor: &str) -> bool {
+    text.lines().filter(|line| line.starts_with('#')).any(|line| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
+    })
+}
+
+/// A document's relative links whose file or heading doesn't exist.
+fn dead_links<'a>(document: &Path, text: &'a str) -> Vec<&'a str> {
+    let dir = document.parent().expect("a document lies in a directory");
+    let exists = |link: &str| match link.split_once('#') {
+        None => dir.join(link).exists(),
+        Some(("", anchor)) => has_anchor(text, anchor),
+        Some((path, anchor)) => {
+            fs::read_to_string(dir.join(path)).is_ok_and(|text| has_anchor(&text, anchor))
+        }
+    };
+    let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
+    links.filter(|link| !link.contains("://") && !exists(link)).collect()
+}
+
+#[test]
+fn links_lead_somewhere() {
+    let documents = read_all("md");
+    assert!(documents.iter().any(|(path, _)| path.ends_with("docs/guides/start.md")));
+    let dead = documents.iter().map(|(path, text)| (path, dead_links(&root().join(path), text)));
+    let broken: Vec<_> = dead.filter(|(_, links)| !links.is_empty()).collect();
+    assert!(broken.is_empty(), "links that lead nowhere: {broken:#?}");
+}
+
+/// Paths in backticks that start with a top-level directory and don't exist. Patterns and commands aren't
+/// paths.
+fn missing_paths(text: &str) -> Vec<&str> {
+    // `target` is build output, which may or may not be there.
+    let is_top_level = |name: &str| !["", "..", ".", "target"].contains(&name) && root().join(name).is_dir();
+    text.split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|span| span.split_once('/').is_some_and(|(first, _)| is_top_level(first)))
+        .filter(|span| !span.contains([' ', '*', '<']) && !root().join(span).exists())
+        .collect()
+}
+
+#[test]
+fn paths_in_documents_exist() {
+    assert_eq!(missing_paths("`src/main.rs`, `src/gone.rs`, `src/*.rs`, `/brokers/ids`"), ["src/gone.rs"]);
+    let documents = read_all("md");
+    let missing = documents.iter().map(|(path, text)| (path, missing_paths(text)));
+    let broken: Vec<_> = missing.filter(|(_, paths)| !paths.is_empty()).collect();
+    assert!(broken.is_empty(), "paths that don't exist: {broken:#?}");
+}
+
+#[test]
+fn the_conformance_page_has_the_reasons_of_the_expected_failures() {
+    let [failures, page] = ["tests/conformance/expected_failures.txt", "docs/reference/conformance.md"]
+        .map(|path| std::fs::read_to_string(root().join(path)).expect("a file"));
+    let reasons = failures.lines().filter(|line| !line.is_empty() && !line.starts_with([' ', '#']));
+    let listed = page.lines().filter_map(|line| line.strip_prefix("- "));
+    assert_eq!(reasons.collect::<Vec<_>>(), listed.collect::<Vec<_>>());
+}
+
+/// The names in the first column of a header's table of files that are no files.
+fn missing_files(file: &Path, text: &str) -> Vec<String> {
+    let is_header = |line: &str| {
+        ["file", "module", "directory"].iter().any(|word| line.starts_with(&format!("//! | {word} |")))
+    };
+    let cells = text
+        .lines()
+        .skip_while(|line| !is_header(line))
+        .map_while(|line| line.strip_prefix("//! |")?.split('|').next());
+    let exists = |name: &&str| {
+        let path = children_dir(file).join(name.replace("::", "/"));
+        path.exists() || path.with_extension("rs").exists() || file.with_extension("").ends_with(name)
+    };
+    cells
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .filter(|name| !exists(name))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn tables_in_module_headers_name_files_that_exist() {
+    let table = "//! | file | job |\n//! |---|---|\n//! | `api`, [`gone`] | `other` |";
+    assert_eq!(missing_files(&root().join("broker/src/lib.rs"), table), ["gone"]);
+    let missing = SOURCES.iter().map(|(file, text)| (missing_files(&root().join(file), text), file));
+    let broken: Vec<_> = missing.filter(|(names, _)| !names.is_empty()).collect();
+    assert!(broken.is_empty(), "tables name files that are not there: {broken:#?}");
+}
+
+/// Whether a line cites a numbered design or decision that isn't in docs/decisions.
+fn cites_nothing(line: &str, decisions: &[String]) -> bool {
+    let words: Vec<&str> =
+        line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    words.windows(2).any(|pair| {
+        let is_number = pair[1].trim_start_matches(['C', 'D']).parse::<u32>().is_ok();
+        let is_there = || decisions.iter().any(|name| name.starts_with(&format!("{}-", pair[1])));
+        ["design", "decision", "decisions"].contains(&pair[0].to_lowercase().as_str())
+            && is_number
+            && !is_there()
+    })
+}
+
+#[test]
+fn comments_cite_only_decisions_that_exist() {
+    let dir = fs::read_dir(root().join("docs/decisions")).expect("a directory").flatten();
+    let decisions: Vec<String> = dir.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    assert!(cites_nothing("(decision D4)", &decisions) && !cites_nothing("docs/decisions/0006", &decisions));
+    let mut broken = Vec::new();
+    for (file, text) in SOURCES.iter() {
+        let lines = text
+            .lines()
+            .filter(|line| line.trim_start().starts_with("//") && cites_nothing(line, &decisions));
+        broken.extend(lines.map(|line| format!("{}: {line}", file.display())));
+    }
+    assert!(broken.is_empty(), "references without a target:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn dead_links_are_found() {
+    let (here, text) =
+        (root().join("README.md"), "[a](docs) [b](nowhere.md#part) [c](https://loggos.invalid)");
+    assert_eq!(dead_links(&here, text), ["nowhere.md#part"]);
+    assert_eq!(dead_links(&here, "## A `b`: c\n[x](#a-b-c) [y](#d) [z](README.md#d)"), ["#d", "README.md#d"]);
+}
