@@ -115,9 +115,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
+    use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, RecordView};
     use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId, TopicName};
-    use loggos_storage::disk_sim::{Faults, SimDisk};
 
     use super::*;
     use crate::{LogDir, LogDirOptions, TopicConfig};

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView, split};
 use loggos_protocol::ids::*;
 use loggos_seeds::Seeds;
 use loggos_storage::disk::Disk;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::prelude::*;
 
 use crate::checkpoint::Checkpoint;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::*;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::{Target, Topic};
 use loggos_registry::clock;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use tokio::sync::{mpsc, oneshot};
 
 use super::fencing::Fencing;

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use loggos_disk_sim::SimDisk;
 use loggos_protocol::batch::{HEADER_LEN, scan};
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::SimDisk;
 use rand::RngExt;
 
 use crate::world::World;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use loggos_broker::controller::reassignment;
 use loggos_broker::lifecycle::incarnations::Incarnations;
 use loggos_broker::log::LogError;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::ids::{BrokerId, PartitionId};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::RngExt;
 
 use crate::faults::Scenario;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_broker::controller::{election, reassignment};
 use loggos_protocol::ids::{BrokerId, Offset};
-use loggos_storage::disk_sim;
 use rand::RngExt;
 
 use crate::process::{election_write, reassignment_write};
@@ -295,10 +294,10 @@ impl World {
 
     pub fn apply_disk_fault(&self, broker: BrokerId) {
         let disk_fault = self.faults.disk_faults.get(&broker).copied();
-        self.directories[&broker].disk.set_faults(disk_sim::Faults {
+        self.directories[&broker].disk.set_faults(loggos_disk_sim::Faults {
             is_failed: disk_fault == Some(DiskFault::Failed),
             capacity: (disk_fault == Some(DiskFault::Full)).then_some(0),
-            ..disk_sim::Faults::default()
+            ..loggos_disk_sim::Faults::default()
         });
     }
 
@@ -313,7 +312,7 @@ impl World {
         self.trace(format_args!("broker {broker} is killed; power cut: {is_power_cut}"));
         let disk = &mut self.directories.get_mut(&broker).unwrap().disk;
         *disk = if is_power_cut {
-            disk.after_crash(self.rng.random(), disk_sim::Faults::default())
+            disk.after_crash(self.rng.random(), loggos_disk_sim::Faults::default())
         } else {
             disk.after_kill()
         };

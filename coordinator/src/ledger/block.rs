@@ -184,7 +184,7 @@ impl Block {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use loggos_storage::disk_sim::{Faults, SimDisk};
+    use loggos_disk_sim::{Faults, SimDisk};
 
     const LEN: usize = 4096;
 

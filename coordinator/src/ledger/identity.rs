@@ -156,7 +156,7 @@ pub(crate) fn store_last_membership(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use loggos_storage::disk_sim::{Faults, SimDisk};
+    use loggos_disk_sim::{Faults, SimDisk};
 
     #[test]
     fn incarnations_are_counted_and_the_id_stays() {

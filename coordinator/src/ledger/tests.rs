@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::ids::Timestamp;
 use loggos_seeds::Seeds;
 use loggos_storage::disk::{DirEntry, Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

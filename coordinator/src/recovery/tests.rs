@@ -1,9 +1,9 @@
 //! Recovery on the simulated disk.
 
 use bytes::Bytes;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::Acl;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 use super::*;
 use crate::paxos::ballot::{Ballot, ServerId};

@@ -4,7 +4,6 @@
 //! | module | job |
 //! |---|---|
 //! | [`disk`] | the trait [`disk::Disk`] and the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
-//! | `disk_sim` | a simulated disk for tests (feature `sim`): torn, lost and reordered writes, failing syncs, a full disk |
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
 //! | [`buffer`] | reused memory for large requests and journal writes |
@@ -19,10 +18,17 @@
 pub mod buffer;
 pub mod contention;
 pub mod disk;
-pub mod disk_sim;
 pub mod journal;
 pub mod probe;
 pub mod reserve;
 pub mod space;
 pub mod staging;
 pub mod write_behind;
+
+// Unit tests are a second build of this crate, whose `Disk` is not the trait that `loggos-disk-sim`
+// implements. So they compile that crate's source as a module.
+#[cfg(test)]
+extern crate self as loggos_storage;
+#[cfg(test)]
+#[path = "../../../tests/disk-sim/src/lib.rs"]
+pub mod disk_sim;

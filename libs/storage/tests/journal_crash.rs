@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_seeds::Seeds;
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_storage::journal::{Done, Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
 use loggos_sync::Mutex;
 use rand::rngs::SmallRng;

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::import::{self, Import};
 use loggos_log::{LogDir, LogDirOptions};
 use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 const FILES: [&str; 15] = [
     "t-0/00000000000000000000.log",

@@ -203,7 +203,7 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
 mod tests {
     use std::io::IoSlice;
 
-    use loggos_storage::disk_sim::{Faults, SimDisk};
+    use loggos_disk_sim::{Faults, SimDisk};
 
     use super::*;
 

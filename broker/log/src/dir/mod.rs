@@ -415,10 +415,10 @@ impl Drop for LogDir {
 mod tests {
     use super::*;
     use crate::{LogId, TopicConfig};
+    use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
     use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
     use loggos_storage::disk::FsDisk;
-    use loggos_storage::disk_sim::{Faults, SimDisk};
     use loggos_storage::journal::{Claim, Order, Replayed};
 
     fn records(count: usize) -> Batch {

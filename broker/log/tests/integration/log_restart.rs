@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{LogDir, LogDirOptions, TopicConfig};
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 const NOW: Timestamp = Timestamp::new(1);
 

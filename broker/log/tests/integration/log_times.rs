@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{Log, LogDir, LogDirOptions, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 const DIR: &str = "/data";
 const NOW: Timestamp = Timestamp::new(1_000_000);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_disk_sim::SimDisk;
 use loggos_log::{Log, LogDir, LogError};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_seeds::reached;
-use loggos_storage::disk_sim::SimDisk;
 use loggos_sync::thread::sleep;
 use rand::prelude::*;
 use rand::rngs::SmallRng;

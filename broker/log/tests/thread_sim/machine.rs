@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::LogDir;
 use loggos_protocol::ids::TopicName;
 use loggos_seeds::reached;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_sync::thread::{self, sleep};
 use rand::prelude::*;
 use rand::rngs::SmallRng;

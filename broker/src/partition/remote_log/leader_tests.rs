@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{self, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName};
 use loggos_registry::clock;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_tier::History;
 use loggos_tier::store::MemoryStore;
 

@@ -228,8 +228,8 @@ impl RemoteLog {
 
 #[cfg(test)]
 mod tests {
+    use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
-    use loggos_storage::disk_sim::{Faults, SimDisk};
     use loggos_tier::{Location, PartName, Stamp};
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_storage::disk::Disk;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! The disk as the log and the ledger see it. All their I/O goes through these two traits, so that `disk_sim`
-//! can crash at any write and show what would be left.
+//! The disk as the log and the ledger see it. All their I/O goes through these two traits, so that
+//! `tests/disk-sim` can crash at any write and show what would be left.
 
 mod fs;
 

@@ -5,10 +5,10 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use bytes::BufMut;
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

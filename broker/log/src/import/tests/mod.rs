@@ -5,10 +5,10 @@ mod kafka;
 use std::path::Path;
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{self, Batch, BatchOptions};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

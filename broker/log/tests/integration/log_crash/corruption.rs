@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{Log, LogDir, LogError, Scrubbed, TopicConfig, Uncertain};
 use loggos_protocol::batch::{Batch, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode, read_lossy};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

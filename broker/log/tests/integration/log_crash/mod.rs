@@ -20,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{Expose, Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
@@ -27,7 +28,6 @@ use loggos_protocol::ids::{
 };
 use loggos_seeds::Seeds;
 use loggos_storage::disk::Disk;
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::Path;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::TopicName;
 use loggos_storage::disk::{Disk, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 use loggos_tier::heads::StoredHead;
 use loggos_tier::part::Builder;
 use loggos_tier::store::{MemoryStore, Store};

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{
     Cleaned, CleanerResources, CleaningBounds, CleanupPolicy, Log, LogDir, LogError, TopicConfig,
 };
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode};
-use loggos_storage::disk_sim::{Faults, SimDisk};
 
 use super::model::{DELETE_RETENTION_MS, Outcome};
 use crate::log_crash::{DIR, NOW, options, topic_id};

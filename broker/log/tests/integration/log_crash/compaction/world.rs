@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use loggos_disk_sim::Faults;
 use loggos_log::{Log, LogError, MarkerSource};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Compression, Marker, RecordView,
 };
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
-use loggos_storage::disk_sim::Faults;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

@@ -5,12 +5,12 @@ use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use loggos_storage::disk::{DIRECT_ALIGNMENT, DiskFile, OpenMode};
 use loggos_sync::{thread, unlocked};
 use rand::RngExt;
 
 use super::SimDisk;
 use super::inode::{Inode, SECTOR, resize, sectors, write_into};
-use crate::disk::{DIRECT_ALIGNMENT, DiskFile, OpenMode};
 
 #[derive(Debug)]
 pub(super) struct SimFile {

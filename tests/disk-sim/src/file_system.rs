@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use loggos_storage::disk::{Disk, FileSystem};
 use rand::RngExt;
 
 use super::SimDisk;
-use crate::disk::{Disk, FileSystem};
 
 #[derive(Debug)]
 pub(super) struct SimFileSystem(pub SimDisk);

@@ -1,4 +1,4 @@
-//! An in-memory disk with fault injection, for tests (feature `sim`). A seed decides what survives a crash.
+//! An in-memory disk with fault injection, for tests. A seed decides what survives a crash.
 //!
 //! The model is on the pessimistic side of what Linux file systems promise:
 //!
@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
 use loggos_sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
 use file::SimFile;
 use inode::{Inode, SECTOR};
 
