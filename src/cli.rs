@@ -69,7 +69,7 @@ enum ConfigCommand {
     /// Print what each key of a config file, or of Kafka's and ZooKeeper's variables, becomes, and start
     /// nothing; exits with 2 if a server wouldn't start
     Check {
-        /// The same as --config
+        /// Equivalent to --config
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
 

@@ -27,7 +27,7 @@ pub struct Options {
     #[arg(allow_hyphen_values = true)]
     format: String,
 
-    /// The same as --format json
+    /// Equivalent to --format json
     #[arg(long, short = 'J', conflicts_with = "format")]
     json: bool,
 

@@ -100,7 +100,7 @@ pub struct RouteOptions {
     #[arg(long, value_name = "FILE")]
     pub from_config: Option<PathBuf>,
 
-    /// The same for the target
+    /// Addresses, TLS and login of the target, in a properties file for Java or librdkafka
     #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
     pub to_config: Option<PathBuf>,
 

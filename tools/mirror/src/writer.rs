@@ -74,7 +74,7 @@ pub struct Written {
 
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// The same pieces can be sent again.
+    /// The pieces can be sent again unchanged.
     Retry(Trouble),
     /// The target's end must be read again first.
     Stop(Trouble),

@@ -59,7 +59,7 @@ pub struct Options {
     #[arg(value_parser = |text: &str| range::start(text, now()))]
     from: Option<Start>,
 
-    /// The same as --from beginning
+    /// Equivalent to --from beginning
     #[arg(long)]
     from_beginning: bool,
 
@@ -95,7 +95,7 @@ pub struct Options {
     #[arg(long, value_name = "LEVEL", default_value = "read_uncommitted", value_parser = isolation)]
     isolation_level: Isolation,
 
-    /// The same as --isolation-level read_committed
+    /// Equivalent to --isolation-level read_committed
     #[arg(long, conflicts_with = "isolation_level")]
     read_committed: bool,
 

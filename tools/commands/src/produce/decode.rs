@@ -59,7 +59,7 @@ pub struct Options {
     #[arg(long, short = 'f', alias = "input-format", value_enum, default_value = "lines")]
     format: Format,
 
-    /// The same as --format json
+    /// Equivalent to --format json
     #[arg(long, short = 'J', conflicts_with = "format")]
     json: bool,
 

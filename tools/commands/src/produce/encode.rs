@@ -22,11 +22,11 @@ pub struct Options {
     #[arg(long)]
     encode: bool,
 
-    /// The same, with this subject
+    /// Like --encode, with this subject
     #[arg(long, alias = "value-subject", value_name = "SUBJECT")]
     subject: Option<String>,
 
-    /// The same for keys
+    /// Read each key as JSON, and encode it by the latest schema of this subject
     #[arg(long, value_name = "SUBJECT")]
     key_subject: Option<String>,
 

@@ -57,7 +57,7 @@ impl Sources {
         let mut sources = Self::default();
         let mut seen = BTreeSet::new();
         for path in paths {
-            // The same directory may be in `log.dirs` and be `metadata.log.dir`.
+            // One directory may be in `log.dirs` and be `metadata.log.dir`.
             if !seen.insert(path.canonicalize().map_err(Error::io(path))?) {
                 continue;
             }
