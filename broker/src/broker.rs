@@ -42,7 +42,7 @@ use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::repair::Repairer;
-use crate::security::audit::TopicWriter;
+use crate::security::audit::topic::TopicWriter;
 use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::share_delivery::{Services, Shares};

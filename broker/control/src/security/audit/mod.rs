@@ -3,7 +3,7 @@
 
 mod chain;
 mod event;
-mod topic;
+pub mod topic;
 mod transition;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +28,6 @@ pub use chain::{Chain, ChainError, Verifier};
 use event::ITEM_LENGTH_MAX;
 pub use event::{Event, EventKind, Transition};
 use loggos_config::AuditLevel;
-pub use topic::TopicWriter;
 pub use transition::Transitions;
 
 loggos_metrics::declare! {
