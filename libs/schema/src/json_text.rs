@@ -39,7 +39,11 @@ impl<'a> Reader<'a> {
     fn skip_space(&mut self) {
         loop {
             self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
-            let after = match self.rest.split_at_checked(2).filter(|_| self.comments) {
+            if !self.comments {
+                return;
+            }
+
+            let after = match self.rest.split_at_checked(2) {
                 Some(("//", comment)) => Some(comment.split_once(['\r', '\n']).unwrap_or_default().1),
                 Some(("/*", comment)) => comment.split_once("*/").map(|(_, after)| after),
                 _ => None,

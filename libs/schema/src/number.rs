@@ -35,7 +35,10 @@ impl Decimal {
             let length = self.digits.len() as i64 + i64::from(scale) - i64::from(self.scale);
             self.digits.truncate(self.digits.trim_end_matches('0').len());
             let zeros = usize::try_from(length - self.digits.len() as i64).ok();
-            self.digits += &"0".repeat(zeros.filter(|_| length <= precision.into())?);
+            if length > i64::from(precision) {
+                return None;
+            }
+            self.digits += &"0".repeat(zeros?);
         }
         Some(Self { scale: scale as i32, ..self })
     }

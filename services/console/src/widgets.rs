@@ -288,7 +288,7 @@ pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup
         .finding.(class(finding.severity)) {
             p {
                 (reason_badge(finding))
-                @if let Some(group) = finding.group.as_ref().filter(|_| is_elsewhere) {
+                @if let (true, Some(group)) = (is_elsewhere, &finding.group) {
                     "Group " a href=(Link::group(group)) { (group) } ": "
                 }
                 (finding.message)

@@ -306,12 +306,12 @@ impl Catalog {
             false => self.with_id_anywhere(id).collect(),
         };
         // The choice must not depend on the caller.
-        let choice = match usage.filter(|_| !is_guid) {
-            Some(usage) => {
+        let choice = match usage {
+            Some(usage) if !is_guid => {
                 let candidates: Vec<_> = found.iter().map(|one| (&*one.subject, one.schema.guid)).collect();
                 choose(&candidates, subject, usage).map(|(index, doubt)| (found[index], doubt))
             }
-            None => {
+            _ => {
                 // In another context, the references of the same GUID name other schemas.
                 let distance =
                     |one: &&Version| (subject::split(&one.subject).1 != name, one.schema.context != context);

@@ -301,8 +301,8 @@ impl<'a> Parser<'a> {
         let text = &start[..start.len() - self.rest.len()];
         let constant = CONSTANTS.iter().find(|constant| **constant == first);
         // JSON has no number such as 007, so that is a code.
-        let number =
-            Decimal::parse(first).filter(|_| is_ordered || json_text::valid(first.as_bytes()).is_some());
+        let may_be_number = is_ordered || json_text::valid(first.as_bytes()).is_some();
+        let number = if may_be_number { Decimal::parse(first) } else { None };
         let is_date = text.trim_start_matches('-').contains(['-', ':']);
         match (constant, number) {
             _ if text.is_empty() => Err(self.expected("a value")),

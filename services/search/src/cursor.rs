@@ -96,8 +96,12 @@ impl Cursor {
 
     /// The time of the next match, or else the time that was reached; `None` before the first record.
     pub(super) fn time(&self) -> Option<Timestamp> {
+        if self.window.is_some() {
+            return self.reached;
+        }
+
         let next = if self.order == Order::NewestFirst { self.matches.back() } else { self.matches.front() };
-        next.filter(|_| self.window.is_none()).map(|(record, _)| record.timestamp).or(self.reached)
+        next.map(|(record, _)| record.timestamp).or(self.reached)
     }
 
     /// The next match; `None` if a fetch is needed first.

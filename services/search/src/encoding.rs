@@ -24,7 +24,8 @@ pub fn readable(bytes: &[u8]) -> Option<&str> {
 /// Four or eight bytes that are not text, as the big-endian integer that Kafka's serializers write.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
     let short = || Some(i32::from_be_bytes(bytes.try_into().ok()?).into());
-    bytes.try_into().ok().map(i64::from_be_bytes).or_else(short).filter(|_| readable(bytes).is_none())
+    let number = bytes.try_into().ok().map(i64::from_be_bytes).or_else(short)?;
+    if readable(bytes).is_some() { None } else { Some(number) }
 }
 
 /// A key or a value as a string.

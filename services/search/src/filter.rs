@@ -106,7 +106,10 @@ impl Header {
 
     fn matches(&self, header: &RecordHeader) -> bool {
         let has_value = |(len, expected): &(usize, Exact)| {
-            let value = header.value.as_deref().filter(|_| *len == header.key.len());
+            if *len != header.key.len() {
+                return false;
+            }
+            let value = header.value.as_deref();
             value.is_some_and(|value| expected.matches(value) || expected.matches(value.trim_ascii()))
         };
         self.text.as_bytes().starts_with(&header.key)

@@ -82,7 +82,8 @@ impl<'a> Allowed<'a> {
                 is_additional &= matches == Some(false);
                 schemas.extend((matches == Some(true)).then_some(schema));
             }
-            schemas.into_iter().chain(part.one("additionalProperties").filter(|_| is_additional))
+            let additional = if is_additional { part.one("additionalProperties") } else { None };
+            schemas.into_iter().chain(additional)
         }))
     }
 

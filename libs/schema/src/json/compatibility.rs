@@ -307,8 +307,12 @@ impl<'a> Check<'a> {
         } else if depth >= DISCRIMINATOR_DEPTH {
             return Ok(false);
         }
-        let mut names = both.required().into_iter().filter(|_| both.types == types::OBJECT);
-        if any(&mut names, |name| self.are_disjoint(&one.property(name), &other.property(name), depth + 1))? {
+        let mut names = both.required().into_iter();
+        if both.types == types::OBJECT
+            && any(&mut names, |name| {
+                self.are_disjoint(&one.property(name), &other.property(name), depth + 1)
+            })?
+        {
             return Ok(true);
         }
         let Some(branches) = other.undecided() else { return Ok(false) };
@@ -353,7 +357,7 @@ impl<'a> Check<'a> {
                     .map(|name| writer.property(name));
                 let others =
                     written.into_iter().map(|own| Allowed::new([own])).chain([writer.undeclared(|_| true)]);
-                matching.chain(others.filter(|_| !self.is_lenient)).collect()
+                if self.is_lenient { matching.collect() } else { matching.chain(others).collect() }
             } else {
                 vec![Allowed::new(written)]
             };

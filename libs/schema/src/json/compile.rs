@@ -65,7 +65,8 @@ pub fn compile<'a>(root: &'a Value<'a>, references: &'a [(&str, Value<'a>)]) -> 
     let height = heights.try_fold(0, |max, own| own.map(|(height, _)| max.max(height)))?;
     // A validator follows all of them for each such keyword.
     let tracks = |node: &Node| node.keywords.iter().any(|(name, _)| name.starts_with("unevaluated"));
-    let counts = compiler.nodes.iter().zip(measured).filter_map(|(node, own)| own.filter(|_| tracks(node)));
+    let counts =
+        compiler.nodes.iter().zip(measured).filter_map(|(node, own)| if tracks(node) { own } else { None });
     if counts.map(|(_, count)| count).sum::<usize>() > APPLIED_MAX {
         return Err(invalid("unevaluatedProperties", "not depend on more than 100,000 schemas in all"));
     }

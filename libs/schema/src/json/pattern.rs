@@ -30,7 +30,10 @@ impl Matcher {
                 .build()
                 .ok()
         });
-        regex.as_ref().filter(|_| is_simple(name)).map(|regex| regex.is_match(name.as_bytes()))
+        if !is_simple(name) {
+            return None;
+        }
+        regex.as_ref().map(|regex| regex.is_match(name.as_bytes()))
     }
 }
 

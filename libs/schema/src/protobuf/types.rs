@@ -266,7 +266,11 @@ impl Types {
 fn role(message: &MessageDescriptor) -> Role {
     // Only the built-in files are known to have the expected fields.
     let is_built_in = || DescriptorPool::global().get_file_by_name(message.parent_file().name()).is_some();
-    match message.full_name().strip_prefix("google.protobuf.").filter(|_| is_built_in()) {
+    let well_known = match message.full_name().strip_prefix("google.protobuf.") {
+        Some(name) if is_built_in() => Some(name),
+        _ => None,
+    };
+    match well_known {
         _ if message.is_map_entry() => Role::MapEntry,
         Some("Any") => Role::Any,
         Some("Timestamp") => Role::Timestamp,

@@ -115,7 +115,7 @@ impl List {
             tr.progress { td colspan=(self.width()) {
                 @if is_running { progress max=(progress.total) value=(progress.searched) {} " " }
                 (progress.found) " found in " (number(progress.searched)) " of " (count(progress.total, "offset"))
-                @if let Some(left_ms) = left_ms.filter(|_| is_running) {
+                @if let (true, Some(left_ms)) = (is_running, left_ms) {
                     " · " (number(rate)) "/s · " (duration(left_ms)) " left"
                     @if let Some(at) = progress.reached { " · at " (widgets::time(at)) }
                 }
