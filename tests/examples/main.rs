@@ -1,5 +1,7 @@
-//! The examples of docs/guides/in-your-tests.md. That for containers runs in `make packages`.
+//! The examples of docs/guides/start.md and docs/guides/in-your-tests.md. That for containers runs in
+//! `make packages`.
 
+mod getting_started;
 mod orders;
 
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The `sh` blocks of the README and the first guides, read from those files and run in order.
+//! The commands of the README and the first guides, read from those files and run in order.
 //!
 //! Environment variables give the commands the test's loopback ports in place of the default ones. A line
 //! that needs more than `loggos`, `echo` and `seq`, or has an address or path, must be named in [`step`].
@@ -79,10 +79,18 @@ fn is_self_contained(line: &str) -> bool {
     })
 }
 
-/// The lines of all `sh` blocks, without comments.
+/// The lines of all `sh` blocks, and those after a prompt in `console` blocks, without comments.
 fn shell_lines(markdown: &str) -> impl Iterator<Item = &str> {
-    let blocks = markdown.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let lines = blocks.flat_map(str::lines).filter_map(|line| line.split("# ").next());
+    let mut commands: Vec<&str> = Vec::new();
+    for block in markdown.split("```").skip(1).step_by(2) {
+        if let Some(script) = block.strip_prefix("sh\n") {
+            commands.extend(script.lines());
+        } else if let Some(transcript) = block.strip_prefix("console\n") {
+            commands.extend(transcript.lines().filter_map(|line| line.strip_prefix("$ ")));
+        }
+    }
+
+    let lines = commands.into_iter().filter_map(|line| line.split("# ").next());
     lines.map(str::trim).filter(|line| !line.is_empty())
 }
 
