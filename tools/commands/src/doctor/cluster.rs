@@ -160,7 +160,7 @@ impl Survey {
                 "quarantine",
                 format!("broker {broker} doesn't serve {subject} after repeated panics"),
                 "report the log lines with 'panicked at', and stop its clients; the broker tries again within \
-                 five minutes; if that fails, see Panics in OPERATIONS.md",
+                 five minutes; if that fails, see Panics in docs/guides/troubleshooting.md",
             )
         })
     }
