@@ -173,7 +173,12 @@ impl Replica {
     }
 
     /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already.
+    ///
+    /// Whoever acknowledges an append holds the turn from the append until this returns. So `end` still names
+    /// the appended records, and a later truncation or loss of the leadership finds the waiter and fails it.
     pub(super) fn wait(&self, goal: Goal, end: Offset) -> Option<oneshot::Receiver<Acknowledgement>> {
+        debug_assert!(goal == Goal::Flushed || self.turn.is_locked(), "a truncation can miss this waiter");
+
         if self.progress.is_reached(goal, end) {
             return None;
         }
@@ -183,8 +188,6 @@ impl Replica {
         self.progress.change(|_| ());
         if self.log.failure().is_some() {
             self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
-        } else if !self.leads() && goal == Goal::Committed {
-            self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         Some(response)
     }

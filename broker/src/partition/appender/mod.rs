@@ -200,7 +200,6 @@ impl Appender {
                 replication.acknowledges_alone(appended.end);
             }
         });
-        drop(turn);
 
         self.replica.progress.waiters.appended();
         let response = match acks {
@@ -209,6 +208,8 @@ impl Appender {
             Acks::Leader => self.replica.wait(Goal::Flushed, appended.end),
             Acks::All => self.replica.wait(Goal::Committed, appended.end),
         };
+        drop(turn);
+
         Ok(Ticket { appended, append_time, log_start: self.remote.log_start(), response })
     }
 }

@@ -203,10 +203,11 @@ impl Appender {
         self.log.producer_store().replicated(self.replica.high_watermark());
         let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
         self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
-        drop(turn);
 
         self.replica.progress.waiters.appended();
         let response = self.replica.wait(Goal::Committed, appended.end);
+        drop(turn);
+
         Ok(Ticket { appended, append_time: now, log_start: self.remote.log_start(), response })
     }
 }
