@@ -197,8 +197,10 @@ impl Replica {
         self.wait(Goal::Flushed, self.log.log_end())
     }
 
-    /// Saves the records from `offset` on, unless they are known to be uncommitted, as after any leader
-    /// change. That is known only if a leader has sent its high watermark since this process started.
+    /// Saves the records from `offset` on, unless all are at or above a high watermark that this replica has
+    /// learned since the process started. A clean election truncates only uncommitted records, which lie
+    /// there. A follower's high watermark lags, so an unclean election can truncate acknowledged records
+    /// without a copy: that loss is what such an election accepts.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
         let start = self.log.log_start();
