@@ -254,10 +254,13 @@ fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec
     rest
 }
 
-/// Whether a log needs no sync despite `error`: it has failed, or is being deleted and has no files any more.
-/// One that is only closed must not seem to be synced.
+/// Whether a log needs no sync despite `error`: it has failed with its directory, whose journal is never
+/// released, or it is being deleted and has no files any more. One that is only closed, or has failed alone,
+/// must not seem to be synced.
 fn needs_no_sync(log: &Log, error: &io::Error) -> bool {
-    log.failure().is_some() || (error.kind() == io::ErrorKind::NotFound && log.core.check().is_err())
+    let is_offline = log.failure().is_some() && log.commit.failure().is_some();
+    let is_deleted = error.kind() == io::ErrorKind::NotFound && log.core.is_closed();
+    is_offline || is_deleted
 }
 
 /// Applies `part` to each dirty segment.

@@ -615,4 +615,22 @@ mod tests {
         let _structure = dir.inner.structure.lock();
         let _ = log.truncate_to(Offset::ZERO);
     }
+
+    #[test]
+    fn a_failed_sync_stops_a_checkpoint_even_if_its_log_has_failed_before() {
+        let is_written = |step: u64, has_failed: bool| {
+            let (disk, dir, log) = with_a_log();
+            log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
+            if has_failed {
+                log.core.fail(&LogError::io("read", &log.core.dir, std::io::Error::other("unreadable")));
+            }
+
+            disk.set_faults(Faults { fail_sync_at: Some(disk.steps() + step), ..Faults::default() });
+            dir.checkpoint().is_ok()
+        };
+
+        for step in 1..=12 {
+            assert_eq!(is_written(step, true), is_written(step, false), "step {step}");
+        }
+    }
 }
