@@ -19,7 +19,7 @@ use crate::{Log, LogError};
 
 /// The subdirectory of the log directory.
 const ASIDE_DIR: &str = "aside";
-/// The most truncations of one partition that are kept; the smallest is removed first.
+/// The most truncations of one partition that are kept: the latest, and the largest of the others.
 const COPIES_MAX: usize = 16;
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
@@ -53,7 +53,7 @@ impl Log {
         }
 
         self.truncate_to(offset)?;
-        if let Err(error) = remove_excess(disk, &all) {
+        if let Err(error) = remove_excess(disk, &all, &target) {
             tracing::debug!(%error, "can't remove older copies of truncated records");
         }
         Ok(disk.real_path(&target).unwrap_or(target))
@@ -96,8 +96,9 @@ fn sync_names(disk: &dyn Disk, target: &Path) -> io::Result<()> {
     target.ancestors().take(4).try_for_each(|target| disk.sync_dir(target))
 }
 
-/// Removes the smallest copies beyond the limit: a crash loop leaves many small ones.
-fn remove_excess(disk: &dyn Disk, all: &Path) -> io::Result<()> {
+/// Removes the smallest copies beyond the limit: a crash loop leaves many small ones. The `latest` stays,
+/// because the operator is about to be told where it is.
+fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<()> {
     let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {
         let target = all.join(&entry.name);
@@ -107,6 +108,7 @@ fn remove_excess(disk: &dyn Disk, all: &Path) -> io::Result<()> {
 
     copies.sort();
     let excess = copies.len().saturating_sub(COPIES_MAX);
+    copies.retain(|(_, target)| target.as_path() != latest);
     copies.iter().take(excess).try_for_each(|(_, target)| disk.remove_dir_all(target))
 }
 
@@ -201,5 +203,21 @@ mod tests {
         }
         let kept = disk.list(Path::new("/data/aside/t-0")).expect("a directory");
         assert!(kept.len() == COPIES_MAX && kept.iter().any(|copy| copy.name == "0-120-1"));
+    }
+
+    #[test]
+    fn the_latest_copy_is_kept_even_if_it_is_the_smallest() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (_dir, log) = filled(&disk).expect("a healthy disk");
+        for at in 0..COPIES_MAX as i64 {
+            log.move_aside(Offset::ZERO, Timestamp::new(at)).expect("moved");
+            for _ in 0..2 {
+                log.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");
+            }
+        }
+
+        log.move_aside(Offset::new(10), NOW).expect("moved");
+        let kept = disk.list(Path::new("/data/aside/t-0")).expect("a directory");
+        assert!(kept.len() == COPIES_MAX && kept.iter().any(|copy| copy.name == "10-20-1"));
     }
 }
