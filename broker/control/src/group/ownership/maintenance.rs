@@ -9,7 +9,9 @@ use futures::StreamExt;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{Record, TopicRecord};
 use loggos_registry::clock;
 
 use super::offset_requests::{expired, is_current, stale_topics};
@@ -135,25 +137,27 @@ impl Groups {
         }
     }
 
-    /// Removes the offsets of deleted topics. The view may be older than a topic, so the registry must
-    /// confirm the deletion.
+    /// Removes the offsets of deleted topics. The view may lack a topic, or have an earlier one of its name,
+    /// so the registry must confirm each deletion. It is read after the offsets and after a `sync`, and so
+    /// knows every topic that they were committed for.
     async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &View) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
         let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
         for topic in stale_topics(view, &offsets) {
             let known = view.topics.contains_key(&topic);
-            if !known {
-                match self.store.session().get(&path::topic(&topic)).await {
-                    Ok(None) => {}
-                    Err(error) if !error.is_permanent() => return false,
-                    _ => continue,
-                }
-            }
+            let stored = match self.store.session().get_latest(&path::topic(&topic)).await {
+                Ok(Some(_)) if !known => continue,
+                Ok(node) => node.map(|node| TopicRecord::from_bytes(&node.data)).transpose(),
+                Err(error) if error.is_permanent() => continue,
+                Err(_) => return false,
+            };
+            let Ok(stored) = stored else { continue };
 
             let old = offsets
                 .iter()
-                .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record));
+                .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record))
+                .filter(|(_, record)| is_of_deleted_topic(record, stored.as_ref()));
             obsolete.extend(old.map(|(partition, _)| partition.clone()));
         }
 
@@ -209,5 +213,31 @@ impl Groups {
         if is_unused && self.remove(id, has_no_offsets).await.is_ok() {
             tracing::info!(group = %id, "a group without members and offsets is removed");
         }
+    }
+}
+
+/// Whether an offset's topic is deleted, given the topic that the registry has `stored` under its name.
+fn is_of_deleted_topic(offset: &OffsetRecord, stored: Option<&TopicRecord>) -> bool {
+    stored.is_none_or(|topic| !offset.is_of(topic.id().unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use loggos_protocol::ids::{LeaderEpoch, Offset, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn an_offset_stays_while_the_registry_has_its_topic_id() {
+        let own = TopicId::from_bytes([1; 16]);
+        let other = TopicId::from_bytes([2; 16]);
+        let offset =
+            OffsetRecord::new(own, (Offset::ZERO, LeaderEpoch::NONE), String::new(), Timestamp::NONE);
+
+        assert!(!is_of_deleted_topic(&offset, Some(&TopicRecord::new(own, BTreeMap::new()))));
+        assert!(is_of_deleted_topic(&offset, Some(&TopicRecord::new(other, BTreeMap::new()))));
+        assert!(is_of_deleted_topic(&offset, None));
     }
 }
