@@ -252,7 +252,8 @@ impl Wiring {
         let Self { me, trust, registry, security, .. } = self.clone();
         let authentication =
             Arc::new(Authentication::new(settings, trust.clone(), security, registry.clone()));
-        tasks.spawn_finite("authentication", authentication.clone().run(registry.clone()));
+        let cluster_id = self.metadata.view().cluster_id.clone();
+        tasks.spawn_finite("authentication", authentication.clone().run(registry.clone(), cluster_id));
 
         let is_standalone = options.local_coordinator.is_none();
         tasks.spawn_finite("security-policy", cluster_policy::follow(me, registry, trust, is_standalone));

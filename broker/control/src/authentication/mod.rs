@@ -82,14 +82,14 @@ impl Authentication {
 
     /// Keeps certificates, issuers' keys and revocations current. Never returns.
     #[boxed]
-    pub async fn run(self: Arc<Self>, registry: Registry) {
+    pub async fn run(self: Arc<Self>, registry: Registry, cluster_id: String) {
         let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
         let issuers = join_all(issuers.collect::<Vec<_>>());
 
         let revocations = async {
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
-            self.shared.revocations.follow(&registry).await;
+            self.shared.revocations.follow(&registry, &cluster_id).await;
         };
 
         tokio::join!(issuers, revocations, self.follow_stores());

@@ -39,16 +39,21 @@ impl Revocations {
 
     /// Follows the registry. Never returns.
     #[boxed]
-    pub async fn follow(&self, registry: &Registry) {
+    pub async fn follow(&self, registry: &Registry, cluster_id: &str) {
         loop {
-            if let Err(error) = self.watch(registry).await {
+            if let Err(error) = self.watch(registry, cluster_id).await {
                 tracing::debug!(%error, "can't read the revoked certificates; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 
-    async fn watch(&self, registry: &Registry) -> Result<(), RegistryError> {
+    async fn watch(&self, registry: &Registry, cluster_id: &str) -> Result<(), RegistryError> {
+        // A server that lags, or an ensemble that has lost its tree, must not seem to have no revocations.
+        let connection = registry.session().connection();
+        registry.session().sync().await?;
+        registry.check_cluster(cluster_id).await?;
+
         let mut watch = registry.session().watch_tree(ROOT).await?;
         let mut paths: Vec<_> =
             registry.session().children(ROOT).await?.iter().map(|name| format!("{ROOT}/{name}")).collect();
@@ -56,10 +61,15 @@ impl Revocations {
 
         loop {
             for (path, node) in registry.nodes(paths).await? {
-                match node.and_then(|node| record(&node.data)[NOT_BEFORE].as_i64()) {
+                match node.and_then(|node| revoked_before(&path, &node.data)) {
                     Some(time) => times.insert(path, time),
                     None => times.remove(&path),
                 };
+            }
+
+            // The checks above say nothing about the server of a later connection.
+            if registry.session().connection() != connection {
+                return Err(RegistryError::Lost);
             }
 
             self.0.send_if_modified(|known| {
@@ -91,10 +101,38 @@ pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Dura
     Ok(Duration::from_millis(rest_of_second.unsigned_abs()))
 }
 
+/// The time before which a node revokes certificates. An unreadable node may have named any time.
+fn revoked_before(path: &str, data: &[u8]) -> Option<i64> {
+    // A node is created empty, before its first revocation is written.
+    if data.is_empty() {
+        return None;
+    }
+
+    let time = record(data)[NOT_BEFORE].as_i64();
+    if time.is_none() {
+        tracing::warn!(%path, "a revocation is unreadable; all of the user's certificates are refused until they are revoked again");
+    }
+    Some(time.unwrap_or(i64::MAX))
+}
+
 fn path(user: &str) -> String {
     format!("{ROOT}/{}", sanitize(user))
 }
 
 fn record(data: &[u8]) -> Value {
     serde_json::from_slice(data).ok().filter(Value::is_object).unwrap_or_else(|| json!({"version": 1}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_revocation_revokes_every_certificate() {
+        let path = path("alice");
+        assert_eq!(revoked_before(&path, b""), None);
+        assert_eq!(revoked_before(&path, br#"{"not_before_ms":7}"#), Some(7));
+        assert_eq!(revoked_before(&path, br#"{"not_before_ms":"7"}"#), Some(i64::MAX));
+        assert_eq!(revoked_before(&path, b"corrupt"), Some(i64::MAX));
+    }
 }
