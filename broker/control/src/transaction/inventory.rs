@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerEpoch, ProducerId, Timestamp, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
 use loggos_protocol::registry::transaction::{
     Outcome, Participant, Producer, TransactionRecord, TransactionState,
 };
@@ -54,6 +55,20 @@ pub struct OpenTransaction {
 }
 
 impl OpenTransaction {
+    /// How the partition should end this transaction, given its producer's readable `records`; `None` if it
+    /// must stay open.
+    fn verdict(&self, records: &[TransactionRecord], is_any_unreadable: bool) -> Option<Outcome> {
+        if records.iter().any(|record| record.participants.contains(&self.participant)) {
+            return None;
+        }
+        // The unreadable record may be this producer's, and hold a decision to commit.
+        if records.is_empty() && is_any_unreadable {
+            return None;
+        }
+
+        Some(records.iter().find_map(|record| self.lost_outcome(record)).unwrap_or(Outcome::Abort))
+    }
+
     /// The decision whose marker an unclean election has lost, if `record` proves it.
     fn lost_outcome(&self, record: &TransactionRecord) -> Option<Outcome> {
         // In protocol version 2 the epoch identifies the transaction.
@@ -197,7 +212,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// For transactions that are open in partitions: `None` if a coordinator will send the marker, else the
+    /// For transactions that are open in partitions: `None` if a coordinator may send the marker, else the
     /// outcome with which the partition should end it. That holds only for a transaction that was open before
     /// this call and still is.
     ///
@@ -214,24 +229,21 @@ impl Transactions {
             };
             owners.entry(writer.id).and_modify(|records| records.push(record));
         };
-        self.scan(Buckets::All, &mut visit).await?;
+        let unreadable = self.scan(Buckets::All, &mut visit).await?;
+        if let Some(id) = &unreadable {
+            tracing::warn!(node = %path::transaction(id), "a transaction's state is unreadable; overdue transactions of unknown producers stay open until it is repaired or deleted");
+        }
 
-        let verdicts = open.iter().map(|open| {
-            let records = &owners[&open.producer.id];
-            if records.iter().any(|record| record.participants.contains(&open.participant)) {
-                return None;
-            }
-            Some(records.iter().find_map(|record| open.lost_outcome(record)).unwrap_or(Outcome::Abort))
-        });
+        let verdicts = open.iter().map(|open| open.verdict(&owners[&open.producer.id], unreadable.is_some()));
         Ok(verdicts.collect())
     }
 
-    /// Visits every readable record in these buckets.
+    /// Visits every readable record in these buckets. Returns an id whose record is unreadable, if any is.
     async fn scan(
         &self,
         which: Buckets,
         visit: &mut (dyn FnMut(TransactionalId, StoredTransaction) + Send),
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<Option<TransactionalId>, ErrorCode> {
         let view = self.metadata.view();
         let connection = self.registry.session().connection();
         let mut buckets = self.registry.transaction_buckets().await.map_err(|error| unavailable(&error))?;
@@ -245,16 +257,19 @@ impl Transactions {
             Ok::<_, RegistryError>(ids.into_iter().zip(records))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(BUCKETS_AT_ONCE);
+        let mut unreadable = None;
         while let Some(bucket) = reads.try_next().await.map_err(|error| unavailable(&error))? {
             for (id, read) in bucket {
-                if let Ok(Some(stored)) = read {
-                    visit(id, stored);
+                match read {
+                    Ok(Some(stored)) => visit(id, stored),
+                    Ok(None) => {}
+                    Err(_) => unreadable = Some(id),
                 }
             }
         }
 
         if self.registry.session().connection() == connection {
-            Ok(())
+            Ok(unreadable)
         } else {
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
         }
@@ -285,5 +300,17 @@ mod tests {
         assert!(!is_committed(&record, Some(2), 60), "the registry is older than the transaction");
         record.state = TransactionState::Ongoing;
         assert_eq!(by_last_marker(&record), [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_transaction_whose_record_may_be_unreadable_is_not_aborted() {
+        let producer = Producer::new(7, 0);
+        let participant = Participant::Group("g".into());
+        let open = OpenTransaction { producer, participant, last_marker: None, written: Timestamp::new(60) };
+        assert_eq!(open.verdict(&[], true), None);
+        assert_eq!(open.verdict(&[], false), Some(Outcome::Abort));
+
+        let own = TransactionRecord::new(producer, 1000, Timestamp::new(50));
+        assert_eq!(open.verdict(&[own], true), Some(Outcome::Abort));
     }
 }
