@@ -232,31 +232,36 @@ impl Registry {
     /// controller node if it held that. Nodes that other sessions have created since are kept.
     #[boxed]
     pub async fn end_life(&self, id: BrokerId, session: i64) -> Result<(), RegistryError> {
-        let ephemerals = [
-            // A registration or an election after our read changes the second node's version.
-            (path::broker(id), path::lives(id)),
-            (path::CONTROLLER.to_owned(), path::CONTROLLER_EPOCH.to_owned()),
-        ];
-        for (node, count) in ephemerals {
-            let Some(counted) = self.session().get(&count).await? else { continue };
-            if self.session().get(&node).await?.is_none_or(|found| found.owner != session) {
-                continue;
-            }
-
-            let check = Op::Check { path: count, version: counted.version };
-            match self.session().multi(&[check, Op::Delete { path: node, version: None }]).await {
-                Ok(_) => {}
-                Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Absent) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        self.delete_if_owned(&path::broker(id), &path::lives(id), session).await?;
+        self.delete_if_owned(path::CONTROLLER, path::CONTROLLER_EPOCH, session).await
     }
 
-    /// Deletes a broker's registration, before a clean shutdown.
+    /// Deletes the ephemeral `node` if `session` owns it. Whoever creates that node also writes `counter`,
+    /// which is read first and checked with the deletion. So a successor's node is never deleted.
+    pub(crate) async fn delete_if_owned(
+        &self,
+        node: &str,
+        counter: &str,
+        session: i64,
+    ) -> Result<(), RegistryError> {
+        let Some(counted) = self.session().get(counter).await? else { return Ok(()) };
+        if self.session().get(node).await?.is_none_or(|found| found.owner != session) {
+            return Ok(());
+        }
+
+        let check = Op::Check { path: counter.to_owned(), version: counted.version };
+        let delete = Op::Delete { path: node.to_owned(), version: None };
+        match self.session().multi(&[check, delete]).await {
+            Ok(_) => Ok(()),
+            Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Absent) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes a broker's registration before a clean shutdown, if this session holds it.
     #[boxed]
     pub async fn deregister_broker(&self, id: BrokerId) -> Result<(), RegistryError> {
-        self.session().delete(&path::broker(id)).await
+        self.delete_if_owned(&path::broker(id), &path::lives(id), self.session().id()).await
     }
 
     /// The operation that deletes a broker's registration.

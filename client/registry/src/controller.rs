@@ -56,10 +56,11 @@ impl Registry {
             Ok(_) => Ok(Some(Fence { epoch: epoch + 1, version: version + 1 })),
             Err(error) => match error.root() {
                 RegistryError::Exists | RegistryError::Conflict => {
-                    // The controller node may be our own, from an attempt whose response was lost.
+                    // The controller node may be our own, from an attempt whose response was lost. The epoch
+                    // is read first: if the node is still ours afterwards, that epoch is no successor's.
+                    let (epoch, version) = self.controller_epoch().await?;
                     let holder = self.session().get(path::CONTROLLER).await?;
                     if holder.is_some_and(|node| node.owner == self.session().id()) {
-                        let (epoch, version) = self.controller_epoch().await?;
                         return Ok(Some(Fence { epoch, version }));
                     }
                     Ok(None)
@@ -77,11 +78,7 @@ impl Registry {
     /// Deletes the controller node, if this session holds it.
     #[boxed]
     pub async fn resign(&self) -> Result<(), RegistryError> {
-        let holder = self.session().get(path::CONTROLLER).await?;
-        if holder.is_some_and(|node| node.owner == self.session().id()) {
-            self.session().delete(path::CONTROLLER).await?;
-        }
-        Ok(())
+        self.delete_if_owned(path::CONTROLLER, path::CONTROLLER_EPOCH, self.session().id()).await
     }
 
     async fn controller_epoch(&self) -> Result<(i32, i32), RegistryError> {

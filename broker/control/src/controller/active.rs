@@ -307,9 +307,9 @@ mod tests {
     use std::pin::Pin;
     use std::task::Poll;
 
-    use loggos_coordinator::{Coordinator, CoordinatorOptions};
+    use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
     use loggos_protocol::ids::{LeaderEpoch, TopicId, TopicName};
-    use loggos_protocol::registry::record::PartitionState;
+    use loggos_protocol::registry::record::{BrokerRecord, PartitionState};
     use loggos_registry::NewTopic;
 
     use super::*;
@@ -354,9 +354,8 @@ mod tests {
         vec![of(0), of(1)]
     }
 
-    #[tokio::test]
-    async fn a_topic_made_anew_is_not_hit_by_the_deletion_or_a_leader_of_the_old_one() {
-        let dir = tempfile::tempdir().expect("a directory");
+    /// Starts a coordinator with a new cluster, and connects to it twice.
+    async fn two_sessions(dir: &tempfile::TempDir) -> (CoordinatorHandle, Registry, Registry) {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let options = CoordinatorOptions {
             data_dir: dir.path().to_owned(),
@@ -369,6 +368,13 @@ mod tests {
         let slow = Registry::connect(&address, SESSION).await.expect("a session");
         let fast = Registry::connect(&address, SESSION).await.expect("a session");
         fast.ensure_roots("cluster").await.expect("a new tree");
+        (coordinator, slow, fast)
+    }
+
+    #[tokio::test]
+    async fn a_topic_made_anew_is_not_hit_by_the_deletion_or_a_leader_of_the_old_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (coordinator, slow, fast) = two_sessions(&dir).await;
         let fence = fast.current_fence().await.expect("a fence");
         let name = TopicName::new("anew");
         let first = topic(&name);
@@ -402,6 +408,46 @@ mod tests {
         // A deletion marker without a topic would delete the next one of that name.
         let error = fast.mark_deleted(&name, None).await.expect_err("there is none");
         assert!(matches!(error.root(), RegistryError::Absent), "{error}");
+        coordinator.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn a_replaced_broker_takes_nothing_from_its_successor() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (coordinator, slow, fast) = two_sessions(&dir).await;
+        let id = BrokerId::new(1);
+
+        let record = BrokerRecord::plaintext("localhost", 9092, None, 0);
+        fast.register_broker(id, &record).await.expect("the id is vacant");
+        slow.deregister_broker(id).await.expect("a response");
+        assert!(fast.brokers().await.expect("a response").contains_key(&id));
+
+        // The controller is replaced at each step of its resignation.
+        for waits in 0..6 {
+            slow.elect(id, 0).await.expect("a response").expect("there is no controller");
+            let mut resignation = Box::pin(slow.resign());
+            let end = part_of(&mut resignation, waits).await;
+            fast.end_life(id, slow.session().id()).await.expect("a response");
+            fast.elect(id, 0).await.expect("a response").expect("there is no controller");
+            if end.is_none() {
+                resignation.await.expect("a response");
+            }
+            assert_eq!(fast.controller().await.expect("a response"), Some(id), "after {waits} waits");
+            fast.resign().await.expect("a response");
+        }
+
+        // And at each step of an election that it repeats, as after a lost response.
+        for waits in 0..6 {
+            slow.elect(id, 0).await.expect("a response").expect("there is no controller");
+            let mut election = Box::pin(slow.elect(id, 0));
+            if part_of(&mut election, waits).await.is_some() {
+                break;
+            }
+            fast.end_life(id, slow.session().id()).await.expect("a response");
+            let successor = fast.elect(id, 0).await.expect("a response");
+            assert_ne!(election.await.expect("a response"), successor, "after {waits} waits");
+            fast.resign().await.expect("a response");
+        }
         coordinator.shutdown().await;
     }
 }
