@@ -27,6 +27,8 @@ pub(super) struct Outbox {
     issued: Ticket,
     persisted: Ticket,
     promise: Option<Ballot>,
+    /// The write with the latest promise, until it is durable.
+    promise_ticket: Option<Ticket>,
     records: Vec<Record>,
     held: VecDeque<(Ticket, Held)>,
     /// Each write in flight, with its time and the prefix that was chosen by then.
@@ -39,6 +41,12 @@ impl Outbox {
     /// Adds a promise to this step's write.
     pub fn promise(&mut self, ballot: Ballot) {
         self.promise = self.promise.max(Some(ballot));
+        self.promise_ticket = Some(self.last_ticket());
+    }
+
+    /// Whether the latest promise would survive a crash.
+    pub fn is_promise_durable(&self) -> bool {
+        self.promise_ticket.is_none()
     }
 
     /// Adds a record to this step's write.
@@ -86,6 +94,7 @@ impl Outbox {
     /// All writes up to `ticket` are durable.
     pub fn persisted(&mut self, ticket: Ticket) {
         self.persisted = self.persisted.max(ticket.min(self.issued));
+        self.promise_ticket = self.promise_ticket.filter(|ticket| !self.is_durable(*ticket));
         while let Some((_, _, chosen_upto)) =
             self.in_flight.pop_front_if(|(waiting, _, _)| *waiting <= self.persisted)
         {

@@ -406,3 +406,25 @@ fn a_leader_with_late_heartbeats_stays_while_a_majority_votes() {
     }
     assert!(ensemble.status(leader).lease_until < Some(ensemble.at), "votes extend no lease");
 }
+
+#[test]
+fn no_heartbeat_is_acknowledged_before_the_promise_is_durable() {
+    let follower = id(3);
+    let has_acknowledged = |ensemble: &Ensemble| {
+        ensemble.trace.iter().any(|(_, sent)| sent.from == follower && sent.message.name() == "HeartbeatAck")
+    };
+    let mut ensemble = Ensemble::of(3);
+    ensemble.crash(follower);
+    let leader = ensemble.elect();
+    ensemble.run(LONG);
+
+    ensemble.start(follower);
+    ensemble.nodes.get_mut(&follower).expect("a member").stalled = true;
+    ensemble.until("it follows", |ensemble| ensemble.nodes[&follower].view.leader == leader);
+    ensemble.feed(follower, Event::Touches { batch: 1, payload: entry("alive") });
+    ensemble.run(ensemble.options.heartbeat * 3);
+    assert!(!has_acknowledged(&ensemble));
+
+    ensemble.unstall(follower);
+    ensemble.until("it acknowledges", has_acknowledged);
+}

@@ -227,6 +227,12 @@ impl Engine {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }
 
+        // An acknowledgement lets the leader rely on the lease, so none may overtake the promise (I15). Only
+        // the one that made the promise waits for it, or they would pile up behind a stalled disk.
+        if !new_promise && !self.outbox.is_promise_durable() {
+            return Ok(());
+        }
+
         let is_repeated =
             self.acknowledged == (ballot, heartbeat.round) && self.touches.unregistered_by(ballot).is_none();
         self.acknowledged = (ballot, heartbeat.round);

@@ -101,13 +101,16 @@ fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> Point {
 
 impl Engine {
     /// Sends a batch of touches to the leader at once, and again with every acknowledgement until it is
-    /// registered.
+    /// registered. An acknowledgement also grants the lease, which needs a durable promise (I15).
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
         if self.is_leader() {
             self.touched(step, self.identity.server, batch, payload);
             self.register_own_touches(step);
-        } else if !self.view.leader.is_none() && self.acknowledged.0 == self.view.ballot {
+        } else if !self.view.leader.is_none()
+            && self.acknowledged.0 == self.view.ballot
+            && self.outbox.is_promise_durable()
+        {
             let ack = self.heartbeat_ack(step);
             self.addressing.send(step.actions, self.view.leader, ack);
         }
