@@ -65,7 +65,8 @@ impl Block {
                 block.number = number;
                 Ok((block, Some(payload)))
             }
-            // The first write was interrupted, so no value was ever acknowledged.
+            // The first write was interrupted, so no value was ever acknowledged. A truncated file looks the
+            // same: the caller tells them apart by the files that are written after this one.
             None if !existed || length < copy_len as u64 => Ok((block, None)),
             None if block.is_blank(length)? => Ok((block, None)),
             None => Err(LedgerError::Corrupt {

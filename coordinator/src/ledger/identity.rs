@@ -93,11 +93,17 @@ impl IdentityFile {
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path, token: u64) -> Result<Self, LedgerError> {
         let path = dir.join("identity");
         let (block, found) = Block::open(disk, &path, COPY_LEN)?;
+        let has_ledger =
+            disk.exists(&dir.join("promise")).map_err(|e| LedgerError::io("look into", dir, &e))?;
         let mut current = match found {
             Some(bytes) => Identity::decode(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
                 path: path.clone(),
                 why: "it is of another version".to_owned(),
             })?,
+            // The identity is durable before the ledger is created, so this is no interrupted first write.
+            None if has_ledger => {
+                return Err(LedgerError::Corrupt { path, why: "it is missing or truncated".to_owned() });
+            }
             None => Identity { token, ..Identity::default() },
         };
 
@@ -156,7 +162,9 @@ pub(crate) fn store_last_membership(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ledger::Ledger;
     use loggos_disk_sim::{Faults, SimDisk};
+    use loggos_storage::disk::OpenMode;
 
     #[test]
     fn incarnations_are_counted_and_the_id_stays() {
@@ -169,5 +177,20 @@ mod tests {
         let file = IdentityFile::open(&disk, Path::new("/"), 8).expect("again");
         assert!(file.get().is_member());
         assert_eq!((file.get().token, file.get().incarnation), (7, Incarnation::new(2)));
+    }
+
+    #[test]
+    fn a_truncated_identity_beside_a_ledger_is_corrupt() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1, Faults::default()));
+        let dir = Path::new("/data");
+        disk.create_dir_durably(dir).expect("a healthy disk");
+        IdentityFile::open(&disk, dir, 7).expect("new");
+        Ledger::open(Arc::clone(&disk), dir, 0, true).expect("new").0.close();
+
+        let file = disk.open(&dir.join("identity"), OpenMode::default()).expect("it is there");
+        for length in [100, 0] {
+            file.set_len(length).expect("a healthy disk");
+            assert!(matches!(IdentityFile::open(&disk, dir, 8), Err(LedgerError::Corrupt { .. })));
+        }
     }
 }

@@ -37,6 +37,8 @@ fn survivor() -> SimDisk {
     let sim = SimDisk::new(1, Faults::default());
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let dir = Path::new(DIR);
+    disk.create_dir_durably(dir).expect("a directory");
+    IdentityFile::open(&disk, dir, 1).expect("a first start");
     let (ledger, _) = Ledger::open(Arc::clone(&disk), dir, 0, true).expect("a new ledger");
     disk.sync_dir(Path::new("/")).expect("a healthy disk");
     let member = |id| {
