@@ -431,9 +431,16 @@ async fn each_right_is_necessary_and_together_they_suffice() {
         }
     }
     fixture.admin.create_acls(&all).await.expect("ACLs are created");
+
+    // Issuing a certificate blocks this thread, so hundreds of logins at once would time each other out.
+    let one_login = tokio::sync::Mutex::new(());
     join_all(users.into_iter().map(async |(user, key, version, lacking)| {
+        let turn = one_login.lock().await;
+        let connection = fixture.login(&user).await;
+        drop(turn);
+
         let target = if key == ApiKey::DeleteTopics && lacking.is_none() { "other" } else { "real" };
-        let response = send_request(&fixture.login(&user).await, key, version, target, id).await;
+        let response = send_request(&connection, key, version, target, id).await;
         assert!(
             response != CLOSED && is_denial(&response) == lacking.is_some(),
             "{key:?} {version} without need {lacking:?}: {response}"
