@@ -97,6 +97,7 @@ impl<'a> Check<'a> {
     /// Whether two schemas differ only in annotations.
     fn are_equal(&mut self, one: At<'a>, other: At<'a>) -> Result<bool> {
         let mut pending = vec![(one, other)];
+        #[expect(clippy::mutable_key_type, reason = "schemas are ordered by their place, not their content")]
         let mut seen = BTreeSet::new();
         while let Some(pair @ (one, other)) = pending.pop() {
             if self.equal.contains(&pair) || !seen.insert(pair) {
